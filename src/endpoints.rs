@@ -70,7 +70,7 @@ pub fn dialable(option: &str, text: &str) -> Result<(String, u16), String> {
         Err(_) if in_brackets.is_some() || host.contains(':') => {
             refused("has no IPv6 address that others can dial")
         }
-        Err(_) => name(host).map_or_else(|why| refused(why), |()| Ok((host.to_owned(), port))),
+        Err(_) => name(host).map_or_else(refused, |()| Ok((host.to_owned(), port))),
     }
 }
 

@@ -216,7 +216,7 @@ mod tests {
         let broker = |id| {
             let (host, replication) = ("h".to_owned(), "h:9092".to_owned());
             let epoch = BrokerEpoch::new(1);
-            (id, BrokerView { host, port: 9092, replication, rack: None, epoch, lives: 1 })
+            (id, BrokerView { host, port: 9092, replication, rack: None, epoch, lives: 1, held: Vec::new() })
         };
         let name = TopicName::new("pay");
         let partitions = partitions.iter().zip(0..).map(|((leader, replicas, isr), id)| {

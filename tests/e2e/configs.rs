@@ -449,7 +449,8 @@ impl Asked {
 
     fn growth(&mut self) {
         self.create(plain("grown").with_num_partitions(2)).expect("a topic");
-        let wishes: &[(&str, i32, Option<&[&[i32]]>)] = &[
+        type Assignments<'a> = Option<&'a [&'a [i32]]>;
+        let wishes: &[(&str, i32, Assignments<'_>)] = &[
             ("grown", 2, None),
             ("grown", 1, None),
             ("grown", -1, None),

@@ -343,7 +343,7 @@ impl Segment {
             }
             failed.is_ok() && fits
         });
-        match walked.and_then(|_| failed) {
+        match walked.and(failed) {
             Ok(()) => {}
             // An index of what was here before a cut points into the middle of a batch.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => fits = false,
