@@ -59,7 +59,8 @@ fn states(view: &View, me: BrokerId, min_isr: impl Fn(&TopicView) -> usize) -> S
                 let target = partition.target();
                 let in_sync = partition.isr.iter().filter(|broker| target.contains(broker)).count();
                 states.under_replicated += usize::from(in_sync < target.len());
-                states.under_min_isr += usize::from(partition.isr.len() < least);
+                states.under_min_isr +=
+                    usize::from(partition.isr.len() < least.min(partition.replicas.len()));
                 states.moving += usize::from(partition.is_reassigning());
                 states.not_preferred += usize::from(partition.replicas.first() != Some(&me));
             }

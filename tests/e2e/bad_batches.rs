@@ -14,19 +14,6 @@ use crate::wire::{Client, batch, name, text};
 
 const VERSION: i16 = 9;
 
-fn produce(client: &mut Client, topic: &str, records: Bytes) -> ErrorCode {
-    let data = produce_request::PartitionProduceData::default().with_records(Some(records));
-    let topic =
-        produce_request::TopicProduceData::default().with_name(name(topic)).with_partition_data(vec![data]);
-    let request = ProduceRequest::default()
-        .with_transactional_id(None)
-        .with_acks(-1)
-        .with_timeout_ms(9000)
-        .with_topic_data(vec![topic]);
-    let answer = client.call(VERSION, &request);
-    ErrorCode::new(answer.responses[0].partition_responses[0].error_code)
-}
-
 fn changed(change: impl FnOnce(&mut Batch)) -> Bytes {
     let mut batch = batch();
     change(&mut batch);
@@ -73,15 +60,15 @@ fn each_wrong_batch_gets_its_own_code_and_right_ones_go_on() {
         ("too large", changed(|batch| batch.payload = vec![0; 3000].into()), ErrorCode::MESSAGE_TOO_LARGE),
     ];
     for (what, records, expected) in cases {
-        assert_eq!(produce(&mut client, "t", records), expected, "{what}");
+        assert_eq!(client.produce("t", records), expected, "{what}");
     }
-    assert_eq!(produce(&mut client, "nowhere", whole.clone()), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-    assert_eq!(produce(&mut client, "t", numbered(7, 0, 0)), ErrorCode::NONE);
-    assert_eq!(produce(&mut client, "t", numbered(7, 0, 0)), ErrorCode::NONE, "a repeated batch is known");
-    assert_eq!(produce(&mut client, "t", numbered(7, 0, 5)), ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
-    assert_eq!(produce(&mut client, "t", numbered(7, 1, 0)), ErrorCode::NONE);
-    assert_eq!(produce(&mut client, "t", numbered(7, 0, 1)), ErrorCode::INVALID_PRODUCER_EPOCH);
-    assert_eq!(produce(&mut client, "t", whole), ErrorCode::NONE, "what is right goes on being taken");
+    assert_eq!(client.produce("nowhere", whole.clone()), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    assert_eq!(client.produce("t", numbered(7, 0, 0)), ErrorCode::NONE);
+    assert_eq!(client.produce("t", numbered(7, 0, 0)), ErrorCode::NONE, "a repeated batch is known");
+    assert_eq!(client.produce("t", numbered(7, 0, 5)), ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
+    assert_eq!(client.produce("t", numbered(7, 1, 0)), ErrorCode::NONE);
+    assert_eq!(client.produce("t", numbered(7, 0, 1)), ErrorCode::INVALID_PRODUCER_EPOCH);
+    assert_eq!(client.produce("t", whole), ErrorCode::NONE, "what is right goes on being taken");
     let consume =
         ["consume", "t", "--from", "beginning", "--stop-at-end", "--bootstrap", &server.bootstrap()];
     assert_eq!(loggos_ok(&consume).lines().count(), 3, "three records were taken, each once");
@@ -89,25 +76,26 @@ fn each_wrong_batch_gets_its_own_code_and_right_ones_go_on() {
 
 #[test]
 fn a_batch_behind_one_that_is_on_its_way_again_waits_for_it() {
-    let server = Server::start(&[]);
+    let (server, mut second) = Server::pair(&[]);
     let bootstrap = ["--bootstrap", &server.bootstrap()];
-    loggos_ok(&[&["topic", "create", "t", "--partitions", "1"], &bootstrap[..]].concat());
     let mut client = Client::connect(&server);
+    client.create("t", &[1, 2], &[]);
+    second.stop();
     let set = |client: &mut Client, replicas: &str, expected| {
         let setting = format!("min.insync.replicas={replicas}");
         loggos_ok(&[&["topic", "alter", "t", "--config", &setting], &bootstrap[..]].concat());
-        eventually("the setting holds", || produce(client, "t", batch().to_bytes()) == expected);
+        eventually("the setting holds", || client.produce("t", batch().to_bytes()) == expected);
     };
     // A producer that isn't known yet, then the same one.
     for first in [0, 2] {
         set(&mut client, "2", ErrorCode::NOT_ENOUGH_REPLICAS);
-        assert_eq!(produce(&mut client, "t", numbered(7, 0, first)), ErrorCode::NOT_ENOUGH_REPLICAS);
+        assert_eq!(client.produce("t", numbered(7, 0, first)), ErrorCode::NOT_ENOUGH_REPLICAS);
         set(&mut client, "1", ErrorCode::NONE);
-        assert_eq!(produce(&mut client, "t", numbered(7, 0, first + 1)), ErrorCode::NOT_ENOUGH_REPLICAS);
-        assert_eq!(produce(&mut client, "t", numbered(7, 0, first)), ErrorCode::NONE);
-        assert_eq!(produce(&mut client, "t", numbered(7, 0, first + 1)), ErrorCode::NONE);
+        assert_eq!(client.produce("t", numbered(7, 0, first + 1)), ErrorCode::NOT_ENOUGH_REPLICAS);
+        assert_eq!(client.produce("t", numbered(7, 0, first)), ErrorCode::NONE);
+        assert_eq!(client.produce("t", numbered(7, 0, first + 1)), ErrorCode::NONE);
     }
-    assert_eq!(produce(&mut client, "t", numbered(7, 0, 9)), ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
+    assert_eq!(client.produce("t", numbered(7, 0, 9)), ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
 }
 
 #[test]

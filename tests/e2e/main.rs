@@ -54,6 +54,7 @@ mod names;
 mod network;
 mod operations;
 mod other_ensembles;
+mod partition_requests;
 mod power_cut;
 mod power_cuts;
 mod process;

@@ -16,6 +16,9 @@ const START_DEADLINE: Duration = Duration::from_secs(60);
 /// Time for a clean stop, and for any other condition that a test waits for.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
+/// A session that survives a busy machine, for tests that count on one leader epoch and lose no broker.
+pub const STEADY: [&str; 2] = ["--session-timeout-ms", "20000"];
+
 /// The binary under test.
 pub fn binary() -> PathBuf {
     std::env::var_os("LOGGOS_BINARY")
@@ -90,6 +93,20 @@ impl Server {
         let mut server = Self::start_in(&data_dir, extra);
         server._own = Some(own);
         server
+    }
+
+    /// Starts a combined server, broker 1, and broker 2 beside it.
+    pub fn pair(extra: &[&str]) -> (Self, Self) {
+        let first = Self::start(&[&["--broker-id", "1"], extra].concat());
+        let coordinator = first.addresses.coordinator.expect("a combined server").to_string();
+        let second = Self::start(&[&["--broker-id", "2", "--coordinator", &coordinator], extra].concat());
+        (first, second)
+    }
+
+    /// Waits for a line of its log that has all these words.
+    pub fn logs(&self, words: &[&str]) {
+        let has_all = |line: &str| words.iter().all(|word| line.contains(word));
+        eventually(&format!("the log says {words:?}"), || self.said().lines().any(has_all));
     }
 
     /// Starts one on free ports and this directory.

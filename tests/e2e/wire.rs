@@ -8,9 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::Timestamp;
-use loggos_protocol::kafka::{KafkaRequest, StrBytes, api, decode_response, encode_request, messages};
+use loggos_protocol::kafka::{
+    ErrorCode, KafkaRequest, StrBytes, api, decode_response, encode_request, messages,
+};
 
-use crate::process::{DEADLINE, Server};
+use crate::process::{DEADLINE, Server, eventually};
 
 /// A connection on which requests are made one at a time.
 pub struct Client {
@@ -82,6 +84,41 @@ impl Client {
 }
 
 impl Client {
+    /// Creates a topic of one partition on these brokers, once this broker knows all of them.
+    pub fn create(&mut self, topic: &str, replicas: &[i32], configs: &[(&str, &str)]) {
+        use messages::create_topics_request::{
+            CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
+        };
+        let assignment = CreatableReplicaAssignment::default()
+            .with_broker_ids(replicas.iter().map(|id| (*id).into()).collect());
+        let configs = configs.iter().map(|(key, value)| {
+            CreatableTopicConfig::default().with_name(text(key)).with_value(Some(text(value)))
+        });
+        let topic = CreatableTopic::default()
+            .with_name(name(topic))
+            .with_num_partitions(-1)
+            .with_replication_factor(-1)
+            .with_assignments(vec![assignment])
+            .with_configs(configs.collect());
+        let request =
+            messages::CreateTopicsRequest::default().with_timeout_ms(30_000).with_topics(vec![topic]);
+        eventually("the topic is created", || self.call(7, &request).topics[0].error_code == 0);
+    }
+
+    /// Produces to partition 0 with `acks=all`.
+    pub fn produce(&mut self, topic: &str, records: Bytes) -> ErrorCode {
+        let data = messages::produce_request::PartitionProduceData::default().with_records(Some(records));
+        let topic = messages::produce_request::TopicProduceData::default()
+            .with_name(name(topic))
+            .with_partition_data(vec![data]);
+        let request = messages::ProduceRequest::default()
+            .with_transactional_id(None)
+            .with_acks(-1)
+            .with_timeout_ms(30_000)
+            .with_topic_data(vec![topic]);
+        ErrorCode::new(self.call(9, &request).responses[0].partition_responses[0].error_code)
+    }
+
     /// A heartbeat of somebody unknown.
     pub fn heartbeat(&mut self, group: &str) -> messages::HeartbeatResponse {
         let request = messages::HeartbeatRequest::default()

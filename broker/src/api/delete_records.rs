@@ -1,41 +1,74 @@
-//! DeleteRecords: moves the log start (KIP-107).
+//! DeleteRecords: moves the log start (KIP-107). The answer waits until every replica in sync has moved its own, so that
+//! no later leader brings the records back.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use loggos_protocol::ids::{Offset, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use loggos_protocol::kafka::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
 use loggos_protocol::kafka::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
+use tokio::time::Instant;
 
-use super::{Context, names};
+use super::replicas::Topic;
+use super::{Context, names, patience};
+use crate::partition::Partition;
+
+/// Between two looks at the followers' log starts.
+const POLL: Duration = Duration::from_millis(10);
+
+/// A partition with its leader's new log start.
+type Deleted = Result<(Arc<Partition>, Offset), ErrorCode>;
 
 pub(super) async fn handle(context: Arc<Context>, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
+    let deadline = Instant::now() + patience(request.timeout_ms);
     // Each waits for the disk.
     let work = move || {
-        let topics = request.topics.iter().map(|topic| {
-            let name = names::topic(&topic.name);
-            let partitions = topic.partitions.iter().map(|asked| {
-                let partition = context.table.get(&name, PartitionId::new(asked.partition_index));
-                let deleted = match partition {
-                    Some(partition) => partition.delete_records(Offset::new(asked.offset)),
-                    None => Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
-                };
-                let (code, low) = match deleted {
-                    Ok(start) => (ErrorCode::NONE, start.raw()),
-                    Err(code) => (code, -1),
-                };
+        let topics = request.topics.into_iter().map(|topic| {
+            let deleted: Vec<_> =
+                topic.partitions.iter().map(|asked| delete(&context, &topic, asked)).collect();
+            (topic, deleted)
+        });
+        topics.collect::<Vec<_>>()
+    };
+    let mut topics = Vec::new();
+    for (topic, deleted) in tokio::task::spawn_blocking(work).await.unwrap_or_default() {
+        let mut partitions = Vec::with_capacity(deleted.len());
+        for (asked, deleted) in topic.partitions.iter().zip(deleted) {
+            let low = replicated(deleted, deadline).await;
+            partitions.push(
                 DeleteRecordsPartitionResult::default()
                     .with_partition_index(asked.partition_index)
-                    .with_low_watermark(low)
-                    .with_error_code(code.raw())
-            });
-            DeleteRecordsTopicResult::default()
-                .with_name(topic.name.clone())
-                .with_partitions(partitions.collect())
-        });
-        DeleteRecordsResponse::default().with_topics(topics.collect())
-    };
-    tokio::task::spawn_blocking(work).await.unwrap_or_default()
+                    .with_low_watermark(low.map_or(-1, Offset::raw))
+                    .with_error_code(low.err().unwrap_or(ErrorCode::NONE).raw()),
+            );
+        }
+        topics.push(DeleteRecordsTopicResult::default().with_name(topic.name).with_partitions(partitions));
+    }
+    DeleteRecordsResponse::default().with_topics(topics)
+}
+
+fn delete(context: &Context, topic: &DeleteRecordsTopic, asked: &DeleteRecordsPartition) -> Deleted {
+    let name = names::topic(&topic.name);
+    let partition = context.replica(Topic::Name(&name), PartitionId::new(asked.partition_index))?;
+    let start = partition.delete_records(Offset::new(asked.offset))?;
+    Ok((partition, start))
+}
+
+/// Waits until the low watermark has reached the leader's log start.
+async fn replicated(deleted: Deleted, deadline: Instant) -> Result<Offset, ErrorCode> {
+    let (partition, start) = deleted?;
+    loop {
+        let low = partition.low_watermark()?;
+        if low >= start {
+            return Ok(low);
+        }
+        if Instant::now() >= deadline {
+            return Err(ErrorCode::REQUEST_TIMED_OUT);
+        }
+        tokio::time::sleep(POLL).await;
+    }
 }

@@ -13,7 +13,7 @@ use loggos_protocol::kafka::{ErrorCode, Request, RequestHeader};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::fetch_session::{MemberKey, Session, Sessions, Wanted};
+use super::fetch_session::{Member, MemberKey, Session, Sessions, Wanted};
 use super::{Answer, Context, Outcome, names, successors};
 use crate::log::LogSlice;
 use crate::partition::{self, Asker, Partition};
@@ -63,11 +63,18 @@ async fn handle(
     session.follows = matches!(asker, Asker::Follower(..));
     update(context, header, &body, &mut session);
     session.repeat(arrived.into_std());
+    let max_bytes = usize::try_from(body.max_bytes)
+        .unwrap_or(0)
+        .min(usize::try_from(context.table.configs().number("fetch.max.bytes")).unwrap_or(usize::MAX));
+    // A consumer that closes its session names no partition. A follower does so while it flushes, and wants the pause.
+    let is_pointless = session.members.is_empty() && !session.follows;
     let limits = Limits {
-        max_bytes: usize::try_from(body.max_bytes)
-            .unwrap_or(0)
-            .min(usize::try_from(context.table.configs().number("fetch.max.bytes")).unwrap_or(usize::MAX)),
-        min_bytes: usize::try_from(body.min_bytes).unwrap_or(0),
+        max_bytes,
+        min_bytes: if is_pointless {
+            0
+        } else {
+            usize::try_from(body.min_bytes).unwrap_or(0).min(max_bytes.max(1))
+        },
         asker,
         rack,
         tells_marks: session.follows && context.has_rack(),
@@ -150,11 +157,10 @@ fn update(context: &Context, header: &RequestHeader, body: &FetchRequest, sessio
                 max_bytes: usize::try_from(asked.partition_max_bytes).unwrap_or(0),
                 believed: LeaderEpoch::new(asked.current_leader_epoch),
                 last_fetched: LeaderEpoch::new(asked.last_fetched_epoch),
+                log_start: Offset::new(asked.log_start_offset),
             };
-            let partition =
-                if by_id { context.table.get_by_id(topic_id, id) } else { context.table.get(&name, id) };
             first.get_or_insert_with(|| (name.clone(), topic_id, id));
-            session.set(wanted, partition);
+            look_up(context, session, wanted);
         }
     }
     if let Some(first) = first.filter(|_| body.session_epoch <= 0) {
@@ -162,13 +168,14 @@ fn update(context: &Context, header: &RequestHeader, body: &FetchRequest, sessio
     }
     // A partition that was not here when the session began may be by now.
     for wanted in session.absent() {
-        let found = if by_id {
-            context.table.get_by_id(wanted.topic_id, wanted.partition)
-        } else {
-            context.table.get(&wanted.topic, wanted.partition)
-        };
-        session.set(wanted, found);
+        look_up(context, session, wanted);
     }
+}
+
+/// Binds a member of the session to the replica that this broker has now, if any.
+fn look_up(context: &Context, session: &mut Session, wanted: Wanted) {
+    let partition = context.replica(wanted.topic(), wanted.partition).ok();
+    session.set(wanted, partition);
 }
 
 /// Who asks.
@@ -197,10 +204,7 @@ async fn collect(
     let mut bytes = 0;
     loop {
         let must_answer = look(context, session, limits, &mut found, &mut bytes);
-        if must_answer || bytes >= limits.min_bytes.max(1) || Instant::now() >= deadline {
-            break;
-        }
-        if limits.min_bytes == 0 {
+        if must_answer || bytes >= limits.min_bytes || Instant::now() >= deadline {
             break;
         }
         let watch = Arc::clone(&session.watch);
@@ -230,7 +234,7 @@ const fn marks(one: &Found) -> (Offset, Offset) {
     (one.high_watermark, one.log_start)
 }
 
-/// Reads the members that are due; whether an error is among them, which is told at once.
+/// Reads the members that are due; whether there is something that is told at once, such as an error.
 fn look(
     context: &Context,
     session: &mut Session,
@@ -242,11 +246,20 @@ fn look(
     let mut must_answer = false;
     let is_follower = matches!(limits.asker, Asker::Follower(..));
     for key in session.take_due() {
-        let Some(member) = session.members.get(&key) else { continue };
-        if found.get(&key).is_some_and(|known| known.records.is_some()) {
-            // It has moved on since it was read: the next request looks again.
-            session.due.insert(key);
-            continue;
+        let Some(mut member) = session.members.get(&key) else { continue };
+        let is_closed = member.partition.as_deref().is_some_and(Partition::is_closed);
+        if is_closed {
+            look_up(context, session, member.wanted.clone());
+            member = &session.members[&key];
+        }
+        if let Some(Found { records: Some(slice), high_watermark, .. }) = found.get(&key) {
+            let end = member.partition.as_deref().map(Partition::high_watermark);
+            if !is_closed && end == Some(*high_watermark) {
+                session.due.insert(key);
+                continue;
+            }
+            // There are too few bytes so far, and this partition has more by now: a longer slice takes the place.
+            *bytes -= slice.len();
         }
         let left = limits.max_bytes.saturating_sub(*bytes);
         let throttled = match (limits.asker, &member.partition) {
@@ -259,7 +272,7 @@ fn look(
         // more and larger ones than others must not keep these from being in sync.
         let at_least_one = *bytes == 0 || is_follower && left > 0;
         let room = if throttled && !context.table.may_give() { (0, false) } else { (left, at_least_one) };
-        let mut one = read(member.partition.as_deref(), &member.wanted, room, (limits.asker, context.me));
+        let mut one = read(context, member, room, limits.asker);
         if throttled {
             context.table.gave(one.records.as_ref().map_or(0, LogSlice::len));
         }
@@ -270,6 +283,8 @@ fn look(
             (one.preferred, one.records) = (Some(near), None);
         }
         must_answer |= !one.error.is_none() || one.diverging.is_some() || one.preferred.is_some();
+        // Waiting would not make this slice any longer.
+        must_answer |= one.records.as_ref().is_some_and(LogSlice::has_more);
         must_answer |= limits.tells_marks && member.told != Some(marks(&one));
         let len = one.records.as_ref().map_or(0, LogSlice::len);
         if *bytes == 0 && len > 0 {
@@ -289,10 +304,10 @@ fn look(
 }
 
 fn read(
-    partition: Option<&Partition>,
-    wanted: &Wanted,
+    context: &Context,
+    Member { partition, wanted, .. }: &Member,
     (left, at_least_one): (usize, bool),
-    (asker, me): (Asker, BrokerId),
+    asker: Asker,
 ) -> Found {
     let none = Offset::new(-1);
     let mut found = Found {
@@ -306,16 +321,14 @@ fn read(
         records: None,
     };
     let Some(partition) = partition else {
-        found.error = if wanted.topic_id == TopicId::NONE {
-            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
-        } else {
-            ErrorCode::UNKNOWN_TOPIC_ID
-        };
+        let absent = context.absent(wanted.topic(), wanted.partition);
+        (found.error, found.leader) = (absent.code, absent.leader);
         return found;
     };
     let want = partition::Wanted {
         offset: wanted.offset,
         last_epoch: wanted.last_fetched,
+        log_start: wanted.log_start,
         max_bytes: wanted.max_bytes.min(left),
         at_least_one,
         asker,
@@ -333,7 +346,7 @@ fn read(
                 found.log_start = partition.log().log_start();
                 found.high_watermark = partition.high_watermark();
             } else if code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
-                found.leader = successors::successor(partition, me);
+                found.leader = successors::successor(partition, context.me);
             } else if code == ErrorCode::FENCED_LEADER_EPOCH {
                 // This broker leads, in an epoch that the asker hasn't heard of.
                 found.leader = Some(partition.leader());

@@ -14,6 +14,7 @@ use loggos_protocol::kafka::ErrorCode;
 use tokio::sync::{Mutex, watch};
 
 use super::Reached;
+use super::replicas::Topic;
 use crate::group::Presence;
 use crate::partition::Partition;
 use crate::partition::waiters::FetchWatch;
@@ -34,6 +35,14 @@ pub(super) struct Wanted {
     pub max_bytes: usize,
     pub believed: LeaderEpoch,
     pub last_fetched: LeaderEpoch,
+    pub log_start: Offset,
+}
+
+impl Wanted {
+    /// The topic as the client names it.
+    pub(super) fn topic(&self) -> Topic<'_> {
+        if self.topic_id == TopicId::NONE { Topic::Name(&self.topic) } else { Topic::Id(self.topic_id) }
+    }
 }
 
 /// A partition of a session.
@@ -106,7 +115,7 @@ impl Session {
                 if let Some(partition) = &partition {
                     partition.watch(&self.watch, member.token, self.follows);
                 }
-                member.partition = partition;
+                (member.partition, member.told) = (partition, None);
             }
             return;
         }

@@ -10,6 +10,7 @@ use loggos_protocol::kafka::messages::list_offsets_response::{
 };
 use loggos_protocol::kafka::messages::{ListOffsetsRequest, ListOffsetsResponse};
 
+use super::replicas::Topic;
 use super::{Context, names};
 use crate::log::{LogError, TimedOffset};
 use crate::partition::{Partition, code_of};
@@ -39,8 +40,8 @@ pub(super) async fn handle(
         let topics = request.topics.iter().map(|topic| {
             let name = names::topic(&topic.name);
             let partitions = topic.partitions.iter().map(|asked| {
-                let partition = context.table.get(&name, PartitionId::new(asked.partition_index));
-                let answer = answer(partition.as_deref(), asked, version);
+                let partition = context.replica(Topic::Name(&name), PartitionId::new(asked.partition_index));
+                let answer = answer(partition.as_deref().map_err(|absent| absent.code), asked, version);
                 if version >= LEADER_EPOCHS { answer } else { answer.with_leader_epoch(-1) }
             });
             ListOffsetsTopicResponse::default()
@@ -53,7 +54,7 @@ pub(super) async fn handle(
 }
 
 fn answer(
-    partition: Option<&Partition>,
+    partition: Result<&Partition, ErrorCode>,
     asked: &ListOffsetsPartition,
     version: i16,
 ) -> ListOffsetsPartitionResponse {
@@ -63,9 +64,9 @@ fn answer(
         .with_offset(-1)
         .with_leader_epoch(-1);
     let failed = |code: ErrorCode| response.clone().with_error_code(code.raw());
-    let Some(partition) = partition else { return failed(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) };
-    let epoch = match partition.check_leader(LeaderEpoch::new(asked.current_leader_epoch)) {
-        Ok(epoch) => epoch,
+    let believed = LeaderEpoch::new(asked.current_leader_epoch);
+    let (partition, epoch) = match partition.and_then(|found| Ok((found, found.check_leader(believed)?))) {
+        Ok(led) => led,
         Err(code) => return failed(code),
     };
     if !partition.knows_its_end() && !matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL) {

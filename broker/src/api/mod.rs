@@ -38,6 +38,7 @@ mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
 mod produce;
+mod replicas;
 mod successors;
 mod sync_group;
 

@@ -1,6 +1,6 @@
 //! OffsetForLeaderEpoch: where an epoch ends, so that who has read further finds out what was cut (KIP-101, KIP-320).
 
-use loggos_protocol::ids::{LeaderEpoch, PartitionId};
+use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition;
 use loggos_protocol::kafka::messages::offset_for_leader_epoch_response::{
@@ -8,8 +8,8 @@ use loggos_protocol::kafka::messages::offset_for_leader_epoch_response::{
 };
 use loggos_protocol::kafka::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
 
+use super::replicas::Topic;
 use super::{Context, names};
-use crate::partition::Partition;
 
 pub(super) fn handle(
     context: &Context,
@@ -18,8 +18,16 @@ pub(super) fn handle(
     let topics = request.topics.iter().map(|topic| {
         let name = names::topic(&topic.topic);
         let partitions = topic.partitions.iter().map(|asked| {
-            let partition = context.table.get(&name, PartitionId::new(asked.partition));
-            answer(partition.as_deref(), asked)
+            let (code, end) = match end_of(context, &name, asked) {
+                Ok(end) => (ErrorCode::NONE, end),
+                Err(code) => (code, None),
+            };
+            let (epoch, end) = end.map_or((-1, -1), |(epoch, end)| (epoch.raw(), end.raw()));
+            EpochEndOffset::default()
+                .with_partition(asked.partition)
+                .with_error_code(code.raw())
+                .with_leader_epoch(epoch)
+                .with_end_offset(end)
         });
         OffsetForLeaderTopicResult::default()
             .with_topic(topic.topic.clone())
@@ -28,23 +36,19 @@ pub(super) fn handle(
     OffsetForLeaderEpochResponse::default().with_topics(topics.collect())
 }
 
-fn answer(partition: Option<&Partition>, asked: &OffsetForLeaderPartition) -> EpochEndOffset {
-    let answer =
-        EpochEndOffset::default().with_partition(asked.partition).with_leader_epoch(-1).with_end_offset(-1);
-    let Some(partition) = partition else {
-        return answer.with_error_code(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.raw());
-    };
-    let current = match partition.check_leader(LeaderEpoch::new(asked.current_leader_epoch)) {
-        Ok(current) => current,
-        Err(code) => return answer.with_error_code(code.raw()),
-    };
-    let epoch = LeaderEpoch::new(asked.leader_epoch);
+fn end_of(
+    context: &Context,
+    topic: &TopicName,
+    asked: &OffsetForLeaderPartition,
+) -> Result<Option<(LeaderEpoch, Offset)>, ErrorCode> {
+    let partition = context.replica(Topic::Name(topic), PartitionId::new(asked.partition))?;
+    let current = partition.check_leader(LeaderEpoch::new(asked.current_leader_epoch))?;
+    let (epoch, log) = (LeaderEpoch::new(asked.leader_epoch), partition.log());
     if epoch == current {
-        let end = partition.log().log_end().raw();
-        return answer.with_leader_epoch(epoch.raw()).with_end_offset(end);
+        return Ok(Some((epoch, log.log_end())));
     }
-    match partition.log().epoch_end(epoch).filter(|_| epoch < current) {
-        Some((found, end)) => answer.with_leader_epoch(found.raw()).with_end_offset(end.raw()),
-        None => answer,
-    }
+    // An epoch whose records have all been deleted ends where the log starts. A consumer takes "unknown" for a
+    // truncation, resets its position, and skips what it hasn't read.
+    let is_past = asked.leader_epoch >= 0 && epoch < current;
+    Ok(is_past.then(|| log.epoch_end(epoch).unwrap_or((epoch, log.log_start()))))
 }

@@ -14,6 +14,7 @@ use loggos_protocol::kafka::messages::{ProduceRequest, ProduceResponse};
 use loggos_protocol::kafka::{ErrorCode, Request, RequestHeader};
 use tokio::time::Instant;
 
+use super::replicas::Topic;
 use super::{Answer, Context, Outcome, Reached, names, reply, successors};
 use crate::clock;
 use crate::partition::{Acks, Partition, Ticket};
@@ -101,16 +102,16 @@ fn append(
     (acks, now): (Acks, Timestamp),
 ) -> Appended {
     let id = PartitionId::new(data.index);
-    let by_id = header.version >= TOPIC_IDS;
-    let found = if by_id {
-        context.table.get_by_id(TopicId::new(topic.topic_id), id)
+    let found = if header.version >= TOPIC_IDS {
+        context.replica(Topic::Id(TopicId::new(topic.topic_id)), id)
     } else {
-        context.table.get(&names::topic(&topic.name), id)
+        context.replica(Topic::Name(&names::topic(&topic.name)), id)
     };
     let failed =
         |result, message| Appended { index: data.index, result: Err(result), message, partition: None };
-    let Some(partition) = found else {
-        return failed(unknown(context, topic, id, by_id), None);
+    let partition = match found {
+        Ok(partition) => partition,
+        Err(absent) => return failed(absent.code, None),
     };
     let config = partition.config();
     let (oldest, newest) =
@@ -130,21 +131,6 @@ fn append(
     }
     let result = partition.append(batch, acks, now);
     Appended { index: data.index, result, message: None, partition: Some(partition) }
-}
-
-/// What a partition that isn't here is: unknown to all, or another broker's.
-fn unknown(context: &Context, topic: &TopicProduceData, id: PartitionId, by_id: bool) -> ErrorCode {
-    let view = context.metadata.view();
-    let found = if by_id {
-        view.topic_by_id(TopicId::new(topic.topic_id)).cloned()
-    } else {
-        view.topics.get(&names::topic(&topic.name)).cloned()
-    };
-    match found {
-        Some(found) if found.partitions.contains_key(&id) => ErrorCode::NOT_LEADER_OR_FOLLOWER,
-        None if by_id => ErrorCode::UNKNOWN_TOPIC_ID,
-        _ => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
-    }
 }
 
 /// Where the successors are that an answer names.

@@ -217,6 +217,8 @@ pub struct TopicConfig {
     pub max_message_bytes: usize,
     /// `min.insync.replicas`.
     pub min_insync_replicas: usize,
+    /// Whether `cleanup.policy` is `compact` without `delete`: DeleteRecords is refused.
+    pub is_only_compacted: bool,
     /// Whether records get the time of their append.
     pub append_time: bool,
     /// `message.timestamp.before.max.ms`.
@@ -246,13 +248,14 @@ impl TopicConfig {
         // Who asks for a time alone means that time, and not "at once".
         let by_time_alone =
             first("flush.ms").0 != Source::Default && first("flush.messages").0 == Source::Default;
+        let has_policy = |policy: &str| text("cleanup.policy").split(',').any(|word| word.trim() == policy);
         let log = LogConfig {
             segment_bytes: positive("segment.bytes"),
             segment_ms: number("segment.ms"),
             index_interval_bytes: positive("index.interval.bytes"),
             retention_ms: optional("retention.ms"),
             retention_bytes: optional("retention.bytes").map(i64::unsigned_abs),
-            expires: text("cleanup.policy").split(',').any(|word| word.trim() == "delete"),
+            expires: has_policy("delete"),
             flush_messages: if by_time_alone { i64::MAX.unsigned_abs() } else { positive("flush.messages") },
             flush_ms: number("flush.ms"),
             producer_expiration_ms: broker.number("producer.id.expiration.ms"),
@@ -260,6 +263,7 @@ impl TopicConfig {
         };
         Self {
             log,
+            is_only_compacted: has_policy("compact") && !has_policy("delete"),
             max_message_bytes: usize::try_from(number("max.message.bytes")).unwrap_or(usize::MAX),
             min_insync_replicas: usize::try_from(number("min.insync.replicas")).unwrap_or(1),
             append_time: text("message.timestamp.type") == "LogAppendTime",

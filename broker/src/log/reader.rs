@@ -78,6 +78,7 @@ pub struct LogSlice {
     position: u64,
     len: usize,
     segment: Arc<Segment>,
+    has_more: bool,
 }
 
 impl LogSlice {
@@ -99,6 +100,11 @@ impl LogSlice {
     /// Whether it has no bytes.
     pub const fn is_empty(&self) -> bool {
         self.len == 0
+    }
+
+    /// Whether it ends at a limit of bytes or at the end of a segment, with readable records behind it.
+    pub const fn has_more(&self) -> bool {
+        self.has_more
     }
 
     /// The file's name, for messages.
@@ -221,7 +227,8 @@ impl Log {
         if base >= upto {
             return Ok(None);
         }
-        let end = self.end_of_readable(&segment, upto)?;
+        let next = self.base_after(&segment);
+        let end = self.end_of_readable(&segment, next, upto)?;
         let wanted = end.saturating_sub(position).min(limit.max_bytes as u64);
         let len = if wanted >= first_len {
             wanted
@@ -231,7 +238,8 @@ impl Log {
             return Ok(None);
         };
         let file = segment.file().map_err(|error| LogError::io("open", segment.path(), error))?;
-        Ok(Some(LogSlice { file, position, len: len as usize, segment }))
+        let has_more = position + len < end || next.is_some_and(|next| next < upto);
+        Ok(Some(LogSlice { file, position, len: len as usize, segment, has_more }))
     }
 
     fn segment_at(&self, base: Offset) -> Option<Arc<Segment>> {
@@ -258,13 +266,20 @@ impl Log {
         Ok(None)
     }
 
-    /// Where in `segment` the bytes before `upto` end.
-    fn end_of_readable(&self, segment: &Arc<Segment>, upto: Offset) -> Result<u64, LogError> {
-        let next = {
-            let segments = self.segments.read();
-            let at = segments.partition_point(|other| other.base <= segment.base);
-            segments.get(at).map(|next| next.base)
-        };
+    /// Where the segment behind this one begins.
+    fn base_after(&self, segment: &Segment) -> Option<Offset> {
+        let segments = self.segments.read();
+        let at = segments.partition_point(|other| other.base <= segment.base);
+        segments.get(at).map(|next| next.base)
+    }
+
+    /// Where in `segment`, whose successor begins at `next`, the bytes before `upto` end.
+    fn end_of_readable(
+        &self,
+        segment: &Segment,
+        next: Option<Offset>,
+        upto: Offset,
+    ) -> Result<u64, LogError> {
         let len = segment.len();
         if next.is_some_and(|next| next <= upto) {
             return Ok(len);

@@ -133,19 +133,23 @@ impl Log {
         Ok(())
     }
 
-    /// Gives up everything before `offset`, which lies at or before the flushed end. Waits for the disk.
+    /// Gives up everything before `offset`. Waits for the disk.
     ///
     /// # Errors
-    /// `OutOfRange` behind the flushed end, and what takes the directory offline.
+    /// `OutOfRange` behind the log end, and what takes the directory offline.
     pub fn delete_records_before(&self, offset: Offset) -> Result<Offset, LogError> {
         let mut writer = self.writer.lock();
         self.core.check()?;
-        let (start, end) = (self.log_start(), self.flushed_end());
+        let (start, end) = (self.log_start(), self.log_end());
         if offset > end {
             return Err(LogError::OutOfRange { offset, start, end });
         }
         if offset <= start {
             return Ok(start);
+        }
+        if offset > self.flushed_end() {
+            // The new start must not overtake the records before it in the journal.
+            self.flush_held(&mut writer);
         }
         self.commit.change(entry::change(&self.core.id, &Change::LogStart(offset)))?;
         self.core.start.store(offset.raw(), Ordering::Release);
@@ -193,17 +197,31 @@ impl Log {
         let start = match next {
             Some(base) => base,
             // The active one goes too, if nothing was added to it: an empty one takes its place.
-            None if self.log_end() <= upto => self.close_active()?,
-            None => facts[count - 1].base,
+            None => self.close_active(upto)?.unwrap_or(facts[count - 1].base),
         };
         self.delete_records_before(start)?;
         Ok(before.saturating_sub(self.size()))
     }
 
-    /// Puts an empty segment behind the active one; gives its base.
-    fn close_active(&self) -> Result<Offset, LogError> {
+    /// The timestamp that keeps the oldest closed segment, and all behind it, from expiring, if it lies after `horizon`.
+    pub fn retention_blocked_by(&self, horizon: Timestamp) -> Option<Timestamp> {
+        let config = self.config();
+        let segments = self.segments.read();
+        let [oldest, _, ..] = segments.as_slice() else { return None };
+        oldest
+            .facts()
+            .max_timestamp
+            .filter(|time| *time > horizon && config.expires && config.retention_ms.is_some())
+    }
+
+    /// Puts an empty segment behind the active one; gives its base. Does nothing if the log has grown beyond `upto`, which
+    /// only the writer's lock can tell for certain.
+    fn close_active(&self, upto: Offset) -> Result<Option<Offset>, LogError> {
         let _writer = self.writer.lock();
         let end = self.log_end();
+        if end > upto {
+            return Ok(None);
+        }
         let active = self.segments.read().last().cloned();
         if let Some(active) = active.filter(|active| active.len() > 0) {
             active.seal().map_err(|error| LogError::io("close", active.path(), error))?;
@@ -211,6 +229,6 @@ impl Log {
             let segment = made.map_err(|error| LogError::io("make a segment in", &self.dir, error))?;
             self.segments.write().push(Arc::new(segment));
         }
-        Ok(end)
+        Ok(Some(end))
     }
 }

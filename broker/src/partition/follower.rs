@@ -210,7 +210,7 @@ fn take_one(member: &Member, data: PartitionData) -> Result<bool, String> {
         partition.copy(&batches, epoch, clock::now()).map_err(told)?;
     }
     partition.leader_says(Offset::new(data.high_watermark), epoch).map_err(told)?;
-    if start > partition.log().log_start() && start <= partition.log().flushed_end() {
+    if start > partition.log().log_start() && start <= partition.log().log_end() {
         partition.log().delete_records_before(start).map_err(told)?;
     }
     Ok(has_records)

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `mod` | [`Partition`]: append, read, roles |
 //! | `read` | what consumers and followers are given |
+//! | `retention` | records that expire, or are deleted on request |
 //! | `replication` | what consumers may see (pure) |
 //! | `divergence` | where two replicas' logs part, and what is done about it (pure) |
 //! | `throttle` | how fast replicas catch up (pure) |
@@ -26,12 +27,13 @@ pub mod lease;
 mod read;
 mod refusals;
 pub mod replication;
+mod retention;
 pub mod table;
 pub mod throttle;
 pub mod waiters;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{
@@ -102,6 +104,7 @@ pub struct Partition {
     /// Where a damaged batch was found.
     damage: Mutex<Option<Offset>>,
     refusals: Mutex<Refusals>,
+    is_closed: AtomicBool,
 }
 
 /// What the log's thread moves.
@@ -188,6 +191,7 @@ impl Partition {
             config: RwLock::new(Arc::clone(&config)),
             damage: Mutex::new(None),
             refusals: Mutex::default(),
+            is_closed: AtomicBool::new(false),
             log,
         };
         partition.set_config(config);
@@ -236,7 +240,6 @@ impl Partition {
             (replication.leads(), replication.role().leader_epoch)
         };
         let epoch = role.leader_epoch;
-        let too_few = role.isr.len() < self.config().min_insync_replicas;
         if !self.progress.change(|replication| replication.set_role(role, clock::moment())) {
             return;
         }
@@ -247,10 +250,14 @@ impl Partition {
         drop(turn);
         if led && !leads {
             self.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
-        } else if too_few {
+        } else if !self.has_enough_in_sync() {
             // Whoever waits for all wanted more than there are now: what it sent may or may not stay.
             self.progress.waiters.fail_committed(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND);
         }
+    }
+
+    fn has_enough_in_sync(&self) -> bool {
+        self.progress.replication.lock().progress().enough
     }
 
     /// Whether this broker leads it.
@@ -310,11 +317,8 @@ impl Partition {
         let config = self.config();
         let turn = self.turn.read();
         let epoch = self.check_leader(LeaderEpoch::NONE)?;
-        if acks == Acks::All {
-            let in_sync = self.progress.replication.lock().in_sync_count();
-            if in_sync < config.min_insync_replicas {
-                return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
-            }
+        if acks == Acks::All && !self.has_enough_in_sync() {
+            return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
         }
         let append_time = if config.append_time { now } else { Timestamp::NONE };
         if config.append_time {
@@ -417,39 +421,16 @@ impl Partition {
         self.progress.waiters.unwatch(watch, token);
     }
 
-    /// Gives up the records before `offset`, or before the high watermark if that is -1. Waits for the disk.
-    ///
-    /// # Errors
-    /// Kafka's code of what is wrong.
-    pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
-        self.check_leader(LeaderEpoch::NONE)?;
-        let high_watermark = self.high_watermark();
-        let offset = if offset == Offset::new(-1) { high_watermark } else { offset };
-        if offset > high_watermark || offset < Offset::ZERO {
-            return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
-        }
-        let start = self.log.delete_records_before(offset).map_err(|error| code_of(&error))?;
-        self.progress.waiters.moved();
-        Ok(start)
-    }
-
-    /// Lets go what has had its time. Waits for the disk.
-    pub fn expire(&self, now: Timestamp) {
-        match self.log.expire(self.high_watermark(), now) {
-            Ok(0) => {}
-            Ok(bytes) => {
-                tracing::info!(topic = %self.topic, partition = %self.id, bytes, "old segments deleted");
-                self.progress.waiters.moved();
-            }
-            Err(error) => {
-                tracing::error!(topic = %self.topic, partition = %self.id, %error, "retention failed")
-            }
-        }
-    }
-
-    /// It's gone: whoever waits is told.
+    /// The replica has left this broker: it takes no role any more, and waiting producers and fetches are woken.
     pub(crate) fn close(&self) {
-        self.progress.waiters.fail(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        self.is_closed.store(true, Ordering::Release);
+        self.set_role(Role { leader: BrokerId::NONE, version: i32::MAX, ..self.role() });
+        self.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    }
+
+    /// Whether the replica has left this broker. The table may have a new one under the same name.
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
     }
 }
 

@@ -44,6 +44,8 @@ pub struct Wanted {
     pub offset: Offset,
     /// The epoch of the last record that the asker has; `NONE` if it doesn't say.
     pub last_epoch: LeaderEpoch,
+    /// Where the log of a follower starts.
+    pub log_start: Offset,
     /// How much at most, in bytes.
     pub max_bytes: usize,
     /// But one batch in any case.
@@ -85,7 +87,12 @@ impl Partition {
             // which counts for nothing must be repeated.
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        let asked = Asked { offset: wanted.offset, last_epoch: wanted.last_epoch };
+        let mut asked = Asked { offset: wanted.offset, last_epoch: wanted.last_epoch };
+        let is_follower = matches!(wanted.asker, Asker::Follower(..));
+        if !is_follower && asked.offset == self.log.log_start() {
+            // The last record that it read is deleted, perhaps with its epoch, and it has missed nothing.
+            asked.last_epoch = LeaderEpoch::NONE;
+        }
         let log_start = self.log.log_start();
         match divergence::judge(asked, self.log.as_ref()) {
             Verdict::Serve => {}
@@ -100,14 +107,15 @@ impl Partition {
             }
             Verdict::OutOfRange => return Err(ErrorCode::OFFSET_OUT_OF_RANGE),
         }
-        let upto = match wanted.asker {
-            Asker::Follower(broker, life) => {
-                let by = Fetched { broker, life, end: wanted.offset };
-                self.progress.change(|replication| replication.fetched(by, clock::moment()));
-                self.log.log_end()
-            }
-            Asker::Consumer | Asker::NearConsumer => self.high_watermark(),
-        };
+        if let Asker::Follower(broker, life) = wanted.asker {
+            let by = Fetched { broker, life, end: wanted.offset };
+            self.progress.change(|replication| {
+                replication.fetched(by, clock::moment());
+                replication.starts_at(by, wanted.log_start);
+            });
+        }
+        let high_watermark = self.high_watermark();
+        let upto = if is_follower { self.log.log_end() } else { high_watermark };
         let limit = (wanted.max_bytes, wanted.at_least_one);
         let slice = self.log.read(wanted.offset, upto, limit).map_err(|error| {
             if matches!(error, LogError::Corrupt { .. }) {
@@ -118,7 +126,7 @@ impl Partition {
         if !leads && slice.is_some() {
             metrics::counter!("loggos_broker_near_fetches").increment(1);
         }
-        Ok(Read { slice, high_watermark: self.high_watermark(), log_start, diverging: None })
+        Ok(Read { slice, high_watermark, log_start, diverging: None })
     }
 
     /// Checks that we are a replica that a consumer may read; whether we lead.

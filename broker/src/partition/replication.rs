@@ -31,7 +31,8 @@ pub struct Role {
 pub struct Policy {
     /// Whether appended counts as flushed.
     pub exposes_appended: bool,
-    /// How many replicas must be in sync for a producer that wants to hear of all of them.
+    /// How many replicas must be in sync for a producer that wants to hear of all of them. A partition with fewer
+    /// replicas than this needs all that it has.
     pub min_in_sync: usize,
 }
 
@@ -67,6 +68,8 @@ struct Follower {
     life: BrokerEpoch,
     /// It has flushed everything before.
     flushed: Offset,
+    /// It has deleted everything before.
+    start: Offset,
     /// When it last had all that there was.
     caught_up: Moment,
 }
@@ -151,16 +154,26 @@ impl Replication {
         self.role.isr.contains(&self.me)
     }
 
-    /// How many replicas are in sync.
-    pub fn in_sync_count(&self) -> usize {
-        self.role.isr.len()
+    /// The least log start of the replicas in sync, ours being `own`.
+    pub fn low_watermark(&self, own: Offset) -> Offset {
+        let others = self.role.isr.iter().filter(|broker| **broker != self.me);
+        others
+            .map(|broker| self.followers.get(broker).map_or(Offset::ZERO, |known| known.start))
+            .fold(own, Offset::min)
+    }
+
+    /// A follower that has just [`fetched`](Self::fetched) says where its log starts.
+    pub fn starts_at(&mut self, by: Fetched, start: Offset) {
+        if let Some(known) = self.followers.get_mut(&by.broker).filter(|known| known.life == by.life) {
+            known.start = known.start.max(start);
+        }
     }
 
     /// How far it has come, and whether it may say so.
     pub fn progress(&self) -> Progress {
         Progress {
             high_watermark: self.high_watermark,
-            enough: self.role.isr.len() >= self.policy.min_in_sync,
+            enough: self.role.isr.len() >= self.policy.min_in_sync.min(self.role.replicas.len()),
         }
     }
 
@@ -218,7 +231,8 @@ impl Replication {
         if !self.leads() || !self.role.replicas.contains(&by.broker) {
             return;
         }
-        let fresh = Follower { life: by.life, flushed: by.end, caught_up: self.led_since };
+        let fresh =
+            Follower { life: by.life, flushed: by.end, start: Offset::ZERO, caught_up: self.led_since };
         let known = self.followers.entry(by.broker).or_insert(fresh);
         if known.life > by.life {
             return;

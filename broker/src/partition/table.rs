@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use loggos_client::registry::NewState;
-use loggos_protocol::ids::{BrokerEpoch, BrokerId, PartitionId, TopicId, TopicName};
+use loggos_protocol::ids::{BrokerEpoch, BrokerId, PartitionId, Timestamp, TopicId, TopicName};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
@@ -23,6 +23,9 @@ use crate::metadata::{PartitionView, TopicView, View};
 
 /// Logs that are made with one write at most.
 const CREATED_AT_ONCE: usize = 1000;
+
+/// A timestamp further ahead than this is a mistake of its producer.
+const CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
 /// A partition whose log is wanted.
 type Wish = (TopicId, TopicName, PartitionId);
@@ -353,9 +356,19 @@ impl Table {
 
     /// Lets go what has had its time, in all partitions. Waits for the disk.
     pub fn expire(&self) {
+        let horizon = Timestamp::new(clock::now().raw().saturating_add(CLOCK_SKEW_MS));
+        let mut blocked = Vec::new();
         for partition in self.all() {
             partition.log().learn_times();
             partition.expire(clock::now());
+            blocked.extend(partition.log().retention_blocked_by(horizon).map(|time| (partition, time)));
+        }
+        if let Some((first, time)) = blocked.first() {
+            tracing::warn!(
+                topic = %first.topic(), partition = %first.id(), timestamp = time.raw(), partitions = blocked.len(),
+                "a timestamp in the future blocks retention by time: delete those records or set retention.bytes, and bound \
+                 message.timestamp.after.max.ms"
+            );
         }
     }
 }

@@ -81,6 +81,8 @@ pub struct Tell {
 /// A producer that waits.
 #[derive(Clone, Copy, Debug)]
 pub struct Waiting {
+    /// How many replicas the partition had when it was acknowledged.
+    pub replicas: usize,
     pub offset: i64,
     pub value: u64,
     pub epoch: LeaderEpoch,
@@ -103,7 +105,6 @@ pub struct Process {
     /// At which count of lives earlier ones were fenced off, and left the replicas in sync.
     pub fenced: Option<i32>,
     pub disowned: Option<i32>,
-    pub min_in_sync: usize,
     pub mutant: Option<Mutant>,
     views_believed: i32,
 }
@@ -132,7 +133,6 @@ impl Process {
             asking: None,
             fenced: None,
             disowned: None,
-            min_in_sync,
             mutant,
             views_believed: 1_000,
         }
@@ -181,13 +181,13 @@ impl Process {
             replicas: partition.replicas.clone(),
             version,
         };
-        let too_few = role.isr.len() < self.min_in_sync;
         if !self.replication.set_role(role, Moment::new(now)) {
             return;
         }
         if self.replication.leads() && self.epoch() > before {
             disk.begin_epoch(self.epoch());
         }
+        let too_few = !self.replication.progress().enough;
         if (led && !self.replication.leads()) || (too_few && !self.is(Mutant::IgnoresTheMinimumInSync)) {
             self.waiting.clear();
         }
@@ -206,16 +206,21 @@ impl Process {
         let (reached, waiting): (Vec<_>, Vec<_>) =
             self.waiting.iter().partition(|waiting| waiting.offset < progress.high_watermark.raw());
         self.waiting = waiting;
-        if leads && enough { reached } else { Vec::new() }
+        let replicas = self.replication.role().replicas.len();
+        reached
+            .into_iter()
+            .filter(|_| leads && enough)
+            .map(|waiting| Waiting { replicas, ..waiting })
+            .collect()
     }
 
     pub fn produce(&mut self, disk: &mut Disk, value: u64, now: i64) -> bool {
-        let enough = self.replication.in_sync_count() >= self.min_in_sync;
+        let enough = self.replication.progress().enough;
         if !self.leads(now) || !(enough || self.is(Mutant::IgnoresTheMinimumInSync)) {
             return false;
         }
         let epoch = self.epoch();
-        self.waiting.push(Waiting { offset: disk.end, value, epoch });
+        self.waiting.push(Waiting { offset: disk.end, value, epoch, replicas: 0 });
         disk.append(Record { epoch, value });
         self.replication.appended(Offset::new(disk.end), Moment::new(now));
         true

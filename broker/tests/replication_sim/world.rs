@@ -213,8 +213,7 @@ impl World {
             self.next();
         }
         self.ledger.healed(&self.scene());
-        let can_take = self.registry.now.partition.replicas.len() >= self.min_in_sync;
-        assert!(!can_take || self.done.acknowledged > before, "nothing is acknowledged in peace");
+        assert!(self.done.acknowledged > before, "nothing is acknowledged in peace");
         self.done
     }
 

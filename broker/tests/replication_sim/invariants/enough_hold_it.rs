@@ -1,5 +1,5 @@
-//! At its acknowledgement a record stands flushed on at least `min.insync.replicas` disks (Kafka's
-//! `min.insync.replicas`; NOT_ENOUGH_REPLICAS_AFTER_APPEND otherwise).
+//! At its acknowledgement a record stands flushed on at least `min.insync.replicas` disks, or on all replicas where
+//! there are fewer (NOT_ENOUGH_REPLICAS_AFTER_APPEND otherwise).
 
 use super::super::replica::Waiting;
 use super::Scene;
@@ -13,5 +13,6 @@ pub fn check(scene: &Scene<'_>, lost: usize, waiting: Waiting) {
     };
     let disks = scene.disks.values().chain(scene.shelf.iter().map(|(_, disk)| disk));
     let holders = disks.filter(holds).count() + lost;
-    assert!(holders >= scene.min_in_sync, "acknowledged with {holders} of {} copies", scene.min_in_sync);
+    let needed = scene.min_in_sync.min(waiting.replicas);
+    assert!(holders >= needed, "acknowledged with {holders} of {needed} copies");
 }

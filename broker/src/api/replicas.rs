@@ -1,0 +1,60 @@
+//! Finds the replica that a request names, or the error that sends the client to the right broker. Called by every handler
+//! that works on a partition.
+
+use std::sync::Arc;
+
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+
+use super::Context;
+use crate::partition::Partition;
+
+/// How a request names a topic.
+#[derive(Clone, Copy)]
+pub(super) enum Topic<'a> {
+    Name(&'a TopicName),
+    Id(TopicId),
+}
+
+/// Why this broker has no such replica.
+#[derive(Clone, Copy)]
+pub(super) struct Absent {
+    pub code: ErrorCode,
+    /// The partition's leader, if that is another live broker (KIP-951).
+    pub leader: Option<(BrokerId, LeaderEpoch)>,
+}
+
+impl From<Absent> for ErrorCode {
+    fn from(absent: Absent) -> Self {
+        absent.code
+    }
+}
+
+impl Context {
+    /// This broker's replica of a partition.
+    pub(super) fn replica(&self, topic: Topic<'_>, id: PartitionId) -> Result<Arc<Partition>, Absent> {
+        let found = match topic {
+            Topic::Name(name) => self.table.get(name, id),
+            Topic::Id(topic) => self.table.get_by_id(topic, id),
+        };
+        found.ok_or_else(|| self.absent(topic, id))
+    }
+
+    /// Clients take an unknown partition for final, and look again for one that is merely elsewhere.
+    pub(super) fn absent(&self, topic: Topic<'_>, id: PartitionId) -> Absent {
+        let view = self.metadata.view();
+        let known = match topic {
+            Topic::Name(name) => view.topics.get(name).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+            Topic::Id(topic) => view.topic_by_id(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_ID),
+        };
+        match known.and_then(|known| known.partitions.get(&id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)) {
+            Ok(partition) => {
+                let is_elsewhere =
+                    partition.leader != self.me && view.brokers.contains_key(&partition.leader);
+                let leader = is_elsewhere.then_some((partition.leader, partition.leader_epoch));
+                Absent { code: ErrorCode::NOT_LEADER_OR_FOLLOWER, leader }
+            }
+            Err(code) => Absent { code, leader: None },
+        }
+    }
+}

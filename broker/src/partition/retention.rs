@@ -1,0 +1,51 @@
+//! Moves a partition's log start: by retention, or on request. Called by `table` and by the handler of DeleteRecords.
+
+use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
+use loggos_protocol::kafka::ErrorCode;
+
+use super::{Partition, code_of};
+
+impl Partition {
+    /// Gives up the records before `offset`, or before the high watermark if that is -1. Waits for the disk.
+    ///
+    /// # Errors
+    /// Kafka's code of what is wrong.
+    pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
+        self.check_leader(LeaderEpoch::NONE)?;
+        if self.config().is_only_compacted {
+            return Err(ErrorCode::POLICY_VIOLATION);
+        }
+        let high_watermark = self.high_watermark();
+        let offset = if offset == Offset::new(-1) { high_watermark } else { offset };
+        if offset > high_watermark || offset < Offset::ZERO {
+            return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
+        }
+        let start = self.log.delete_records_before(offset).map_err(|error| code_of(&error))?;
+        self.progress.waiters.moved();
+        Ok(start)
+    }
+
+    /// Lets go what has had its time. Waits for the disk.
+    pub fn expire(&self, now: Timestamp) {
+        match self.log.expire(self.high_watermark(), now) {
+            Ok(0) => {}
+            Ok(bytes) => {
+                tracing::info!(topic = %self.topic, partition = %self.id, bytes, "old segments deleted");
+                self.progress.waiters.moved();
+            }
+            Err(error) => {
+                tracing::error!(topic = %self.topic, partition = %self.id, %error, "retention failed")
+            }
+        }
+    }
+
+    /// The least log start of the replicas in sync.
+    ///
+    /// # Errors
+    /// `NOT_LEADER_OR_FOLLOWER`: only the leader knows it.
+    pub fn low_watermark(&self) -> Result<Offset, ErrorCode> {
+        self.check_leader(LeaderEpoch::NONE)?;
+        let own = self.log.log_start();
+        Ok(self.progress.replication.lock().low_watermark(own))
+    }
+}
