@@ -245,7 +245,13 @@ pub struct CellOptions {
     #[serde(default)]
     pub reconfig_enabled: bool,
 
-    /// The shortest session that a client can ask for, in milliseconds
+    /// Refuse writes beyond a hard quota, as ZooKeeper's enforceQuota; without it they are only logged
+    #[arg(long, env = "LOGGOS_ENFORCE_QUOTA", value_parser = FalseyValueParser::new())]
+    #[serde(default)]
+    pub enforce_quota: bool,
+
+    /// The shortest session that a client can ask for, in milliseconds. Left at its default it holds for Loggos' own
+    /// clients, and others get 4000 at least, as from a ZooKeeper
     #[arg(long, env = "LOGGOS_SESSION_MIN_MS", value_name = "MS", default_value_t = 500)]
     pub session_min_ms: u32,
 

@@ -57,6 +57,10 @@ const MEANINGS: &[(&str, &str)] = &[
         "loggos_request_seconds",
         "From a request's arrival to its answer; fetches, which wait for records, aren't in it",
     ),
+    (
+        "loggos_requests_refused_total",
+        "Requests that a limit or a setting refused, by error code; the log names the clients",
+    ),
     ("loggos_requests_total", "Requests of Kafka clients and other brokers that were answered"),
     ("loggos_response_bytes_total", "Bytes of answers to Kafka clients and other brokers"),
     ("process_cpu_seconds_total", "Time that processors worked for this process"),

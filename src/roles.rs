@@ -351,6 +351,7 @@ fn coordinator_options(data_dir: &Path, cell: &CellOptions) -> Result<Coordinato
         replace_after: Duration::from_millis(cell.replace_after_ms),
         read_only: cell.read_only_mode,
         reconfig: cell.reconfig_enabled,
+        enforce_quota: cell.enforce_quota,
         session_min: Duration::from_millis(cell.session_min_ms.into()),
         session_max: Duration::from_millis(cell.session_max_ms.into()),
         connections_per_address: cell.connections_per_address,

@@ -68,6 +68,7 @@ const PURE: &[&str] = &[
     "broker/src/partition/refusals.rs",
     "broker/src/group/state.rs",
     "broker/src/group/member.rs",
+    "broker/src/group/delays.rs",
     "broker/src/group/runner.rs",
     "client/src/producer/accumulator.rs",
     "client/src/consumer/assignment.rs",

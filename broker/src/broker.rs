@@ -85,6 +85,7 @@ async fn start(options: BrokerOptions) -> Result<BrokerHandle, BrokerError> {
     let failed = |source| BrokerError::Listen { address: options.listen, source };
     let listener = Listener::bind(options.listen).map_err(failed)?;
     let address = listener.address().map_err(failed)?;
+    let configs = configs.at(address, &options.coordinator, options.session_timeout);
     // The disk and the ensemble are waited for side by side.
     let opening = open_logs(options.data_dir.clone(), log_options(&configs));
     let connecting = connect(&options);
@@ -121,6 +122,7 @@ async fn start(options: BrokerOptions) -> Result<BrokerHandle, BrokerError> {
     let context = Arc::new(Context {
         me: id,
         metadata: metadata.clone(),
+        registry: registry.clone(),
         admin: admin.clone(),
         table: Arc::clone(&table),
         groups,

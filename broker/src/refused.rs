@@ -1,11 +1,12 @@
 //! What clients are refused for stands in the log at the default level: one line with the client, the reason and what
 //! would help. Who comes again and again is told of once a minute, with the number of times that were left out.
-//! Called by `server`.
+//! Called by `server` and the api.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use loggos_protocol::kafka::ErrorCode;
 use parking_lot::Mutex;
 
 /// One line for each kind and address in so long.
@@ -34,11 +35,13 @@ pub enum Kind {
     Request,
     /// There are as many as may be.
     Limit,
+    /// Its request was answered with this error code; the connection stays.
+    Answer(i16),
 }
 
 impl Kind {
     /// As metrics have it.
-    const fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::Tls => "tls",
             Self::Sasl => "sasl",
@@ -47,6 +50,7 @@ impl Kind {
             Self::Version => "version",
             Self::Request => "request",
             Self::Limit => "limit",
+            Self::Answer(code) => ErrorCode::new(code).name().unwrap_or("unknown"),
         }
     }
 }
@@ -67,13 +71,30 @@ impl Reason {
     }
 }
 
+/// Bounds the lines that clients can cause in the log.
+#[derive(Debug, Default)]
+pub struct LineBudget {
+    /// Since when lines are counted.
+    began: Option<Instant>,
+    spent: usize,
+}
+
+impl LineBudget {
+    /// Counts a line, if one more may be written now.
+    pub fn take(&mut self, now: Instant) -> bool {
+        if self.began.is_none_or(|began| now.saturating_duration_since(began) >= QUIET) {
+            *self = Self { began: Some(now), spent: 0 };
+        }
+        self.spent += 1;
+        self.spent <= LINES_MAX
+    }
+}
+
 /// What was said, and what wasn't.
 #[derive(Debug, Default)]
 struct Book {
     told: BTreeMap<(Kind, IpAddr), Told>,
-    /// Since when `lines` are counted.
-    began: Option<Instant>,
-    lines: usize,
+    lines: LineBudget,
     /// Of addresses for which there was no room.
     others: u64,
 }
@@ -90,23 +111,15 @@ type LeftOut = (Option<(Kind, IpAddr)>, u64);
 impl Book {
     /// How many like it were left out before, if it is to be said now.
     fn note(&mut self, now: Instant, kind: Kind, from: IpAddr) -> Option<u64> {
-        let is_over = |since: Instant| now.saturating_duration_since(since) >= QUIET;
-        if self.began.is_none_or(is_over) {
-            (self.began, self.lines) = (Some(now), 0);
-        }
-        let known = self.told.get_mut(&(kind, from));
-        if let Some(known) = known
-            && !(is_over(known.at) && self.lines < LINES_MAX)
-        {
-            known.left_out += 1;
-            return None;
-        }
-        let is_known = self.told.contains_key(&(kind, from));
-        if self.lines >= LINES_MAX || (!is_known && self.told.len() >= ADDRESSES_MAX) {
+        if let Some(known) = self.told.get_mut(&(kind, from)) {
+            if now.saturating_duration_since(known.at) < QUIET || !self.lines.take(now) {
+                known.left_out += 1;
+                return None;
+            }
+        } else if self.told.len() >= ADDRESSES_MAX || !self.lines.take(now) {
             self.others += 1;
             return None;
         }
-        self.lines += 1;
         let before = self.told.insert((kind, from), Told { at: now, left_out: 0 });
         Some(before.map_or(0, |before| before.left_out))
     }
@@ -130,11 +143,16 @@ impl Book {
     }
 }
 
-static BOOK: Mutex<Book> = Mutex::new(Book { told: BTreeMap::new(), began: None, lines: 0, others: 0 });
+static BOOK: Mutex<Book> =
+    Mutex::new(Book { told: BTreeMap::new(), lines: LineBudget { began: None, spent: 0 }, others: 0 });
 
 /// Says why a client is refused, unless that was said a moment ago. `name` is what it calls itself.
 pub fn tell(client: SocketAddr, name: Option<&str>, reason: &Reason) {
-    metrics::counter!("loggos_connections_refused_total", "reason" => reason.kind.name()).increment(1);
+    let family = match reason.kind {
+        Kind::Answer(_) => "loggos_requests_refused_total",
+        _ => "loggos_connections_refused_total",
+    };
+    metrics::counter!(family, "reason" => reason.kind.name()).increment(1);
     let Some(left_out) = BOOK.lock().note(Instant::now(), reason.kind, client.ip()) else { return };
     let name = name.map(|name| name.chars().take(NAME_MAX).collect::<String>());
     let client_id = name.as_ref().map(tracing::field::debug);

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use loggos_protocol::batch::{Attributes, Batch};
-use loggos_protocol::ids::{ProducerEpoch, ProducerId, Sequence};
+use loggos_protocol::ids::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{
     BrokerId, FetchRequest, ProduceRequest, TransactionalId, fetch_request, produce_request,
@@ -136,4 +136,32 @@ fn what_is_not_served_is_refused_and_offsets_outside_are_told() {
     }
     assert_eq!(fetch(0, -1), ErrorCode::NONE);
     assert_eq!(fetch(0, 99), ErrorCode::NOT_LEADER_OR_FOLLOWER, "no replica of it, as far as is known here");
+}
+
+#[test]
+fn the_log_names_a_refused_producer_once_with_the_remedy() {
+    let server = Server::start(&["--broker-id", "1", "--set", "log.retention.check.interval.ms=1000"]);
+    let mut client = Client::connect(&server);
+    let far_ahead = |ms: i64| {
+        let time = Timestamp::new(i64::MAX / 2 + ms);
+        changed(|batch| (batch.header.base_timestamp, batch.header.max_timestamp) = (time, time))
+    };
+    client.create("small", &[1], &[("max.message.bytes", "10")]);
+    for _ in 0..20 {
+        assert_eq!(client.produce("small", batch().to_bytes()), ErrorCode::MESSAGE_TOO_LARGE);
+    }
+    client.create("strict", &[1], &[]);
+    assert_eq!(client.produce("strict", far_ahead(0)), ErrorCode::INVALID_TIMESTAMP);
+    server.logs(&["INVALID_TIMESTAMP", "strict-0", "milliseconds"]);
+    server.logs(&["MESSAGE_TOO_LARGE", "small-0", "max.message.bytes", "client=127.0.0.1", "client_id"]);
+    assert_eq!(server.said().matches("MESSAGE_TOO_LARGE").count(), 1);
+    client.create(
+        "lax",
+        &[1],
+        &[("message.timestamp.after.max.ms", &i64::MAX.to_string()), ("segment.ms", "1")],
+    );
+    for ms in [0, 5] {
+        eventually("it is taken", || client.produce("lax", far_ahead(ms)).is_none());
+    }
+    server.logs(&["blocks retention", "topic=lax"]);
 }

@@ -2,7 +2,7 @@
 
 use loggos_protocol::kafka::messages::*;
 
-use crate::process::{Server, eventually, loggos_ok};
+use crate::process::{STEADY, Server, eventually, loggos_ok};
 use crate::wire::{Client, name, text};
 
 fn group(id: &str) -> GroupId {
@@ -101,6 +101,8 @@ fn classic_groups_refuse_with_kafka_s_codes() {
     assert_eq!(code(&join("g2", "", "range").with_session_timeout_ms(5)), 26, "too short a session");
     assert_eq!(code(&join("g2", "", "range").with_protocols(Vec::new())), 23, "no protocol");
     assert_eq!(code(&join("g", "", "another")), 23, "no protocol in common");
+    server.logs(&["GROUP_MAX_SIZE_REACHED", "group.max.size"]);
+    server.logs(&["INVALID_SESSION_TIMEOUT", "\"g2\"", "5ms", "group.min.session.timeout.ms"]);
     let who = (id.as_str(), generation);
     assert_eq!(commit(&mut client, "g", who, "", "there"), 0);
     assert_eq!(
@@ -179,4 +181,31 @@ fn consumer_groups_refuse_with_kafka_s_codes() {
     eventually("it is there again", || commit(&mut client, "c", ("me", epoch), "", "there") != 3);
     assert_eq!(client.call(1, &beat("me", -1)).member_epoch, -1, "it leaves");
     assert_eq!(commit(&mut client, "c", ("", -1), "", "there"), 0, "nobody is in it");
+}
+
+#[test]
+fn the_log_names_the_member_that_a_rebalance_waits_for() {
+    let server = Server::start(&STEADY);
+    let (idle, _) = member(&mut Client::connect(&server), "g");
+    member(&mut Client::connect(&server), "g");
+    server.logs(&["waits for", &idle, "max.poll.interval.ms"]);
+    server.logs(&["goes on without", &idle, "no heartbeat"]);
+}
+
+#[test]
+fn a_commit_that_crosses_a_heartbeat_counts_for_the_partitions_held_since() {
+    let server = Server::start(&STEADY);
+    for topic in ["there", "later"] {
+        loggos_ok(&["topic", "create", topic, "--bootstrap", &server.bootstrap()]);
+    }
+    let mut client = Client::connect(&server);
+    assert_eq!(client.call(1, &beat("me", 0)).member_epoch, 1);
+    let both = beat("me", 1).with_subscribed_topic_names(Some(vec![name("there"), name("later")]));
+    assert_eq!(client.call(1, &both).member_epoch, 2);
+    let mut request = commit_of("c", ("me", 1), (7, ""), "there");
+    request.topics.extend(commit_of("c", ("me", 1), (9, ""), "later").topics);
+    let answer = client.call(9, &request);
+    assert_eq!((code(&answer), answer.topics[1].partitions[0].error_code), (0, 113));
+    assert_eq!(committed(&mut client, "c"), 7);
+    assert_eq!(commit(&mut client, "c", ("me", 3), "", "there"), 113, "an epoch that is still to come");
 }

@@ -372,6 +372,28 @@ fn old_offsets_expire_and_what_groups_hold_is_bounded() {
     assert_eq!(client.heartbeat("old").error_code, 25, "nobody is in it");
     eventually("it is gone", || tree.get("/consumers/old").is_none());
     assert_eq!(tree.children("/consumers"), vec!["large", "small"]);
+    server.logs(&["INVALID_COMMIT_OFFSET_SIZE", "large", "loggos.group.offsets.max"]);
+}
+
+#[test]
+fn a_living_group_loses_the_old_offsets_of_topics_that_it_no_longer_reads() {
+    let server = Server::start(&["--set", "offsets.retention.check.interval.ms=100"]);
+    let tree = Tree::connect(&server.addresses().coordinator.expect("built in").to_string());
+    for topic in ["shared", "dropped"] {
+        loggos_ok(&["topic", "create", topic, "--partitions", "1", "--bootstrap", &server.bootstrap()]);
+    }
+    tree.put("/consumers/g", r#"{"version":1,"run_by":"broker","generation":4}"#);
+    let old = r#"{"offset":0,"leader_epoch":-1,"timestamp":1500000000000}"#;
+    for (path, data) in [("", ""), ("/shared", ""), ("/shared/0", old), ("/dropped", ""), ("/dropped/0", old)]
+    {
+        tree.put(&format!("/consumers/g/offsets{path}"), data);
+    }
+    let member = consumer(&server.bootstrap(), "g");
+    eventually("the offset is gone", || {
+        member.poll(Duration::from_millis(20));
+        tree.get("/consumers/g/offsets/dropped/0").is_none()
+    });
+    assert!(tree.get("/consumers/g/offsets/shared/0").is_some());
 }
 
 #[test]

@@ -152,6 +152,8 @@ fn apache_kafka_tools_administer_our_brokers() {
     }
     let dirs = tools.run(LOG_DIRS, &["--describe", "--topic-list", "tools"]);
     assert!(dirs.contains(r#""partition":"tools-0""#), "{dirs}");
+    let quorum = tools.run("org.apache.kafka.tools.MetadataQuorumCommand", &["describe", "--status"]);
+    assert!(quorum.contains("LeaderId") && quorum.contains("COORDINATOR://127.0.0.1"), "{quorum}");
     tools.run(TOPICS, &["--alter", "--topic", "tools", "--partitions", "5"]);
     storm.wait_for(RECORDS_BETWEEN);
     check(&plan, &storm.end());

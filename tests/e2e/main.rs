@@ -23,6 +23,7 @@ mod configs;
 mod coordinator_away;
 mod crowd;
 mod cuts;
+mod descriptions;
 mod descriptors;
 mod disk_full;
 mod distance;

@@ -1,10 +1,11 @@
 //! Every API key that is advertised is called in each of its versions, as decision D13 asks: an answer comes, it
 //! decodes in that version, and says what it should.
 
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
 use crate::process::{Server, loggos_ok};
-use crate::wire::{Client, batch, name, text};
+use crate::wire::{Client, batch, describe_quorum, name, text};
 
 fn topic_id(client: &mut Client, topic: &str) -> [u8; 16] {
     let asked = metadata_request::MetadataRequestTopic::default().with_name(Some(name(topic)));
@@ -110,7 +111,7 @@ fn topics(client: &mut Client) {
         |version| MetadataRequest::default().with_topics(if version == 0 { Some(vec![]) } else { None }),
         |version, answer| {
             assert_eq!(answer.brokers.len(), 1, "Metadata {version}");
-            assert_eq!(answer.topics.len(), usize::from(version > 0), "Metadata {version}");
+            assert_eq!(answer.topics.len(), 1, "Metadata {version}");
         },
     );
     client.sweep::<CreateTopicsRequest>(
@@ -472,6 +473,51 @@ fn moves(client: &mut Client) {
     );
 }
 
+fn tools(client: &mut Client, server: &Server) {
+    client.sweep::<DescribeQuorumRequest>(
+        |_| describe_quorum(),
+        |version, answer| {
+            let quorum = &answer.topics[0].partitions[0];
+            assert_eq!((quorum.error_code, quorum.current_voters.len()), (0, 1), "DescribeQuorum {version}");
+            assert_eq!(quorum.leader_id, quorum.current_voters[0].replica_id);
+            assert!(quorum.high_watermark > 0 && quorum.leader_epoch > 0, "{quorum:?}");
+        },
+    );
+    client.sweep::<ListConfigResourcesRequest>(
+        |_| ListConfigResourcesRequest::default(),
+        |version, answer| {
+            let has_topic =
+                answer.config_resources.iter().any(|found| found.resource_name.as_str() == "swept");
+            assert_eq!((answer.error_code, has_topic), (0, version > 0), "ListConfigResources {version}");
+        },
+    );
+    client.sweep::<DescribeTopicPartitionsRequest>(
+        |_| DescribeTopicPartitionsRequest::default(),
+        |_, answer| assert!(answer.topics.iter().any(|topic| topic.name == Some(name("swept")))),
+    );
+    let to = |folder: &str| {
+        let topic = alter_replica_log_dirs_request::AlterReplicaLogDirTopic::default()
+            .with_name(name("swept"))
+            .with_partitions(vec![0]);
+        let path = server.data_dir().join(folder).display().to_string();
+        alter_replica_log_dirs_request::AlterReplicaLogDir::default()
+            .with_path(text(&path))
+            .with_topics(vec![topic])
+    };
+    client.sweep::<AlterReplicaLogDirsRequest>(
+        |_| AlterReplicaLogDirsRequest::default().with_dirs(vec![to("broker"), to("other")]),
+        |version, answer| {
+            let codes: Vec<_> =
+                answer.results.iter().map(|topic| ErrorCode::new(topic.partitions[0].error_code)).collect();
+            assert_eq!(
+                codes,
+                [ErrorCode::NONE, ErrorCode::LOG_DIR_NOT_FOUND],
+                "AlterReplicaLogDirs {version}"
+            );
+        },
+    );
+}
+
 #[test]
 fn every_advertised_version_is_answered() {
     let server = Server::start(&[]);
@@ -490,6 +536,7 @@ fn every_advertised_version_is_answered() {
     configs(&mut client);
     cluster(&mut client);
     moves(&mut client);
+    tools(&mut client, &server);
     let advertised: std::collections::BTreeSet<i16> =
         advertised.api_keys.iter().map(|key| key.api_key).collect();
     assert_eq!(advertised, client.called, "what is advertised is what is called here");

@@ -165,3 +165,11 @@ pub fn batch() -> Batch {
     builder.push(&RecordView { key: None, value: Some(b"value"), headers: &[], timestamp });
     builder.build()
 }
+
+/// The request of `kafka-metadata-quorum.sh`.
+pub fn describe_quorum() -> messages::DescribeQuorumRequest {
+    let topic = messages::describe_quorum_request::TopicData::default()
+        .with_topic_name(name("__cluster_metadata"))
+        .with_partitions(vec![Default::default()]);
+    messages::DescribeQuorumRequest::default().with_topics(vec![topic])
+}

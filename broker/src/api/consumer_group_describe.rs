@@ -9,7 +9,7 @@ use loggos_protocol::kafka::messages::consumer_group_describe_response::{
 };
 use loggos_protocol::kafka::messages::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
 
-use super::{Context, names};
+use super::{Context, names, operations};
 use crate::group::assignor::{Held, Topics};
 use crate::group::consumer_member::ConsumerMember;
 use crate::group::consumer_state::ConsumerState;
@@ -23,9 +23,10 @@ pub(super) async fn handle(
     version: i16,
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
+    let authorized = operations::if_asked(request.include_authorized_operations, operations::GROUP);
     let mut groups = Vec::with_capacity(request.group_ids.len());
     for id in request.group_ids {
-        let answer = DescribedGroup::default().with_authorized_operations(i32::MIN);
+        let answer = DescribedGroup::default().with_authorized_operations(authorized);
         let found = context.groups.describe(&GroupId::new(id.0.as_str())).await;
         let described = match found {
             Ok(found) => match found.machine {

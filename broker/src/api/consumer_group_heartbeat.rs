@@ -9,7 +9,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
 use loggos_protocol::kafka::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 
-use super::{Context, names};
+use super::{Context, Origin, names};
 use crate::group::assignor::Held;
 use crate::group::consumer_beat::{Beat, Beaten, Refusal};
 use crate::group::consumer_member::{AWAY, JOINING};
@@ -22,17 +22,20 @@ const OWN_IDS: i16 = 1;
 pub(super) async fn handle(
     context: Arc<Context>,
     version: i16,
-    client: (String, String),
+    origin: Origin,
     request: ConsumerGroupHeartbeatRequest,
 ) -> ConsumerGroupHeartbeatResponse {
     let group = GroupId::new(request.group_id.0.as_str());
     if let Err(message) = check(&request, version) {
         return refused((ErrorCode::INVALID_REQUEST, message.to_owned()));
     }
-    let beat = beat(request, client);
+    let beat = beat(request, origin.id_and_host());
     match context.groups.ask(&group, |waiting| Event::Beat(beat, waiting)).await {
         Ok(Reply::Beaten(Ok(beaten))) => answer(beaten),
-        Ok(Reply::Beaten(Err(refusal))) => refused(refusal),
+        Ok(Reply::Beaten(Err((code, message)))) => {
+            origin.answered(code, format_args!("a member of group {:?} ({message})", group.as_str()));
+            refused((code, message))
+        }
         Ok(_) => refused((ErrorCode::UNKNOWN_SERVER_ERROR, "The group answered something else.".to_owned())),
         Err(code) => refused((code, sentence(code))),
     }

@@ -5,7 +5,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_cluster_response::DescribeClusterBroker;
 use loggos_protocol::kafka::messages::{DescribeClusterRequest, DescribeClusterResponse};
 
-use super::{Context, Reached, names};
+use super::{Context, Reached, names, operations};
 
 /// The endpoints of brokers; those of controllers (2) are none of a client's business here.
 const BROKERS: i8 = 1;
@@ -20,7 +20,10 @@ pub(super) fn handle(
         .with_endpoint_type(request.endpoint_type)
         .with_cluster_id(names::text(&view.cluster_id))
         .with_controller_id(names::broker(view.controller.unwrap_or(BrokerId::NONE)))
-        .with_cluster_authorized_operations(i32::MIN);
+        .with_cluster_authorized_operations(operations::if_asked(
+            request.include_cluster_authorized_operations,
+            operations::CLUSTER,
+        ));
     if request.endpoint_type != BROKERS {
         return answer
             .with_error_code(ErrorCode::UNSUPPORTED_ENDPOINT_TYPE.raw())

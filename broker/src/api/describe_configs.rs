@@ -8,7 +8,7 @@ use loggos_protocol::kafka::messages::describe_configs_response::{
 };
 use loggos_protocol::kafka::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
-use super::{Context, names, no_topic};
+use super::{Context, Reached, names, no_topic};
 use crate::config::{
     BROKER_KEYS, BrokerConfigs, Candidate, Configs, KEPT_KEYS, Key, LISTENER, PLACE_KEYS, Set, Source,
     TOPIC_KEYS, TopicConfig, broker_key,
@@ -32,12 +32,16 @@ const GROUP_CONFIGS: [(&str, &str); 2] = [
     ("consumer.session.timeout.ms", "group.consumer.session.timeout.ms"),
 ];
 
-pub(super) fn handle(context: &Context, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
+pub(super) fn handle(
+    context: &Context,
+    client: Reached,
+    request: DescribeConfigsRequest,
+) -> DescribeConfigsResponse {
     let results = request.resources.iter().map(|resource| {
         let answer = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
-        match describe(context, resource) {
+        match describe(context, client, resource) {
             Ok(told) => {
                 let wanted = |told: &Told| match &resource.configuration_keys {
                     Some(names) if !names.is_empty() => names.iter().any(|name| name.as_str() == told.name),
@@ -63,7 +67,11 @@ struct Told {
     synonyms: Vec<Candidate>,
 }
 
-fn describe(context: &Context, resource: &DescribeConfigsResource) -> Result<Vec<Told>, AdminError> {
+fn describe(
+    context: &Context,
+    client: Reached,
+    resource: &DescribeConfigsResource,
+) -> Result<Vec<Told>, AdminError> {
     let name = resource.resource_name.as_str();
     let brokers = context.table.configs();
     let refused = |message: String| Err(AdminError::new(ErrorCode::INVALID_REQUEST, message));
@@ -88,7 +96,7 @@ fn describe(context: &Context, resource: &DescribeConfigsResource) -> Result<Vec
         )),
         BROKER => {
             let mut brokers = BrokerConfigs::clone(&brokers);
-            brokers.start.extend(place(context));
+            brokers.start.extend(place(context, client));
             let told = |key| Told::of_broker(key, brokers.broker(key));
             let known = PLACE_KEYS.iter().chain(KEPT_KEYS).map(told).filter(|told| !told.synonyms.is_empty());
             Ok(BROKER_KEYS.iter().map(told).chain(known).collect())
@@ -134,21 +142,19 @@ fn of_topic(own: &Configs, brokers: &BrokerConfigs) -> Vec<Told> {
 }
 
 /// Who and where this broker is.
-fn place(context: &Context) -> Configs {
+fn place(context: &Context, client: Reached) -> Configs {
     let view = context.metadata.view();
     let mut place = Configs::new();
     let mut say = |name: &str, value: String| place.insert(name.to_owned(), value);
     say("broker.id", context.me.to_string());
     say("node.id", context.me.to_string());
-    say("log.dirs", context.table.dir().path().display().to_string());
+    say("log.dirs", context.log_dir().display().to_string());
     say("inter.broker.listener.name", LISTENER.to_owned());
     say("listener.security.protocol.map", format!("{LISTENER}:{LISTENER}"));
     if let Some(me) = view.brokers.get(&context.me) {
-        // Where each client is told another address there is none to tell.
-        if !context.tells_reached {
-            let host = if me.host.contains(':') { format!("[{}]", me.host) } else { me.host.clone() };
-            say("advertised.listeners", format!("{LISTENER}://{host}:{}", me.port));
-        }
+        let told = context.tell(client, context.me, me);
+        let host = if told.host.contains(':') { format!("[{}]", told.host) } else { told.host.to_string() };
+        say("advertised.listeners", format!("{LISTENER}://{host}:{}", told.port));
         if let Some(rack) = &me.rack {
             say("broker.rack", rack.clone());
         }

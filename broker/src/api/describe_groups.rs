@@ -8,7 +8,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use loggos_protocol::kafka::messages::{DescribeGroupsRequest, DescribeGroupsResponse};
 
-use super::{Context, names};
+use super::{Context, names, operations};
 use crate::group::machine::Machine;
 use crate::group::state::{Phase, State};
 
@@ -22,9 +22,10 @@ pub(super) async fn handle(
     version: i16,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
+    let authorized = operations::if_asked(request.include_authorized_operations, operations::GROUP);
     let mut groups = Vec::with_capacity(request.groups.len());
     for id in request.groups {
-        let answer = DescribedGroup::default().with_authorized_operations(i32::MIN);
+        let answer = DescribedGroup::default().with_authorized_operations(authorized);
         let described = match context.groups.describe(&GroupId::new(id.0.as_str())).await {
             Ok(found) => match found.machine {
                 Machine::Classic(state) if found.exists => describe(answer, &state, version),

@@ -40,7 +40,7 @@ pub(super) fn handle(context: &Context, request: DescribeLogDirsRequest) -> Desc
     });
     let result = DescribeLogDirsResult::default()
         .with_error_code(code.raw())
-        .with_log_dir(names::text(&dir.path().display().to_string()))
+        .with_log_dir(names::text(&context.log_dir().display().to_string()))
         .with_topics(topics.collect())
         .with_total_bytes(total)
         .with_usable_bytes(usable);

@@ -5,6 +5,7 @@
 //! moved, not what there is. Called by `fetch`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -192,23 +193,22 @@ impl Session {
 }
 
 /// A connection's sessions, and who is at its other end.
-#[derive(Default)]
 pub struct Sessions {
     open: Mutex<Vec<Arc<Mutex<Session>>>>,
-    peer: String,
+    peer: SocketAddr,
     reached: Reached,
     gone: watch::Sender<bool>,
 }
 
 impl Sessions {
     /// No sessions yet of a client at this address, that reached us by that one of ours.
-    pub fn of(peer: std::net::IpAddr, reached: Reached) -> Self {
-        Self { peer: format!("/{peer}"), reached, ..Self::default() }
+    pub fn of(peer: SocketAddr, reached: Reached) -> Self {
+        Self { open: Mutex::default(), peer, reached, gone: watch::Sender::default() }
     }
 
-    /// Where the client is, as Kafka shows it: `/127.0.0.1`.
-    pub(super) fn peer(&self) -> &str {
-        &self.peer
+    /// Where the client is.
+    pub(super) const fn peer(&self) -> SocketAddr {
+        self.peer
     }
 
     /// By which of our addresses it reached us.
@@ -286,6 +286,7 @@ mod tests {
             max_bytes: 1,
             believed: LeaderEpoch::NONE,
             last_fetched: LeaderEpoch::NONE,
+            log_start: Offset::ZERO,
         };
         let (mut session, began) = (Session::new(1), Instant::now());
         session.set(wanted, None);

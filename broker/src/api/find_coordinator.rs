@@ -6,7 +6,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::find_coordinator_response::Coordinator;
 use loggos_protocol::kafka::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 
-use super::{Context, Reached, names};
+use super::{Context, Origin, Reached, names};
 use crate::group::runner::runner;
 
 /// The first version that asks for many at once.
@@ -16,10 +16,18 @@ const GROUP: i8 = 0;
 
 pub(super) fn handle(
     context: &Context,
-    client: Reached,
+    (client, origin): (Reached, &Origin),
     version: i16,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
+    if request.key_type != GROUP {
+        let remedy = "neither is served; leave transactional.id unset, and use a consumer group";
+        origin.refused(
+            ErrorCode::INVALID_REQUEST,
+            "the coordinator of a transaction or a share group",
+            remedy,
+        );
+    }
     if version >= MANY {
         let found =
             request.coordinator_keys.iter().map(|key| find(context, client, key.as_str(), request.key_type));

@@ -6,10 +6,14 @@ use loggos_protocol::ids::{Generation, GroupId, MemberId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{HeartbeatRequest, HeartbeatResponse};
 
-use super::Context;
+use super::{Context, Origin};
 use crate::group::state::{Caller, Event, Reply};
 
-pub(super) async fn handle(context: Arc<Context>, request: HeartbeatRequest) -> HeartbeatResponse {
+pub(super) async fn handle(
+    context: Arc<Context>,
+    origin: Origin,
+    request: HeartbeatRequest,
+) -> HeartbeatResponse {
     let group = GroupId::new(request.group_id.0.as_str());
     let caller = Caller {
         member: MemberId::new(request.member_id.as_str()),
@@ -20,5 +24,6 @@ pub(super) async fn handle(context: Arc<Context>, request: HeartbeatRequest) -> 
         Ok(Reply::Heard(code)) | Err(code) => code,
         Ok(_) => ErrorCode::UNKNOWN_SERVER_ERROR,
     };
+    origin.answered(code, format_args!("a member of group {:?}", group.as_str()));
     HeartbeatResponse::default().with_error_code(code.raw())
 }

@@ -8,7 +8,7 @@ use loggos_protocol::kafka::messages::join_group_response::JoinGroupResponseMemb
 use loggos_protocol::kafka::messages::{JoinGroupRequest, JoinGroupResponse};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
-use super::{Context, names};
+use super::{Context, Origin, names};
 use crate::group::member::{Introduction, Protocol};
 use crate::group::state::{Event, Join, Joined, Reply};
 use crate::group::table::Groups;
@@ -25,9 +25,10 @@ const SKIPS: i16 = 9;
 pub(super) async fn handle(
     context: Arc<Context>,
     version: i16,
-    (client_id, client_host): (String, String),
+    origin: Origin,
     request: JoinGroupRequest,
 ) -> JoinGroupResponse {
+    let (client_id, client_host) = origin.id_and_host();
     let group = GroupId::new(request.group_id.0.as_str());
     let member = Some(request.member_id.as_str()).filter(|id| !id.is_empty()).map(MemberId::new);
     let session_timeout = millis(request.session_timeout_ms);
@@ -54,12 +55,19 @@ pub(super) async fn handle(
         must_return: version >= MUST_RETURN,
         may_skip_assignment: version >= SKIPS,
     };
-    match context.groups.ask(&group, |waiting| Event::Join(join, waiting)).await {
+    let response = match context.groups.ask(&group, |waiting| Event::Join(join, waiting)).await {
         Ok(Reply::Joined(joined)) => answer(joined, version),
         Ok(Reply::NotJoined(code, id)) => refused(code, id.or(member), version),
         Ok(_) => refused(ErrorCode::UNKNOWN_SERVER_ERROR, member, version),
         Err(code) => refused(code, member, version),
-    }
+    };
+    let offered: Vec<&str> = request.protocols.iter().map(|offered| offered.name.as_str()).collect();
+    let (group, kind) = (group.as_str(), request.protocol_type.as_str());
+    origin.answered(
+        ErrorCode::new(response.error_code),
+        format_args!("a member of group {group:?} ({kind}, strategies {offered:?}, session timeout {session_timeout:?})"),
+    );
+    response
 }
 
 fn millis(millis: i32) -> Duration {

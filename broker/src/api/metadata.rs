@@ -3,31 +3,31 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::ids::{BrokerId, TopicId, TopicName};
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use loggos_protocol::kafka::messages::{MetadataRequest, MetadataResponse};
 
-use super::{Context, Reached, names};
+use super::{Context, Origin, Reached, names, operations};
 use crate::config::Configs;
 use crate::controller::{Placement, Wish};
-use crate::metadata::{TopicView, View};
+use crate::metadata::{PartitionView, TopicView, View};
 
 /// How long a request waits for a topic that it has made.
 const CREATION_DEADLINE: Duration = Duration::from_secs(5);
-/// What stands for "not asked for".
-const NO_OPERATIONS: i32 = i32::MIN;
 
 pub(super) async fn handle(
     context: Arc<Context>,
-    client: Reached,
+    (client, origin): (Reached, Origin),
+    version: i16,
     request: MetadataRequest,
 ) -> MetadataResponse {
     let mut view = context.metadata.view();
     let mut topics = Vec::new();
-    match &request.topics {
+    // Version 0 has no null list: an empty one asks for all.
+    match request.topics.as_ref().filter(|asked| version > 0 || !asked.is_empty()) {
         None => topics.extend(view.topics.values().map(|topic| described(topic, &view))),
         Some(asked) => {
             for topic in asked {
@@ -40,7 +40,7 @@ pub(super) async fn handle(
                     && context.table.configs().flag("auto.create.topics.enable")
                     && TopicName::is_valid(name.as_str())
                 {
-                    make(&context, name).await;
+                    make(&context, &origin, name).await;
                     view = context.metadata.view();
                 }
                 topics.push(match by_name {
@@ -53,12 +53,15 @@ pub(super) async fn handle(
                         None => MetadataResponseTopic::default()
                             .with_error_code(ErrorCode::UNKNOWN_TOPIC_ID.raw())
                             .with_name(None)
-                            .with_topic_id(id.raw())
-                            .with_topic_authorized_operations(NO_OPERATIONS),
+                            .with_topic_id(id.raw()),
                     },
                 });
             }
         }
+    }
+    for topic in &mut topics {
+        topic.topic_authorized_operations =
+            operations::if_asked(request.include_topic_authorized_operations, operations::TOPIC);
     }
     let brokers = view.brokers.iter().map(|(id, broker)| {
         let told = context.tell(client, *id, broker);
@@ -73,11 +76,14 @@ pub(super) async fn handle(
         .with_cluster_id(Some(names::text(&view.cluster_id)))
         .with_controller_id(names::broker(view.controller.unwrap_or(BrokerId::NONE)))
         .with_topics(topics)
-        .with_cluster_authorized_operations(NO_OPERATIONS)
+        .with_cluster_authorized_operations(operations::if_asked(
+            request.include_cluster_authorized_operations,
+            operations::CLUSTER,
+        ))
 }
 
 /// Makes a topic on the defaults. Who asks again finds it.
-async fn make(context: &Context, name: &TopicName) {
+async fn make(context: &Context, origin: &Origin, name: &TopicName) {
     let placement = Placement::Automatic { partitions: -1, factor: -1 };
     let wish = Wish { name: name.clone(), placement, configs: Configs::new() };
     let made = match context.admin.check_topic(&wish, context.defaults()) {
@@ -89,41 +95,53 @@ async fn make(context: &Context, name: &TopicName) {
             tracing::info!(topic = %name, "made because it was asked for");
             context.settled(CREATION_DEADLINE, |view| view.topics.contains_key(name)).await;
         }
-        Err(error) => tracing::debug!(topic = %name, %error, "not made"),
+        Err(error) if error.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}
+        Err(error) => {
+            origin.refused(error.code, format_args!("the automatic creation of topic {name}"), error.message)
+        }
+    }
+}
+
+/// The error for a topic that isn't there.
+pub(super) fn unknown_code(name: &TopicName) -> ErrorCode {
+    if TopicName::is_valid(name.as_str()) {
+        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+    } else {
+        ErrorCode::INVALID_TOPIC_EXCEPTION
     }
 }
 
 fn unknown(name: &TopicName) -> MetadataResponseTopic {
-    let code = if TopicName::is_valid(name.as_str()) {
-        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
-    } else {
-        ErrorCode::INVALID_TOPIC_EXCEPTION
-    };
     MetadataResponseTopic::default()
-        .with_error_code(code.raw())
+        .with_error_code(unknown_code(name).raw())
         .with_name(Some(names::wire_topic(name)))
-        .with_topic_authorized_operations(NO_OPERATIONS)
 }
 
 fn described(topic: &TopicView, view: &View) -> MetadataResponseTopic {
-    let partitions = topic.partitions.iter().map(|(id, partition)| {
-        let has_leader = view.brokers.contains_key(&partition.leader);
-        let code = if has_leader { ErrorCode::NONE } else { ErrorCode::LEADER_NOT_AVAILABLE };
-        let leader = if has_leader { partition.leader } else { BrokerId::NONE };
-        let offline: Vec<BrokerId> =
-            partition.replicas.iter().copied().filter(|broker| !view.brokers.contains_key(broker)).collect();
-        MetadataResponsePartition::default()
-            .with_error_code(code.raw())
-            .with_partition_index(id.raw())
-            .with_leader_id(names::broker(leader))
-            .with_leader_epoch(partition.leader_epoch.raw())
-            .with_replica_nodes(names::brokers(&partition.replicas))
-            .with_isr_nodes(names::brokers(&partition.isr))
-            .with_offline_replicas(names::brokers(&offline))
-    });
+    let partitions = topic.partitions.iter().map(|(id, found)| partition(*id, found, view));
     MetadataResponseTopic::default()
         .with_name(Some(names::wire_topic(&topic.name)))
         .with_topic_id(topic.id.raw())
         .with_partitions(partitions.collect())
-        .with_topic_authorized_operations(NO_OPERATIONS)
+}
+
+/// A partition's leader and replicas, as far as they live.
+pub(super) fn partition(
+    id: PartitionId,
+    partition: &PartitionView,
+    view: &View,
+) -> MetadataResponsePartition {
+    let has_leader = view.brokers.contains_key(&partition.leader);
+    let code = if has_leader { ErrorCode::NONE } else { ErrorCode::LEADER_NOT_AVAILABLE };
+    let leader = if has_leader { partition.leader } else { BrokerId::NONE };
+    let offline: Vec<BrokerId> =
+        partition.replicas.iter().copied().filter(|broker| !view.brokers.contains_key(broker)).collect();
+    MetadataResponsePartition::default()
+        .with_error_code(code.raw())
+        .with_partition_index(id.raw())
+        .with_leader_id(names::broker(leader))
+        .with_leader_epoch(partition.leader_epoch.raw())
+        .with_replica_nodes(names::brokers(&partition.replicas))
+        .with_isr_nodes(names::brokers(&partition.isr))
+        .with_offline_replicas(names::brokers(&offline))
 }

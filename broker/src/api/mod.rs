@@ -7,6 +7,7 @@
 mod addresses;
 mod alter_configs;
 mod alter_partition_reassignments;
+mod alter_replica_log_dirs;
 mod api_versions;
 mod consumer_group_describe;
 mod consumer_group_heartbeat;
@@ -19,6 +20,8 @@ mod describe_cluster;
 mod describe_configs;
 mod describe_groups;
 mod describe_log_dirs;
+mod describe_quorum;
+mod describe_topic_partitions;
 mod elect_leaders;
 mod fetch;
 mod fetch_session;
@@ -28,6 +31,7 @@ mod incremental_alter_configs;
 mod init_producer_id;
 mod join_group;
 mod leave_group;
+mod list_config_resources;
 mod list_groups;
 mod list_offsets;
 mod list_partition_reassignments;
@@ -37,15 +41,19 @@ mod offset_commit;
 mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
+mod operations;
+mod origin;
 mod produce;
 mod replicas;
 mod successors;
 mod sync_group;
 
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_client::registry::Registry;
 use loggos_protocol::ids::{BrokerId, Offset, TopicName};
 use loggos_protocol::kafka::fetch_response::{Part, Records};
 use loggos_protocol::kafka::{
@@ -61,6 +69,7 @@ use crate::partition::{Partition, Table};
 
 pub use addresses::Reached;
 pub use fetch_session::Sessions;
+use origin::Origin;
 
 /// The keys that are served, each in all versions that `protocol::kafka::api` has.
 pub const SERVED: &[ApiKey] = &[
@@ -85,6 +94,7 @@ pub const SERVED: &[ApiKey] = &[
     ApiKey::OffsetForLeaderEpoch,
     ApiKey::DescribeConfigs,
     ApiKey::AlterConfigs,
+    ApiKey::AlterReplicaLogDirs,
     ApiKey::DescribeLogDirs,
     ApiKey::CreatePartitions,
     ApiKey::DeleteGroups,
@@ -93,9 +103,12 @@ pub const SERVED: &[ApiKey] = &[
     ApiKey::AlterPartitionReassignments,
     ApiKey::ListPartitionReassignments,
     ApiKey::OffsetDelete,
+    ApiKey::DescribeQuorum,
     ApiKey::DescribeCluster,
     ApiKey::ConsumerGroupHeartbeat,
     ApiKey::ConsumerGroupDescribe,
+    ApiKey::ListConfigResources,
+    ApiKey::DescribeTopicPartitions,
 ];
 
 /// No request of an administrator waits longer than this, whatever it says.
@@ -107,6 +120,8 @@ pub struct Context {
     pub me: BrokerId,
     /// Its view of the cluster.
     pub metadata: Metadata,
+    /// Its session with the ensemble.
+    pub registry: Registry,
     /// Requests on the registry.
     pub admin: Admin,
     /// Its partitions.
@@ -125,6 +140,12 @@ impl Context {
             partitions: i32::try_from(configs.number("num.partitions")).unwrap_or(1),
             factor: i16::try_from(configs.number("default.replication.factor")).unwrap_or(1),
         }
+    }
+
+    /// The log directory as tools name it: by its absolute path.
+    fn log_dir(&self) -> PathBuf {
+        let path = self.table.dir().path();
+        std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
     }
 
     /// Whether this broker knows where it is.
@@ -250,14 +271,17 @@ pub fn begin(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Request)
     let context = Arc::clone(context);
     let version = request.header.version;
     let client = sessions.reached();
+    let origin = Origin { address: sessions.peer(), client_id: request.header.client_id.clone() };
     match request.header.key() {
-        ApiKey::Produce => produce::begin(&context, client, &request),
+        ApiKey::Produce => produce::begin(&context, (client, &origin), &request),
         ApiKey::Fetch => fetch::begin(context, Arc::clone(sessions), request),
         ApiKey::ApiVersions => at_once(&request, |body| api_versions::handle(version, body)),
-        ApiKey::Metadata => in_time(request, move |body| metadata::handle(context, client, body)),
+        ApiKey::Metadata => {
+            in_time(request, move |body| metadata::handle(context, (client, origin), version, body))
+        }
         ApiKey::ListOffsets => in_time(request, move |body| list_offsets::handle(context, version, body)),
         ApiKey::FindCoordinator => {
-            at_once(&request, |body| find_coordinator::handle(&context, client, version, body))
+            at_once(&request, |body| find_coordinator::handle(&context, (client, &origin), version, body))
         }
         ApiKey::CreateTopics => in_time(request, move |body| create_topics::handle(context, version, body)),
         ApiKey::DeleteTopics => in_time(request, move |body| delete_topics::handle(context, body)),
@@ -266,7 +290,7 @@ pub fn begin(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Request)
         ApiKey::OffsetForLeaderEpoch => {
             at_once(&request, |body| offset_for_leader_epoch::handle(&context, body))
         }
-        ApiKey::DescribeConfigs => at_once(&request, |body| describe_configs::handle(&context, body)),
+        ApiKey::DescribeConfigs => at_once(&request, |body| describe_configs::handle(&context, client, body)),
         ApiKey::AlterConfigs => in_time(request, move |body| alter_configs::handle(context, body)),
         ApiKey::IncrementalAlterConfigs => {
             in_time(request, move |body| incremental_alter_configs::handle(context, body))
@@ -281,36 +305,37 @@ pub fn begin(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Request)
             at_once(&request, |body| list_partition_reassignments::handle(&context, body))
         }
         ApiKey::DescribeCluster => at_once(&request, |body| describe_cluster::handle(&context, client, body)),
-        key => begin_group(&context, sessions, key, request),
+        ApiKey::AlterReplicaLogDirs => {
+            at_once(&request, |body| alter_replica_log_dirs::handle(&context, body))
+        }
+        ApiKey::DescribeQuorum => {
+            in_time(request, move |body| describe_quorum::handle(context, version, body))
+        }
+        ApiKey::ListConfigResources => {
+            at_once(&request, |body| list_config_resources::handle(&context, version, body))
+        }
+        ApiKey::DescribeTopicPartitions => {
+            at_once(&request, |body| describe_topic_partitions::handle(&context, body))
+        }
+        _ => begin_group(context, sessions, origin, request),
     }
 }
 
-/// What a client calls itself, and where it is.
-fn client(request: &Request, sessions: &Sessions) -> (String, String) {
-    let id = request.header.client_id.as_ref().map(ToString::to_string).unwrap_or_default();
-    (id, sessions.peer().to_owned())
-}
-
 /// The requests of consumer groups.
-fn begin_group(context: &Arc<Context>, sessions: &Sessions, key: ApiKey, request: Request) -> Answer {
-    let context = Arc::clone(context);
+fn begin_group(context: Arc<Context>, sessions: &Sessions, origin: Origin, request: Request) -> Answer {
     let version = request.header.version;
-    match key {
-        ApiKey::JoinGroup => {
-            let client = client(&request, sessions);
-            in_time(request, move |body| join_group::handle(context, version, client, body))
-        }
+    match request.header.key() {
+        ApiKey::JoinGroup => in_time(request, move |body| join_group::handle(context, version, origin, body)),
         ApiKey::SyncGroup => in_time(request, move |body| sync_group::handle(context, version, body)),
-        ApiKey::Heartbeat => in_time(request, move |body| heartbeat::handle(context, body)),
+        ApiKey::Heartbeat => in_time(request, move |body| heartbeat::handle(context, origin, body)),
         ApiKey::LeaveGroup => in_time(request, move |body| leave_group::handle(context, version, body)),
         ApiKey::OffsetCommit => {
             let presence = sessions.presence();
-            in_time(request, move |body| offset_commit::handle(context, presence, body))
+            in_time(request, move |body| offset_commit::handle(context, (origin, presence), body))
         }
         ApiKey::OffsetFetch => in_time(request, move |body| offset_fetch::handle(context, version, body)),
         ApiKey::ConsumerGroupHeartbeat => {
-            let client = client(&request, sessions);
-            in_time(request, move |body| consumer_group_heartbeat::handle(context, version, client, body))
+            in_time(request, move |body| consumer_group_heartbeat::handle(context, version, origin, body))
         }
         ApiKey::ConsumerGroupDescribe => {
             in_time(request, move |body| consumer_group_describe::handle(context, version, body))

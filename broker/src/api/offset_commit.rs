@@ -12,7 +12,7 @@ use loggos_protocol::kafka::messages::offset_commit_response::{
 use loggos_protocol::kafka::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use loggos_protocol::registry::group::OffsetRecord;
 
-use super::{Context, names};
+use super::{Context, Origin, names};
 use crate::group::state::Caller;
 use crate::group::table::Groups;
 use crate::group::{Offsets, Presence};
@@ -20,7 +20,7 @@ use crate::metadata::TopicView;
 
 pub(super) async fn handle(
     context: Arc<Context>,
-    presence: Presence,
+    (origin, presence): (Origin, Presence),
     request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
     let group = GroupId::new(request.group_id.0.as_str());
@@ -50,7 +50,13 @@ pub(super) async fn handle(
     let topics = request.topics.iter().enumerate().map(|(at, topic)| {
         let partitions = topic.partitions.iter().map(|partition| {
             let own = refused.get(&(at, partition.partition_index)).copied();
-            let code = own.unwrap_or(done.err().unwrap_or(ErrorCode::NONE));
+            let place = || (names::topic(&topic.name), PartitionId::new(partition.partition_index));
+            let code = own.unwrap_or_else(|| match &done {
+                Ok(stale) if !stale.is_empty() && stale.contains(&place()) => ErrorCode::STALE_MEMBER_EPOCH,
+                Ok(_) => ErrorCode::NONE,
+                Err(code) => *code,
+            });
+            origin.answered(code, format_args!("a commit of group {:?}", group.as_str()));
             OffsetCommitResponsePartition::default()
                 .with_partition_index(partition.partition_index)
                 .with_error_code(code.raw())

@@ -1,6 +1,7 @@
 //! Produce: each partition's batch is checked, stamped and appended at once; the answer waits for the flushes that
 //! `acks` asks for. Walk 1 of docs/ARCHITECTURE.md.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use loggos_protocol::kafka::{ErrorCode, Request, RequestHeader};
 use tokio::time::Instant;
 
 use super::replicas::Topic;
-use super::{Answer, Context, Outcome, Reached, names, reply, successors};
+use super::{Answer, Context, Origin, Outcome, Reached, names, reply, successors};
 use crate::clock;
 use crate::partition::{Acks, Partition, Ticket};
 
@@ -35,7 +36,22 @@ struct Appended {
     partition: Option<Arc<Partition>>,
 }
 
-pub(super) fn begin(context: &Arc<Context>, client: Reached, request: &Request) -> Answer {
+impl Appended {
+    /// Says for the log what was refused.
+    fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a batch")?;
+        if let Some(partition) = &self.partition {
+            write!(f, " of {}-{}", partition.topic(), partition.id())?;
+        }
+        self.message.as_ref().map_or(Ok(()), |message| write!(f, " ({message})"))
+    }
+}
+
+pub(super) fn begin(
+    context: &Arc<Context>,
+    (client, origin): (Reached, &Origin),
+    request: &Request,
+) -> Answer {
     let body = match request.decode::<ProduceRequest>() {
         Ok(body) => body,
         Err(error) => return Answer::Now(Outcome::Close(error.to_string())),
@@ -54,12 +70,16 @@ pub(super) fn begin(context: &Arc<Context>, client: Reached, request: &Request) 
     for mut topic in body.topic_data {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
         for data in &topic.partition_data {
-            partitions.push(match refusal {
+            let appended = match refusal {
                 Some(code) => {
                     Appended { index: data.index, result: Err(code), message: None, partition: None }
                 }
                 None => append(context, &header, &topic, data, (acks, now)),
-            });
+            };
+            if let Err(code) = appended.result {
+                origin.answered(code, fmt::from_fn(|f| appended.describe(f)));
+            }
+            partitions.push(appended);
         }
         // The answer needs the names alone: the records' memory goes when the disk has them.
         topic.partition_data = Vec::new();
@@ -107,9 +127,13 @@ fn append(
     } else {
         context.replica(Topic::Name(&names::topic(&topic.name)), id)
     };
-    let failed =
-        |result, message| Appended { index: data.index, result: Err(result), message, partition: None };
-    let partition = match found {
+    let failed = |result, message| Appended {
+        index: data.index,
+        result: Err(result),
+        message,
+        partition: found.clone().ok(),
+    };
+    let partition = match &found {
         Ok(partition) => partition,
         Err(absent) => return failed(absent.code, None),
     };
@@ -130,7 +154,7 @@ fn append(
         return failed(ErrorCode::INVALID_TXN_STATE, Some("transactions are not served".to_owned()));
     }
     let result = partition.append(batch, acks, now);
-    Appended { index: data.index, result, message: None, partition: Some(partition) }
+    Appended { index: data.index, result, message: None, partition: found.ok() }
 }
 
 /// Where the successors are that an answer names.

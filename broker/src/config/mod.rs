@@ -119,7 +119,8 @@ impl BrokerConfigs {
     }
 
     /// Says where this broker listens and who coordinates it, as tools ask.
-    pub fn at(mut self, listen: SocketAddr, coordinator: &str) -> Self {
+    pub fn at(mut self, listen: SocketAddr, coordinator: &str, session: Duration) -> Self {
+        self.start.insert("zookeeper.session.timeout.ms".to_owned(), session.as_millis().to_string());
         self.start.insert("listeners".to_owned(), format!("{LISTENER}://{listen}"));
         self.start.insert("zookeeper.connect".to_owned(), coordinator.to_owned());
         self
@@ -312,7 +313,11 @@ mod tests {
         let refused =
             BrokerConfigs::from_start(configs(&[("listeners", "PLAINTEXT://:1")])).expect_err("refused");
         assert!(refused.contains("--listen"), "{refused}");
-        let broker = BrokerConfigs::default().at(([127, 0, 0, 1], 9092).into(), "zk1:2181,zk2:2181/kafka");
+        let broker = BrokerConfigs::default().at(
+            ([127, 0, 0, 1], 9092).into(),
+            "zk1:2181,zk2:2181/kafka",
+            Duration::from_secs(1),
+        );
         assert_eq!(broker.text("listeners"), "PLAINTEXT://127.0.0.1:9092");
         assert_eq!(broker.text("zookeeper.connect"), "zk1:2181,zk2:2181/kafka");
     }

@@ -136,7 +136,12 @@ impl ConsumerState {
                 None if joins => {}
                 None => return Err(unknown(&beat.member)),
                 Some(bearer) if joins && bearer != beat.member => {
-                    self.replace(now, &bearer, &beat.member)?;
+                    let is_there = |old: &ConsumerMember| old.epoch != AWAY && old.classic.is_none();
+                    if self.members.get(&bearer).is_some_and(is_there) {
+                        let message = format!("Member {bearer} is still there under that instance id.");
+                        return Err((ErrorCode::UNRELEASED_INSTANCE_ID, message));
+                    }
+                    self.replace(now, &bearer, &beat.member);
                 }
                 Some(bearer) if bearer != beat.member => {
                     let message = format!("Instance id {instance} is another member's now.");
@@ -198,25 +203,17 @@ impl ConsumerState {
         }
     }
 
-    /// A static member that was away comes back under another id, with all that it had.
-    pub(super) fn replace(&mut self, now: Instant, old: &MemberId, new: &MemberId) -> Result<(), Refusal> {
-        let Some(mut member) = self.members.get(old).cloned() else { return Ok(()) };
-        if member.epoch != AWAY && member.classic.is_none() {
-            let message = format!("Member {old} is still there under that instance id.");
-            return Err((ErrorCode::UNRELEASED_INSTANCE_ID, message));
-        }
+    /// A static member comes back under another id, with all that it had.
+    pub(super) fn replace(&mut self, now: Instant, old: &MemberId, new: &MemberId) {
+        let Some(mut member) = self.members.get(old).cloned() else { return };
         let target = self.target.get(old).cloned().unwrap_or_default();
         self.take_out(old);
         member.id = new.clone();
         member.epoch = JOINING;
-        // What it was giving up went with its last life.
-        member.revoking.clear();
-        member.progress = Progress::Stable;
-        member.revoke_deadline = None;
+        member.stop_revoking();
         member.touch(now);
         self.put(member, target);
         self.dirty.insert(new.clone());
-        Ok(())
     }
 
     /// Notes what a member says; whether it reads something else than before.
@@ -269,6 +266,9 @@ impl ConsumerState {
         let Some(member) = self.members.get_mut(&id) else { return Err(unknown(&beat.member)) };
         if beat.epoch == AWAY && beat.instance.is_some() {
             member.epoch = AWAY;
+            for spot in member.stop_revoking() {
+                self.owners.remove(&spot);
+            }
             member.touch(now);
             self.dirty.insert(id.clone());
         } else {

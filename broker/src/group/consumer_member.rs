@@ -80,6 +80,9 @@ pub struct ConsumerMember {
     pub assigned: Held,
     /// What it is to give up.
     pub revoking: Held,
+    /// Partitions that it has held without a break since an earlier epoch, with that epoch. The registry doesn't keep this:
+    /// after a take-over everything counts as held since `epoch`.
+    held_since: BTreeMap<Spot, i32>,
     /// When it is given up unless heard from.
     pub deadline: Instant,
     /// When it is given up unless it has given up `revoking`.
@@ -100,6 +103,7 @@ impl ConsumerMember {
             progress: Progress::Stable,
             assigned: Held::new(),
             revoking: Held::new(),
+            held_since: BTreeMap::new(),
             deadline,
             revoke_deadline: None,
             classic: None,
@@ -114,6 +118,18 @@ impl ConsumerMember {
     /// All that nobody else may take.
     pub fn holds(&self) -> impl Iterator<Item = &Spot> {
         self.assigned.iter().chain(&self.revoking)
+    }
+
+    /// Whether it has held a partition ever since an earlier epoch of its own (KIP-1251).
+    pub fn has_held(&self, spot: &Spot, epoch: i32) -> bool {
+        self.held_since.get(spot).is_some_and(|since| (*since..self.epoch).contains(&epoch))
+    }
+
+    /// Its process has ended, and with it the reading of what it was giving up; gives those partitions.
+    pub fn stop_revoking(&mut self) -> Held {
+        self.progress = Progress::Stable;
+        self.revoke_deadline = None;
+        std::mem::take(&mut self.revoking)
     }
 
     /// Whether it has waited too long, for whatever reason.
@@ -149,11 +165,14 @@ impl ConsumerMember {
         self.revoking.clear();
         if !revoke.is_empty() && owned.is_none_or(|owned| !owned.is_disjoint(&revoke)) {
             self.revoking = revoke;
+            self.held_since.retain(|spot, _| self.assigned.contains(spot) || self.revoking.contains(spot));
             self.progress = Progress::Revoking;
             self.revoke_deadline.get_or_insert(now + self.profile.rebalance_timeout);
         } else {
             let others = |spot: &Spot| owners.get(spot).is_some_and(|owner| *owner != self.id);
             let (busy, free): (Held, Held) = target.iter().copied().partition(others);
+            let since = |spot: &Spot| (*spot, self.held_since.get(spot).copied().unwrap_or(self.epoch));
+            self.held_since = self.assigned.iter().filter(|_| self.epoch > JOINING).map(since).collect();
             self.assigned = free;
             self.progress = if busy.is_empty() { Progress::Stable } else { Progress::Waiting };
             if self.epoch != epoch {

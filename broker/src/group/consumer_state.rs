@@ -279,9 +279,44 @@ impl ConsumerState {
 
 /// The topics whose whole names match.
 pub(super) fn matching(pattern: &str, topics: &Topics) -> Result<BTreeSet<TopicId>, String> {
-    let regex = RegexBuilder::new(&format!("^(?:{pattern})$"))
+    let regex = RegexBuilder::new(&format!("^(?:{})$", unquoted(pattern)))
         .size_limit(REGEX_BYTES)
         .build()
         .map_err(|error| format!("'{pattern}' is not a regular expression: {error}"))?;
     Ok(topics.names().filter(|(name, _)| regex.is_match(name.as_str())).map(|(_, id)| id).collect())
+}
+
+/// Escapes what stands between `\Q` and `\E`: RE2 has these, Java's `Pattern.quote` writes them, our engine lacks them.
+fn unquoted(mut pattern: &str) -> String {
+    let mut plain = String::new();
+    while let Some((before, escaped)) = pattern.split_once('\\') {
+        plain.push_str(before);
+        let mut rest = escaped.chars();
+        pattern = match rest.next() {
+            Some('Q') => {
+                let (quoted, after) = rest.as_str().split_once(r"\E").unwrap_or((rest.as_str(), ""));
+                plain.push_str(&regex::escape(quoted));
+                after
+            }
+            other => {
+                plain.push('\\');
+                plain.extend(other);
+                rest.as_str()
+            }
+        };
+    }
+    plain + pattern
+}
+
+#[cfg(test)]
+mod tests {
+    use super::unquoted;
+
+    #[test]
+    fn quoted_parts_of_a_pattern_are_literal() {
+        assert_eq!(unquoted(r"\Qa.b\E.*\Q+"), r"a\.b.*\+");
+        for plain in [r"a\\Q.", r"\d+\.é", "ends\\"] {
+            assert_eq!(unquoted(plain), plain);
+        }
+    }
 }

@@ -227,6 +227,14 @@ impl Machine {
         }
     }
 
+    /// Whether a caller whose epoch is stale may commit this partition all the same: it has held it ever since, so that its
+    /// commit has merely crossed a heartbeat (KIP-1251).
+    pub fn has_held(&self, caller: &Caller, (topic, partition): &Place) -> bool {
+        let Self::Consumer(state) = self else { return false };
+        let found = state.members.get(&caller.member).zip(state.topics().id(topic));
+        found.is_some_and(|(member, topic)| member.has_held(&(topic, *partition), caller.generation.raw()))
+    }
+
     /// Whether a fetch of offsets that names a member is by a current one.
     pub fn may_fetch(&self, member: &MemberId, epoch: Generation) -> ErrorCode {
         match self {

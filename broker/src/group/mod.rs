@@ -16,6 +16,7 @@
 //! | `presence` | whether a client still waits for its answer |
 //! | `seen` | a group that its members run, as tools show it |
 //! | `liveness` | whether this broker may speak for its groups |
+//! | `delays` | which members a group waits for, and why |
 //! | `upkeep` | silence, take-overs, deleted topics, expiry |
 
 pub mod assignor;
@@ -26,6 +27,7 @@ pub mod consumer_member;
 mod consumer_newcomers;
 pub mod consumer_record;
 pub mod consumer_state;
+mod delays;
 mod liveness;
 pub mod machine;
 pub mod member;

@@ -14,7 +14,7 @@ use loggos_protocol::registry::group::OffsetRecord;
 use super::presence::Presence;
 use super::seen;
 use super::shelf::{Offsets, Shelf};
-use super::state::Caller;
+use super::state::{Caller, Phase};
 use super::table::{Entered, Groups, code_of};
 use crate::clock;
 use crate::metadata::View;
@@ -25,7 +25,8 @@ const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
 const SETTLE_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Groups {
-    /// Commits offsets for a member, or for a consumer without a group; returns when they are durable.
+    /// Commits offsets for a member, or for a consumer without a group; returns when they are durable. Gives the
+    /// partitions that were left out because the member's epoch is stale for them.
     ///
     /// A commit may take the group back: somebody wants to read again. But it may also be one that its client gave up
     /// long ago, and that lay in a socket while the same member committed more elsewhere: nothing in the request tells
@@ -40,26 +41,28 @@ impl Groups {
         caller: &Caller,
         mut presence: Presence,
         offsets: Offsets,
-    ) -> Result<(), ErrorCode> {
-        let (mut group, mut fresh) = self.check_commit(id, caller, offsets).await?;
+    ) -> Result<BTreeSet<Place>, ErrorCode> {
+        let mut stale = BTreeSet::new();
+        let (mut group, mut fresh) = self.check_commit(id, caller, offsets, &mut stale).await?;
         if group.shelf.would_go_back(&fresh) {
             drop(group);
             if !presence.is_lasting().await {
                 tracing::info!(group = %id, member = %caller.member, "a commit came too late, and is left out");
                 return Err(ErrorCode::REQUEST_TIMED_OUT);
             }
-            (group, fresh) = self.check_commit(id, caller, fresh).await?;
+            (group, fresh) = self.check_commit(id, caller, fresh, &mut stale).await?;
         }
         if fresh.is_empty() {
-            return Ok(());
+            return Ok(stale);
         }
-        self.has_room(id, &group.shelf, &fresh)?;
+        self.has_room(&group.shelf, &fresh)?;
         self.make_sure_it_exists(&mut group).await?;
         let changes = fresh.into_iter().map(|(place, record)| (place, Some(record)));
         let answer = self.committer.submit(id, &group.shelf, changes.collect())?;
         // What was let in is written, whatever becomes of the group meanwhile: the group is free for others.
         drop(group);
-        answer.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
+        answer.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)??;
+        Ok(stale)
     }
 
     /// The group, if the caller may commit now, and what of these offsets isn't said already.
@@ -67,13 +70,20 @@ impl Groups {
         &self,
         id: &GroupId,
         caller: &Caller,
-        offsets: Offsets,
+        mut offsets: Offsets,
+        stale: &mut BTreeSet<Place>,
     ) -> Result<(Entered, Offsets), ErrorCode> {
         let mut group = self.enter(id).await?;
         if !group.nodes.exist() && caller.generation.raw() >= 0 && group.machine.is_empty() {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
-        group.machine.may_commit(Instant::now(), caller).ok()?;
+        match group.machine.may_commit(Instant::now(), caller) {
+            ErrorCode::STALE_MEMBER_EPOCH => {
+                let lost = offsets.extract_if(.., |place, _| !group.machine.has_held(caller, place));
+                stale.extend(lost.map(|(place, _)| place));
+            }
+            code => code.ok()?,
+        }
         let fresh = fresh(&group.shelf, offsets);
         Ok((group, fresh))
     }
@@ -92,7 +102,7 @@ impl Groups {
     }
 
     /// The registry is in every server's memory: what it holds is bounded, each broker having its share.
-    fn has_room(&self, id: &GroupId, shelf: &Shelf, fresh: &Offsets) -> Result<(), ErrorCode> {
+    fn has_room(&self, shelf: &Shelf, fresh: &Offsets) -> Result<(), ErrorCode> {
         let added = fresh.keys().filter(|place| shelf.get(place).is_none()).count();
         if added == 0 {
             return Ok(());
@@ -105,11 +115,6 @@ impl Groups {
             return Ok(());
         }
         metrics::counter!("loggos_group_commits_refused_total").increment(1);
-        tracing::error!(
-            group = %id, held, share,
-            "a commit is refused: this broker's groups hold as many offsets as loggos.group.offsets.max allows it; \
-             delete groups that nobody uses, or raise it"
-        );
         Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE)
     }
 
@@ -237,17 +242,21 @@ impl Groups {
         answer.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
     }
 
-    /// Offsets of an empty group that nobody has needed for `offsets.retention.minutes`.
+    /// Offsets that nobody has needed for `offsets.retention.minutes`: those of an empty group, and in a stable one those of
+    /// topics that no member subscribes to.
     pub(super) fn expired(&self, group: &Entered, now: Timestamp) -> BTreeSet<Place> {
         let minutes = (self.configs)().number("offsets.retention.minutes");
         let oldest = now.raw().saturating_sub(minutes.saturating_mul(60_000));
-        let Some(empty_since) = group.head.empty_since else { return BTreeSet::new() };
-        if !group.machine.is_empty() {
-            return BTreeSet::new();
-        }
-        let is_old = |record: &OffsetRecord| record.timestamp.raw().max(empty_since.raw()) <= oldest;
-        let offsets = group.shelf.offsets();
-        offsets.into_iter().filter(|(_, record)| is_old(record)).map(|(place, _)| place).collect()
+        let is_due = if group.machine.is_empty() {
+            group.head.empty_since.is_some_and(|since| since.raw() <= oldest)
+        } else {
+            group.machine.phase() == Phase::Stable.name()
+        };
+        let Some(read) = group.machine.topics_read().filter(|_| is_due) else { return BTreeSet::new() };
+        let offsets = group.shelf.offsets().into_iter();
+        let old =
+            offsets.filter(|((topic, _), record)| !read.contains(topic) && record.timestamp.raw() <= oldest);
+        old.map(|(place, _)| place).collect()
     }
 
     /// The commit's time.

@@ -1,15 +1,21 @@
 //! How a classic group gets from one generation to the next: joining, choosing a protocol, handing out assignments.
 //! The other half of the machine in `state`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use loggos_protocol::ids::{Generation, MemberId};
+use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
 use super::member::{Introduction, Member, Waiting};
-use super::record::Change;
+use super::record::{CONSUMER, Change};
 use super::state::{Action, Join, Joined, Phase, Reply, State, Sync};
+
+/// How long a rebalance waits for a member id that was handed out. A client comes back with it within a round trip, or has
+/// dropped it; the id stays good for a whole session.
+const PENDING_WAIT: Duration = Duration::from_secs(3);
 
 impl State {
     pub(super) fn join(&mut self, now: Instant, join: Join, waiting: Waiting, actions: &mut Vec<Action>) {
@@ -38,6 +44,7 @@ impl State {
         }
         if join.must_return && join.introduction.instance.is_none() {
             self.pending.insert(join.fresh.clone(), now + join.introduction.session_timeout);
+            self.pending_deadline = Some(now + PENDING_WAIT);
             return refuse(waiting, ErrorCode::MEMBER_ID_REQUIRED, Some(join.fresh), actions);
         }
         self.admit(now, join.fresh.clone(), join, waiting, actions);
@@ -80,7 +87,8 @@ impl State {
         }
         self.dirty.insert(id.clone());
         self.members.insert(id, member);
-        self.protocol_type.get_or_insert(join.protocol_type);
+        // It is the others' type, or the group was empty and may have served another purpose before.
+        self.protocol_type = Some(join.protocol_type);
         self.begin_rebalance(now, actions);
         self.complete_join_if_ready(now, actions);
     }
@@ -132,7 +140,9 @@ impl State {
         let id = join.fresh.clone();
         let unchanged = self.protocol.as_ref().is_some_and(|protocol| {
             let said = join.introduction.protocols.iter().find(|offered| &offered.name == protocol);
-            said.is_some_and(|offered| offered.metadata == member.metadata(protocol))
+            said.is_some_and(|offered| {
+                !self.reads_other_topics(&member.metadata(protocol), &offered.metadata)
+            })
         });
         let was_leader = self.leader.as_ref() == Some(&old);
         if was_leader {
@@ -146,12 +156,20 @@ impl State {
         }
         self.members.insert(id.clone(), member);
         self.dirty.extend([old.clone(), id.clone()]);
-        if self.phase == Phase::Stable && unchanged {
+        if self.phase == Phase::Stable && unchanged && self.protocol == Some(self.choose_protocol()) {
             actions.push(Action::Persist(self.change()));
             // A client too old to be told "assign nothing" must not believe that it leads.
             return self.repeat_join(now, &id, waiting, was_leader && join.may_skip_assignment, actions);
         }
         self.rejoin(now, &id, join, waiting, actions);
+    }
+
+    /// Whether two subscriptions of a consumer differ in their topics. Their generation, owned partitions and user data
+    /// differ after every restart.
+    fn reads_other_topics(&self, before: &Bytes, now: &Bytes) -> bool {
+        let topics =
+            |bytes| consumer_protocol::subscription(bytes).map(|said| BTreeSet::from_iter(said.topics));
+        self.protocol_type() == Some(CONSUMER) && topics(before) != topics(now)
     }
 
     /// Tells a member the generation that it is in.
@@ -203,7 +221,8 @@ impl State {
     }
 
     pub(super) fn complete_join_if_ready(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let waits = self.initial_limit.is_some() || !self.pending.is_empty();
+        let waits =
+            self.initial_limit.is_some() || (!self.pending.is_empty() && self.pending_deadline.is_some());
         let all_here = self.members.values().all(|member| member.joining.is_some());
         if self.phase == Phase::PreparingRebalance && all_here && !waits {
             self.complete_join(now, actions);

@@ -185,6 +185,8 @@ pub struct State {
     pub(super) statics: BTreeMap<String, MemberId>,
     /// Ids given out that haven't come back yet (KIP-394), and until when they are good.
     pub(super) pending: BTreeMap<MemberId, Instant>,
+    /// Until when a rebalance waits for them.
+    pub(super) pending_deadline: Option<Instant>,
     /// When the current phase ends by itself.
     pub(super) phase_deadline: Option<Instant>,
     /// An empty group's first rebalance may wait no longer than this for stragglers.
@@ -206,6 +208,7 @@ impl State {
             members: BTreeMap::new(),
             statics: BTreeMap::new(),
             pending: BTreeMap::new(),
+            pending_deadline: None,
             phase_deadline: None,
             initial_limit: None,
             dirty: BTreeSet::new(),
@@ -274,7 +277,11 @@ impl State {
         let silent =
             self.members.values().filter(|member| member.joining.is_none() && member.syncing.is_none());
         let sessions = silent.map(|member| member.deadline);
-        sessions.chain(self.pending.values().copied()).chain(self.phase_deadline).min()
+        sessions
+            .chain(self.pending.values().copied())
+            .chain(self.pending_deadline)
+            .chain(self.phase_deadline)
+            .min()
     }
 
     /// Where the group is in its life.
@@ -305,7 +312,7 @@ impl State {
     /// Whether a commit by `caller` is the current generation's. A generation below 0 is a consumer without a
     /// group, which may commit while nobody else is there.
     pub fn may_commit(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
-        if caller.generation.raw() < 0 && self.phase == Phase::Empty && caller.instance.is_none() {
+        if caller.generation.raw() < 0 && self.phase == Phase::Empty {
             return ErrorCode::NONE;
         }
         match self.check(caller) {
@@ -441,6 +448,7 @@ impl State {
 
     fn tick(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.pending.retain(|_, deadline| *deadline > now);
+        self.pending_deadline.take_if(|deadline| *deadline <= now);
         let silent: Vec<MemberId> = self
             .members
             .values()

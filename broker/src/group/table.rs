@@ -47,6 +47,8 @@ pub(super) struct Group {
     pub(super) shelf: Arc<Shelf>,
     /// Since when nobody is in it.
     pub(super) head: HeadRecord,
+    /// When the log says next whom it waits for, while it does.
+    pub(super) report_at: Option<Instant>,
     /// The session in which it was claimed.
     session: u64,
 }
@@ -245,7 +247,7 @@ impl Groups {
             (Machine::restore(&setting, head.clone(), members, Instant::now()), head)
         };
         tracing::debug!(group = %id, generation = %head.generation, "group claimed");
-        Ok(Group { machine, answers: HashMap::new(), nodes, shelf, head, session })
+        Ok(Group { machine, answers: HashMap::new(), nodes, shelf, head, report_at: None, session })
     }
 
     /// Takes an event that is answered, now or when the group is ready.

@@ -36,9 +36,8 @@ impl ConsumerState {
             join.introduction.instance.as_ref().and_then(|instance| self.statics.get(instance).cloned());
         let id = match (&join.member, bearer) {
             (None, Some(old)) => {
-                if self.replace(now, &old, &join.fresh).is_err() {
-                    return refused(ErrorCode::UNRELEASED_INSTANCE_ID);
-                }
+                // In the classic protocol the newcomer always fences the bearer of its instance id.
+                self.replace(now, &old, &join.fresh);
                 join.fresh.clone()
             }
             (None, None) if join.must_return && join.introduction.instance.is_none() => {

@@ -14,9 +14,10 @@ use loggos_protocol::kafka::ErrorCode;
 use super::offsets::{is_current, strange};
 use super::shelf::Shelf;
 use super::state::Event;
-use super::table::{Cell, Entered, Groups};
+use super::table::{Cell, Entered, Group, Groups};
 use crate::clock;
 use crate::metadata::View;
+use crate::refused::LineBudget;
 
 /// How often groups are looked at, at least, for members that are silent and rebalances that are over. What is due before
 /// the next turn is seen to when it is: the heartbeats of a lost member's heir often come just then, and one that comes a
@@ -26,6 +27,11 @@ const TICK: Duration = Duration::from_millis(50);
 const TAKEN_AT_ONCE: usize = 16;
 /// Pause before a take-over that failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// A rebalance that has waited so long is named in the log: members hear of it by a heartbeat, every 3 s by default.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
+/// And again so often while it lasts.
+const REPORT_EVERY: Duration = Duration::from_secs(60);
 
 /// What of a view decides on groups: brokers with their lives, topics with their identities and partitions.
 type Relevant = (Vec<(BrokerId, BrokerEpoch)>, BTreeSet<(TopicName, TopicId, usize)>);
@@ -42,6 +48,7 @@ impl Groups {
 
     async fn tick(&self) {
         let mut sooner = self.look_at.subscribe();
+        let mut lines = LineBudget::default();
         let mut next = Instant::now() + TICK;
         loop {
             tokio::select! {
@@ -54,8 +61,8 @@ impl Groups {
             next = Instant::now() + TICK;
             for (id, cell) in self.all() {
                 // One that is at work looks at the time itself, or is looked at next time.
-                let Ok(guard) = cell.try_lock() else { continue };
-                let Some(group) = guard.as_ref() else {
+                let Ok(mut guard) = cell.try_lock() else { continue };
+                let Some(group) = guard.as_mut() else {
                     drop(guard);
                     self.drop_unused(&id, cell);
                     continue;
@@ -63,6 +70,7 @@ impl Groups {
                 let deadline = group.machine.next_deadline();
                 let is_due = deadline.is_some_and(|deadline| deadline <= Instant::now());
                 next = deadline.filter(|_| !is_due).map_or(next, |deadline| deadline.min(next));
+                report_delays(&id, group, &mut lines);
                 let is_void = group.is_void();
                 drop(guard);
                 if is_due && let Ok(group) = self.enter(&id).await {
@@ -79,8 +87,7 @@ impl Groups {
     /// Forgets a group that there is nothing to know of, unless somebody is on the way to it.
     fn drop_unused(&self, id: &GroupId, cell: Cell) {
         let mut cells = self.cells.lock();
-        let unused =
-            cell.try_lock().is_ok_and(|group| group.as_ref().is_none_or(super::table::Group::is_void));
+        let unused = cell.try_lock().is_ok_and(|group| group.as_ref().is_none_or(Group::is_void));
         // The table's and ours.
         if unused && Arc::strong_count(&cell) <= 2 {
             cells.remove(id);
@@ -183,6 +190,35 @@ impl Groups {
                 }
             }
         }
+    }
+}
+
+/// Logs the members that a group has waited for too long, or is about to go on without.
+fn report_delays(id: &GroupId, group: &mut Group, lines: &mut LineBudget) {
+    let now = Instant::now();
+    let delays = group.machine.delays(now);
+    let Some(first) = delays.iter().min_by_key(|delay| delay.until) else {
+        group.report_at = None;
+        return;
+    };
+    let (what, members) = if first.until <= now {
+        ("goes on without", delays.iter().filter(|delay| delay.until <= now).count())
+    } else if *group.report_at.get_or_insert(now + REPORT_AFTER) <= now {
+        group.report_at = Some(now + REPORT_EVERY);
+        ("waits for", delays.len())
+    } else {
+        return;
+    };
+    if lines.take(now) {
+        tracing::warn!(
+            group = id.as_str(),
+            member = first.member.as_str(),
+            client_id = first.client_id,
+            client = first.host,
+            members,
+            "a group {what} a member that {}",
+            first.omission
+        );
     }
 }
 

@@ -31,6 +31,10 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// Pause before the next connection.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// A leader that can't be reached for so long is named in the log; one that has died has lost its registration by then.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
+/// And again so often.
+const UNREACHABLE_EVERY: Duration = Duration::from_secs(60);
 /// How long copied records are waited for to be flushed before the others are asked on for.
 const FLUSH_PATIENCE: Duration = Duration::from_millis(20);
 /// Records of so many bytes are appended where they arrive, as a leader's are: handing them to another thread costs more.
@@ -85,6 +89,7 @@ struct Copier {
 
 impl Copier {
     async fn run(self) {
+        let mut report_at = Instant::now() + UNREACHABLE_AFTER;
         loop {
             let deadline = Instant::now() + CONNECT_DEADLINE;
             match Connection::open(&self.address, &format!("broker-{}", self.me), deadline).await {
@@ -92,6 +97,15 @@ impl Copier {
                     if let Err(reason) = self.copy(&connection).await {
                         tracing::debug!(leader = %self.leader, reason, "copying is interrupted");
                     }
+                    report_at = Instant::now() + UNREACHABLE_AFTER;
+                }
+                Err(error) if Instant::now() >= report_at => {
+                    report_at = Instant::now() + UNREACHABLE_EVERY;
+                    tracing::warn!(
+                        leader = %self.leader, address = self.address, %error,
+                        "a registered broker can't be reached, so that nothing is copied from it: check the network, and its \
+                         --advertise or --replication-advertise"
+                    );
                 }
                 Err(error) => tracing::debug!(leader = %self.leader, %error, "the leader can't be reached"),
             }

@@ -71,7 +71,7 @@ pub(super) async fn serve(
     let _ = socket2::SockRef::from(&stream).set_tcp_keepalive(&keepalive);
     let stream = Arc::new(stream);
     let (begun, answers) = mpsc::channel::<Begun>(UNDER_WAY);
-    let sessions = Arc::new(Sessions::of(peer.ip(), Reached(stream.local_addr().ok())));
+    let sessions = Arc::new(Sessions::of(peer, Reached(stream.local_addr().ok())));
     let name = ClientId::new();
     let reading = read(&stream, (peer, &name), &sessions, &context, begun);
     let writing = write(&stream, answers);

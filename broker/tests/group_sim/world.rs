@@ -362,10 +362,18 @@ impl World {
 
     /// A commit reaches the broker, which believes only a client that still waits when it takes the group back. Nobody
     /// here wants to read again: it never goes back.
-    fn commit(&mut self, caller: &Caller, positions: BTreeMap<Spot, i64>, waits: bool) {
+    fn commit(&mut self, caller: &Caller, mut positions: BTreeMap<Spot, i64>, waits: bool) {
+        match self.machine.may_commit(self.now, caller) {
+            ErrorCode::NONE => {}
+            ErrorCode::STALE_MEMBER_EPOCH => positions.retain(|(topic, partition), _| {
+                let name = self.setting.topics.name(*topic).expect("the one topic").clone();
+                self.machine.has_held(caller, &(name, *partition))
+            }),
+            _ => return,
+        }
         let stands = |spot| self.committed.get(spot).copied().unwrap_or(0);
         let goes_back = positions.iter().any(|(spot, position)| stands(spot) > *position);
-        if self.machine.may_commit(self.now, caller) != ErrorCode::NONE || (goes_back && !waits) {
+        if goes_back && !waits {
             return;
         }
         assert!(!goes_back, "seed {}: {positions:?} takes {:?} back", self.seed, self.committed);

@@ -3,6 +3,7 @@
 //! | file | what it knows |
 //! |---|---|
 //! | `session` | a session with the ensemble; the one user of the crate `zookeeper-client` |
+//! | `ensemble` | its servers, their leader, how far each is |
 //! | `brokers` | registration, broker ids, the cluster's id |
 //! | `topics` | topics, their partitions, configs |
 //! | `states` | who leads a partition and who is in sync: many changes at once |
@@ -16,6 +17,7 @@
 mod brokers;
 mod consumers;
 mod controller;
+mod ensemble;
 mod groups;
 mod offsets;
 mod owners;
@@ -32,6 +34,7 @@ use tokio::sync::watch;
 pub use brokers::{BrokerNumber, Holder, StoredBroker};
 pub use consumers::Membership;
 pub use controller::Fence;
+pub use ensemble::{Ensemble, EnsembleServer};
 pub use groups::{
     Claim, CommitPart, GroupChange, GroupFence, GroupNodes, Place, RoundFailure, SeenGroup, StoredOffsets,
 };

@@ -233,6 +233,18 @@ impl Session {
         Ok((id, timeout))
     }
 
+    /// The text of `/zookeeper/config`, whatever the chroot.
+    pub(super) async fn membership(&self) -> Result<String, RegistryError> {
+        let client = self.client();
+        let (text, _) = call(|| client.get_config()).await?;
+        Ok(String::from_utf8_lossy(&text).into_owned())
+    }
+
+    /// Host and port of the first server that it was given.
+    pub(super) fn first_server(&self) -> Option<(String, u16)> {
+        self.shared.servers.first().map(|(host, port)| (host.to_owned(), port))
+    }
+
     fn client(&self) -> zk::Client {
         self.shared.client.read().clone()
     }

@@ -96,6 +96,7 @@ pub const APIS: &[Api] = &[
     api(ApiKey::DeleteAcls, "DeleteAcls", 1, 3, 2),
     api(ApiKey::DescribeConfigs, "DescribeConfigs", 1, 4, 4),
     api(ApiKey::AlterConfigs, "AlterConfigs", 0, 2, 2),
+    api(ApiKey::AlterReplicaLogDirs, "AlterReplicaLogDirs", 1, 2, 2),
     api(ApiKey::DescribeLogDirs, "DescribeLogDirs", 1, 4, 2),
     api(ApiKey::SaslAuthenticate, "SaslAuthenticate", 0, 2, 2),
     api(ApiKey::CreatePartitions, "CreatePartitions", 0, 3, 2),

@@ -113,10 +113,9 @@ impl Inner {
         if is_new
             && !is_named
             && let Err(error) = self.disk.sync_dir(&log.dir)
+            && !needs_none(log, &error)
         {
-            if !needs_none(log, &error) {
-                return Err(LogError::io("sync", &log.dir, error));
-            }
+            return Err(LogError::io("sync", &log.dir, error));
         }
         Ok(())
     }

@@ -50,6 +50,11 @@ impl Servers {
         &self.text
     }
 
+    /// Host and port of the first one.
+    pub fn first(&self) -> Option<(&str, u16)> {
+        split(self.hosts.first()?)
+    }
+
     /// Our part of the tree; `None` for all of it.
     pub fn chroot(&self) -> Option<&str> {
         Some(self.chroot.as_str()).filter(|chroot| !chroot.is_empty())

@@ -1,0 +1,45 @@
+//! AlterReplicaLogDirs (KIP-113): a broker has one log directory, so that a replica is there already or can't be moved.
+
+use std::path::Path;
+
+use loggos_protocol::ids::PartitionId;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::alter_replica_log_dirs_response::{
+    AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
+};
+use loggos_protocol::kafka::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
+
+use super::replicas::Topic;
+use super::{Context, names};
+
+pub(super) fn handle(context: &Context, request: AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse {
+    let mut results = Vec::new();
+    for dir in request.dirs {
+        let is_ours = Path::new(dir.path.as_str()) == context.log_dir();
+        for topic in dir.topics {
+            let name = names::topic(&topic.name);
+            let partitions = topic.partitions.iter().map(|index| {
+                let code = match context
+                    .replica(Topic::Name(&name), PartitionId::new(*index))
+                    .map_err(ErrorCode::from)
+                {
+                    _ if !is_ours => ErrorCode::LOG_DIR_NOT_FOUND,
+                    _ if context.table.dir().failure().is_some() => ErrorCode::KAFKA_STORAGE_ERROR,
+                    Ok(_) => ErrorCode::NONE,
+                    // The reassignment tool asks again until the replica has arrived.
+                    Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) => ErrorCode::REPLICA_NOT_AVAILABLE,
+                    Err(code) => code,
+                };
+                AlterReplicaLogDirPartitionResult::default()
+                    .with_partition_index(*index)
+                    .with_error_code(code.raw())
+            });
+            results.push(
+                AlterReplicaLogDirTopicResult::default()
+                    .with_partitions(partitions.collect())
+                    .with_topic_name(topic.name),
+            );
+        }
+    }
+    AlterReplicaLogDirsResponse::default().with_results(results)
+}

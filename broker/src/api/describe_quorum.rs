@@ -1,0 +1,74 @@
+//! DescribeQuorum (KIP-595): the coordination servers, in the place of KRaft's controllers. Ids are those of the ensemble,
+//! not of brokers; offsets are zxids; what a server doesn't tell is -1.
+
+use std::sync::Arc;
+
+use loggos_client::registry::{Ensemble, EnsembleServer};
+use loggos_protocol::ids::Zxid;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::describe_quorum_response::{
+    Listener, Node, PartitionData, ReplicaState, TopicData,
+};
+use loggos_protocol::kafka::messages::{BrokerId, DescribeQuorumRequest, DescribeQuorumResponse};
+
+use super::{Context, names};
+use crate::clock;
+
+/// The one topic that can be asked for, with partition 0.
+const METADATA_TOPIC: &str = "__cluster_metadata";
+/// The first version that tells addresses.
+const NODES: i16 = 2;
+
+pub(super) async fn handle(
+    context: Arc<Context>,
+    version: i16,
+    request: DescribeQuorumRequest,
+) -> DescribeQuorumResponse {
+    let Ok(ensemble) = context.registry.ensemble().await else {
+        return DescribeQuorumResponse::default().with_error_code(ErrorCode::REQUEST_TIMED_OUT.raw());
+    };
+    let topics = request.topics.iter().map(|topic| {
+        let partitions =
+            topic.partitions.iter().map(|asked| match (topic.topic_name.as_str(), asked.partition_index) {
+                (METADATA_TOPIC, 0) => quorum(&ensemble),
+                (_, index) => failed(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).with_partition_index(index),
+            });
+        TopicData::default().with_topic_name(topic.topic_name.clone()).with_partitions(partitions.collect())
+    });
+    let nodes = ensemble.servers.iter().filter(|_| version >= NODES).map(|server| {
+        let listeners = server.address.iter().map(|(host, port)| {
+            Listener::default()
+                .with_name(names::text("COORDINATOR"))
+                .with_host(names::text(host))
+                .with_port(*port)
+        });
+        Node::default().with_node_id(BrokerId(server.id)).with_listeners(listeners.collect())
+    });
+    DescribeQuorumResponse::default().with_topics(topics.collect()).with_nodes(nodes.collect())
+}
+
+fn failed(code: ErrorCode) -> PartitionData {
+    PartitionData::default().with_error_code(code.raw()).with_leader_id(BrokerId(-1))
+}
+
+fn quorum(ensemble: &Ensemble) -> PartitionData {
+    let Some(leader) = ensemble.servers.iter().find(|server| server.leads) else {
+        return failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    };
+    let now_if = |is_so: bool| if is_so { clock::now().raw() } else { -1 };
+    let state = |server: &EnsembleServer| {
+        ReplicaState::default()
+            .with_replica_id(BrokerId(server.id))
+            // It may have been asked a moment after the leader.
+            .with_log_end_offset(server.zxid.min(leader.zxid).map_or(-1, Zxid::raw))
+            .with_last_fetch_timestamp(now_if(server.zxid.is_some()))
+            .with_last_caught_up_timestamp(now_if(server.zxid >= leader.zxid))
+    };
+    let states = |votes| ensemble.servers.iter().filter(|server| server.votes == votes).map(state).collect();
+    PartitionData::default()
+        .with_leader_id(BrokerId(leader.id))
+        .with_leader_epoch(ensemble.epoch.unwrap_or(-1))
+        .with_high_watermark(leader.zxid.map_or(-1, Zxid::raw))
+        .with_current_voters(states(true))
+        .with_observers(states(false))
+}

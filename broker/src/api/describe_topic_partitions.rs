@@ -1,0 +1,86 @@
+//! DescribeTopicPartitions: topics in the order of their names, a page of partitions at a time (KIP-966).
+
+use std::collections::BTreeSet;
+
+use loggos_protocol::ids::{PartitionId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::describe_topic_partitions_response::{
+    Cursor, DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
+};
+use loggos_protocol::kafka::messages::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
+
+use super::{Context, metadata, names, operations};
+use crate::metadata::{PartitionView, View};
+
+/// Partitions in one answer at most: Kafka's default for `max.request.partition.size.limit`.
+const PAGE_MAX: i32 = 2000;
+
+pub(super) fn handle(
+    context: &Context,
+    request: DescribeTopicPartitionsRequest,
+) -> DescribeTopicPartitionsResponse {
+    let view = context.metadata.view();
+    let mut response = DescribeTopicPartitionsResponse::default();
+    let mut wanted: BTreeSet<TopicName> =
+        request.topics.iter().map(|topic| names::topic(&topic.name)).collect();
+    let cursor = request.cursor.map(|cursor| (names::topic(&cursor.topic_name), cursor.partition_index));
+    if cursor
+        .as_ref()
+        .is_some_and(|(name, index)| *index < 0 || !(wanted.is_empty() || wanted.contains(name)))
+    {
+        return response
+            .with_topics(wanted.iter().map(|name| entry(name, ErrorCode::INVALID_REQUEST)).collect());
+    }
+    if wanted.is_empty() {
+        wanted.extend(view.topics.keys().cloned());
+    }
+    let (first_topic, first_index) = cursor.unwrap_or((TopicName::new(""), 0));
+    let mut room = request.response_partition_limit.clamp(1, PAGE_MAX) as usize;
+    for name in wanted.iter().skip_while(|name| **name < first_topic) {
+        let Some(topic) = view.topics.get(name) else {
+            response.topics.push(entry(name, metadata::unknown_code(name)));
+            continue;
+        };
+        let mut rest =
+            topic.partitions.range(PartitionId::new(if *name == first_topic { first_index } else { 0 })..);
+        if room > 0 {
+            let page: Vec<_> =
+                rest.by_ref().take(room).map(|(id, found)| partition(*id, found, &view)).collect();
+            room -= page.len();
+            response
+                .topics
+                .push(entry(name, ErrorCode::NONE).with_topic_id(topic.id.raw()).with_partitions(page));
+        }
+        if let Some((next, _)) = rest.next() {
+            let cursor =
+                Cursor::default().with_topic_name(names::wire_topic(name)).with_partition_index(next.raw());
+            return response.with_next_cursor(Some(cursor));
+        }
+    }
+    response
+}
+
+fn entry(name: &TopicName, code: ErrorCode) -> DescribeTopicPartitionsResponseTopic {
+    DescribeTopicPartitionsResponseTopic::default()
+        .with_name(Some(names::wire_topic(name)))
+        .with_error_code(code.raw())
+        .with_topic_authorized_operations(operations::TOPIC)
+}
+
+/// A partition without a leader is no error here. Its eligible leader replicas are those whose data directory is awaited.
+fn partition(
+    id: PartitionId,
+    found: &PartitionView,
+    view: &View,
+) -> DescribeTopicPartitionsResponsePartition {
+    let described = metadata::partition(id, found, view);
+    DescribeTopicPartitionsResponsePartition::default()
+        .with_partition_index(described.partition_index)
+        .with_leader_id(described.leader_id)
+        .with_leader_epoch(described.leader_epoch)
+        .with_replica_nodes(described.replica_nodes)
+        .with_isr_nodes(described.isr_nodes)
+        .with_offline_replicas(described.offline_replicas)
+        .with_eligible_leader_replicas(Some(found.awaited.keys().copied().map(names::broker).collect()))
+        .with_last_known_elr(Some(Vec::new()))
+}

@@ -1,0 +1,38 @@
+//! ListConfigResources: the topics and brokers, which are what has configs of its own here (KIP-1142).
+
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::list_config_resources_response::ConfigResource;
+use loggos_protocol::kafka::messages::{ListConfigResourcesRequest, ListConfigResourcesResponse};
+
+use super::describe_configs::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
+use super::{Context, names};
+
+const TYPES: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
+
+pub(super) fn handle(
+    context: &Context,
+    version: i16,
+    request: ListConfigResourcesRequest,
+) -> ListConfigResourcesResponse {
+    let response = ListConfigResourcesResponse::default();
+    let wanted: &[i8] = match request.resource_types.as_slice() {
+        _ if version == 0 => &[CLIENT_METRICS],
+        [] => &TYPES,
+        some => some,
+    };
+    if !wanted.iter().all(|kind| TYPES.contains(kind)) {
+        return response.with_error_code(ErrorCode::UNSUPPORTED_VERSION.raw());
+    }
+    let view = context.metadata.view();
+    let resource = |kind, name: &str| {
+        ConfigResource::default().with_resource_type(kind).with_resource_name(names::text(name))
+    };
+    let mut resources = Vec::new();
+    if wanted.contains(&BROKER) {
+        resources.extend(view.brokers.keys().map(|id| resource(BROKER, &id.to_string())));
+    }
+    if wanted.contains(&TOPIC) {
+        resources.extend(view.topics.keys().map(|name| resource(TOPIC, name.as_str())));
+    }
+    response.with_config_resources(resources)
+}

@@ -1,0 +1,90 @@
+//! The client that a request comes from, and the errors that are worth a line in the log: those that no retry mends, and
+//! that many clients show late or never. Called by the handlers.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+
+use loggos_protocol::kafka::{ErrorCode, StrBytes};
+
+use crate::refused::{self, Kind, Reason};
+
+/// Characters of a request's description that are logged: clients choose the names in it.
+const DESCRIPTION_MAX: usize = 600;
+
+/// The sender of a request.
+#[derive(Clone)]
+pub(super) struct Origin {
+    pub address: SocketAddr,
+    pub client_id: Option<StrBytes>,
+}
+
+impl Origin {
+    /// Its `client.id`, and its host as Kafka shows it: `/127.0.0.1`.
+    pub(super) fn id_and_host(&self) -> (String, String) {
+        (self.client_id.as_deref().unwrap_or_default().to_owned(), format!("/{}", self.address.ip()))
+    }
+
+    /// Logs that `what` was answered with `code`, if somebody has to act on that.
+    pub(super) fn answered(&self, code: ErrorCode, what: impl Display) {
+        if let Some(remedy) = remedy(code) {
+            self.refused(code, what, remedy);
+        }
+    }
+
+    /// The same, with a remedy of the handler's own.
+    pub(super) fn refused(&self, code: ErrorCode, what: impl Display, remedy: impl Display) {
+        let what = what.to_string().replace(char::is_control, " ");
+        let what = format_args!("{code} for {what:.DESCRIPTION_MAX$}");
+        refused::tell(
+            self.address,
+            self.client_id.as_deref(),
+            &Reason::new(Kind::Answer(code.raw()), what, remedy),
+        );
+    }
+}
+
+/// What helps against an error; `None` for those that clients handle by themselves.
+const fn remedy(code: ErrorCode) -> Option<&'static str> {
+    Some(match code {
+        ErrorCode::MESSAGE_TOO_LARGE => "send smaller batches, or raise the topic's max.message.bytes",
+        ErrorCode::INVALID_TIMESTAMP => {
+            "check the client's clock and that it counts milliseconds, or raise the topic's message.timestamp.before.max.ms \
+             and message.timestamp.after.max.ms"
+        }
+        ErrorCode::NOT_ENOUGH_REPLICAS => {
+            "start the brokers that are away, or lower the topic's min.insync.replicas"
+        }
+        ErrorCode::CORRUPT_MESSAGE | ErrorCode::INVALID_RECORD | ErrorCode::UNSUPPORTED_COMPRESSION_TYPE => {
+            "the batch is not valid; check the client's version and what lies between it and the broker"
+        }
+        ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT => {
+            "use a client that writes message format 2 (Kafka 0.11 or newer)"
+        }
+        ErrorCode::INVALID_REQUIRED_ACKS => "set acks to 0, 1 or all",
+        ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED | ErrorCode::INVALID_TXN_STATE => {
+            "transactions are not served; leave transactional.id unset"
+        }
+        ErrorCode::INVALID_SESSION_TIMEOUT => {
+            "set session.timeout.ms between the broker's group.min.session.timeout.ms and group.max.session.timeout.ms"
+        }
+        ErrorCode::INCONSISTENT_GROUP_PROTOCOL => {
+            "give all members a partition.assignment.strategy in common, and other kinds of clients another group.id"
+        }
+        ErrorCode::GROUP_ID_NOT_FOUND => {
+            "use group.protocol=classic or another group.id, or see group.consumer.migration.policy"
+        }
+        ErrorCode::GROUP_MAX_SIZE_REACHED => {
+            "run fewer members, or raise group.max.size or group.consumer.max.size"
+        }
+        ErrorCode::FENCED_INSTANCE_ID | ErrorCode::UNRELEASED_INSTANCE_ID => {
+            "give each running member a group.instance.id of its own"
+        }
+        ErrorCode::UNSUPPORTED_ASSIGNOR => "set group.remote.assignor to uniform or range",
+        ErrorCode::INVALID_REGULAR_EXPRESSION => "subscribe with a pattern in RE2's syntax",
+        ErrorCode::OFFSET_METADATA_TOO_LARGE => "commit less metadata, or raise offset.metadata.max.bytes",
+        ErrorCode::INVALID_COMMIT_OFFSET_SIZE => {
+            "delete groups that nobody uses, or raise loggos.group.offsets.max"
+        }
+        _ => return None,
+    })
+}

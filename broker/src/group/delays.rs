@@ -1,0 +1,85 @@
+//! Names the members that a group waits for, or is about to remove, with the reason. Pure; called by `upkeep`, which logs it.
+
+use std::fmt;
+use std::time::Instant;
+
+use loggos_protocol::ids::MemberId;
+
+use super::consumer_member::{ConsumerMember, Progress};
+use super::machine::Machine;
+use super::member::Member;
+use super::state::{Phase, State};
+
+/// What a member hasn't done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Omission {
+    Heartbeat,
+    Join,
+    Assignment,
+    Revocation,
+}
+
+impl fmt::Display for Omission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Heartbeat => {
+                "sent no heartbeat within its session timeout: its process has ended without closing the consumer, stands \
+                 still, or can't reach this broker"
+            }
+            Self::Join => {
+                "has not joined the rebalance: it has ended, or is busy between two polls; poll more often (max.poll.records), \
+                 or bound the wait by max.poll.interval.ms and session.timeout.ms"
+            }
+            Self::Assignment => "leads the group and has not sent the assignments: see that client's log for its assignor",
+            Self::Revocation => {
+                "has not given up its revoked partitions: it has ended, or is busy between two polls; poll more often \
+                 (max.poll.records), or bound the wait by max.poll.interval.ms"
+            }
+        })
+    }
+}
+
+/// A member that is late.
+pub(super) struct Delay<'a> {
+    pub member: &'a MemberId,
+    pub client_id: &'a str,
+    pub host: &'a str,
+    pub omission: Omission,
+    /// When the group goes on without it, unless it is heard from.
+    pub until: Instant,
+}
+
+impl Machine {
+    /// The members that hold up a rebalance, and those whose session is over.
+    pub(super) fn delays(&self, now: Instant) -> Vec<Delay<'_>> {
+        match self {
+            Self::Classic(state) => {
+                state.members().filter_map(|member| classic(state, member, now)).collect()
+            }
+            Self::Consumer(state) => state.members().filter_map(|member| consumer(member, now)).collect(),
+        }
+    }
+}
+
+fn classic<'a>(state: &State, member: &'a Member, now: Instant) -> Option<Delay<'a>> {
+    let omission = match state.phase {
+        _ if member.is_expired(now) => Omission::Heartbeat,
+        Phase::PreparingRebalance if member.joining.is_none() => Omission::Join,
+        Phase::CompletingRebalance if state.leader.as_ref() == Some(&member.id) => Omission::Assignment,
+        _ => return None,
+    };
+    let until = state.phase_deadline.map_or(member.deadline, |deadline| deadline.min(member.deadline));
+    let said = &member.introduction;
+    Some(Delay { member: &member.id, client_id: &said.client_id, host: &said.client_host, omission, until })
+}
+
+fn consumer(member: &ConsumerMember, now: Instant) -> Option<Delay<'_>> {
+    let omission = match member.progress {
+        _ if member.deadline <= now => Omission::Heartbeat,
+        Progress::Revoking => Omission::Revocation,
+        _ if member.is_expired(now) => Omission::Join,
+        _ => return None,
+    };
+    let (said, until) = (&member.profile, member.first_deadline());
+    Some(Delay { member: &member.id, client_id: &said.client_id, host: &said.client_host, omission, until })
+}

@@ -1,0 +1,142 @@
+//! The servers of the ensemble, as `/zookeeper/config` lists them and as each answers to `srvr`: Loggos' coordinator and
+//! ZooKeeper tell both alike. Called by the broker for DescribeQuorum.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures::future::join_all;
+use loggos_protocol::ids::Zxid;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::{Registry, RegistryError};
+
+/// How long a server may take to answer a four-letter word.
+const WORD_DEADLINE: Duration = Duration::from_secs(2);
+/// Bytes of its answer that are read.
+const ANSWER_MAX: u64 = 64 << 10;
+
+/// The coordination servers at one moment.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Ensemble {
+    /// Its members.
+    pub servers: Vec<EnsembleServer>,
+    /// The round of the leader's ballot, or ZooKeeper's epoch; `None` when no leader answers.
+    pub epoch: Option<i32>,
+}
+
+/// One of them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EnsembleServer {
+    /// Its number in the ensemble.
+    pub id: i32,
+    /// Whether it is a voter.
+    pub votes: bool,
+    /// Where it takes clients; a witness takes none.
+    pub address: Option<(String, u16)>,
+    /// Whether it says that it leads.
+    pub leads: bool,
+    /// The last change that it has applied; `None` when it doesn't answer or doesn't serve.
+    pub zxid: Option<Zxid>,
+}
+
+impl Registry {
+    /// Asks every server of the ensemble how far it is.
+    ///
+    /// # Errors
+    /// What `RegistryError` says of connections and sessions.
+    pub async fn ensemble(&self) -> Result<Ensemble, RegistryError> {
+        let (config, given) = (self.session().membership().await?, self.session().first_server());
+        let mut servers = members(&config, given.as_ref().map(|(_, port)| *port));
+        if servers.is_empty() {
+            // A server that is alone lists nobody.
+            let alone = EnsembleServer { votes: true, address: given, ..EnsembleServer::default() };
+            let id = field(&alone.ask("conf").await, "serverId=").and_then(|id| id.parse().ok());
+            servers.push(EnsembleServer { id: id.unwrap_or_default(), ..alone });
+        }
+        join_all(servers.iter_mut().map(EnsembleServer::learn_state)).await;
+        let epoch = match servers.iter().find(|server| server.leads) {
+            Some(leader) => leader.epoch().await,
+            None => None,
+        };
+        Ok(Ensemble { servers, epoch })
+    }
+}
+
+impl EnsembleServer {
+    async fn learn_state(&mut self) {
+        let answer = self.ask("srvr").await;
+        self.leads = matches!(field(&answer, "Mode:"), Some("leader" | "standalone"));
+        self.zxid =
+            field(&answer, "Zxid: 0x").and_then(|hex| i64::from_str_radix(hex, 16).ok()).map(Zxid::new);
+    }
+
+    async fn epoch(&self) -> Option<i32> {
+        match field(&self.ask("mntr").await, "zk_loggos_ballot") {
+            Some(ballot) => ballot.split('.').next()?.parse().ok(),
+            None => i32::try_from(self.zxid?.raw() >> 32).ok(),
+        }
+    }
+
+    /// Its answer to a four-letter word; empty if there is none.
+    async fn ask(&self, word: &str) -> String {
+        let asking = async {
+            let mut socket = TcpStream::connect(self.address.clone()?).await.ok()?;
+            socket.write_all(word.as_bytes()).await.ok()?;
+            let mut answer = String::new();
+            socket.take(ANSWER_MAX).read_to_string(&mut answer).await.ok()?;
+            Some(answer)
+        };
+        tokio::time::timeout(WORD_DEADLINE, asking).await.ok().flatten().unwrap_or_default()
+    }
+}
+
+/// The rest of the line that begins with `name`.
+fn field<'a>(answer: &'a str, name: &str) -> Option<&'a str> {
+    answer.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
+}
+
+/// Reads lines like `server.4=host:2888:3888:participant;host:2181`. A ZooKeeper that is configured by `clientPort` lists no
+/// client addresses at all: its servers are taken to have `usual_port`.
+fn members(config: &str, usual_port: Option<u16>) -> Vec<EnsembleServer> {
+    let usual_port = usual_port.filter(|_| !config.contains(';'));
+    let member = |line: &str| {
+        let (id, rest) = line.strip_prefix("server.")?.split_once('=')?;
+        let (peer, client) = rest.split_once(';').unwrap_or((rest, ""));
+        let (peers, role) = peer.rsplit_once(':')?;
+        let peer_host = peers.split('|').next()?.rsplitn(3, ':').last()?;
+        let (host, port) = client.rsplit_once(':').unwrap_or(("", client));
+        let [host, peer_host] = [host, peer_host].map(|host| host.trim_matches(['[', ']']));
+        let is_any = host.is_empty() || host.parse().is_ok_and(|address: IpAddr| address.is_unspecified());
+        let host = if is_any { peer_host } else { host };
+        let address = port.parse().ok().or(usual_port).map(|port| (host.to_owned(), port));
+        Some(EnsembleServer {
+            id: id.parse().ok()?,
+            votes: role != "observer",
+            address,
+            ..EnsembleServer::default()
+        })
+    };
+    config.lines().filter_map(member).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_are_read_as_both_kinds_of_ensemble_list_them() {
+        let read = |config| {
+            let servers = members(config, Some(7)).into_iter();
+            servers.map(|server| (server.id, server.votes, server.address)).collect::<Vec<_>>()
+        };
+        let at = |host: &str, port| Some((host.to_owned(), port));
+        let config = "server.1=a:1:2:participant;b:3\nserver.2=[::1]:1:2:observer;0.0.0.0:4\n\
+                      server.3=witness:1:2:participant\nversion=0";
+        assert_eq!(read(config), [(1, true, at("b", 3)), (2, false, at("::1", 4)), (3, true, None)]);
+        assert_eq!(read("server.1=a:1:2|b:1:2:participant"), [(1, true, at("a", 7))]);
+        assert_eq!(read(""), []);
+    }
+}
