@@ -12,6 +12,7 @@ use clap::{ArgMatches, Args};
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
+use crate::config_file::{self, Error, Node};
 use crate::endpoints::listen;
 use crate::telemetry;
 
@@ -145,6 +146,10 @@ pub struct CommonOptions {
     /// Threads that serve the network; 0 means one per processor, and one for `loggos coordinator`
     #[arg(long, env = "LOGGOS_THREADS", value_name = "N", default_value_t = 0)]
     pub threads: usize,
+
+    #[arg(skip)]
+    #[serde(skip)]
+    pub origins: Origins,
 }
 
 impl CommonOptions {
@@ -280,30 +285,90 @@ pub struct CellOptions {
 }
 
 /// Options as text that `Display` and the file share.
-pub trait RoleOptions: Serialize + for<'de> Deserialize<'de> {}
-impl RoleOptions for ServeOptions {}
-impl RoleOptions for CoordinatorRoleOptions {}
+pub trait RoleOptions: Serialize + for<'de> Deserialize<'de> {
+    /// The options that every role has.
+    fn common(&mut self) -> &mut CommonOptions;
+}
+
+impl RoleOptions for ServeOptions {
+    fn common(&mut self) -> &mut CommonOptions {
+        &mut self.common
+    }
+}
+
+impl RoleOptions for CoordinatorRoleOptions {
+    fn common(&mut self) -> &mut CommonOptions {
+        &mut self.common
+    }
+}
+
+/// The options that came from the file, for errors that are found only when the server starts.
+#[derive(Clone, Debug, Default)]
+pub struct Origins {
+    file: PathBuf,
+    /// The line of each, by the name that errors use: a flag, or a broker config.
+    lines: BTreeMap<String, usize>,
+}
+
+impl Origins {
+    /// Adds to an error where the options that it names are set.
+    pub fn annotate(&self, error: &str) -> String {
+        let words: Vec<&str> =
+            error.split(|sign: char| !sign.is_alphanumeric() && !"-._".contains(sign)).collect();
+        let named = self.lines.iter().filter(|(name, _)| words.contains(&name.as_str()));
+        named.fold(error.to_owned(), |text, (name, line)| {
+            format!(
+                "{text} ({} is set in {}, line {line})",
+                name.trim_start_matches('-'),
+                self.file.display()
+            )
+        })
+    }
+}
 
 /// Lays the file's keys under what flags and environment gave: a key of the file counts where the command line
 /// and the environment were silent.
 pub fn merge_file<O: RoleOptions>(options: O, matches: &ArgMatches, file: &Path) -> Result<O, String> {
-    let text = std::fs::read_to_string(file)
-        .map_err(|error| format!("--config: can't read {}: {error}", file.display()))?;
-    let from_file: Table =
-        text.parse().map_err(|error| format!("--config: {} is not TOML: {error}", file.display()))?;
     let mut merged = Table::try_from(&options).map_err(|error| format!("--config: {error}"))?;
-    for (key, value) in from_file {
-        let id = key.replace('-', "_");
-        if !merged.contains_key(&key) {
-            return Err(unknown_key(&key, file, &merged));
+    let known: Vec<String> = merged.keys().cloned().collect();
+    let known: Vec<&str> = known.iter().map(String::as_str).collect();
+    config_file::read(file, |root| {
+        let (mut options, mut lines) = (options, BTreeMap::new());
+        for (key, node) in config_file::match_keys(root, &known)? {
+            if key == "set" {
+                merged[key] = merge_settings(node, matches, &known, &mut lines)?;
+            } else if is_silent(matches, &key.replace('-', "_")) {
+                merged[key] = node.locate(convert(key, node, &merged[key]))?;
+                lines.insert(format!("--{key}"), node.line);
+            }
+            // `convert` has checked everything but the range of a number.
+            options = O::deserialize(Value::Table(merged.clone()))
+                .map_err(|_| node.expected(format!("a whole number from 0 to {}", i32::MAX)))?;
         }
-        if key == "set" {
-            merged.insert(key, merge_settings(&value, matches, file)?);
-        } else if is_silent(matches, &id) {
-            merged.insert(key, value);
+        options.common().origins = Origins { file: file.to_owned(), lines };
+        Ok(options)
+    })
+}
+
+/// A value of the file, converted to the type of the option's default.
+fn convert(key: &str, node: &Node, default: &Value) -> Result<Value, Error> {
+    Ok(match (key, default) {
+        (_, Value::Integer(_)) => i64::deserialize(node)?.into(),
+        (_, Value::Boolean(_)) => bool::deserialize(node)?.into(),
+        (_, Value::Array(_)) => {
+            let list: String = config_file::addresses(node)?;
+            list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect::<Vec<_>>().into()
         }
-    }
-    O::deserialize(Value::Table(merged)).map_err(|error| format!("--config: {}: {error}", file.display()))
+        ("listen" | "http-listen" | "coordinator-listen" | "peer-listen", _) => {
+            config_file::listen_address(node)?.to_string().into()
+        }
+        ("coordinator", _) => config_file::addresses(node)?,
+        ("log-format", _) => match String::deserialize(node)?.to_ascii_lowercase().as_str() {
+            format @ (telemetry::TEXT | telemetry::JSON) => format.into(),
+            _ => return Err(node.expected("text or json")),
+        },
+        _ => String::deserialize(node)?.into(),
+    })
 }
 
 /// The options as a TOML file that `--config` reads back.
@@ -336,22 +401,32 @@ fn is_silent(matches: &ArgMatches, id: &str) -> bool {
 }
 
 /// The file's `[set]` table under the pairs of the command line, which come later and so win.
-fn merge_settings(value: &Value, matches: &ArgMatches, file: &Path) -> Result<Value, String> {
-    let Value::Table(table) = value else {
-        return Err(format!(
-            "--config: {}: 'set' is a table of Kafka's broker configs: [set]",
-            file.display()
-        ));
-    };
-    let in_file = table.iter().map(|(key, value)| match value {
-        Value::String(text) => Value::String(format!("{key}={text}")),
-        other => Value::String(format!("{key}={other}")),
-    });
-    let given = matches.get_many::<String>("set").into_iter().flatten().cloned().map(Value::String);
-    Ok(Value::Array(in_file.chain(given).collect()))
-}
-
-fn unknown_key(key: &str, file: &Path, known: &Table) -> String {
-    let known = known.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-    format!("--config: {} has no option '{key}'; known are {known}", file.display())
+fn merge_settings(
+    table: &Node,
+    matches: &ArgMatches,
+    options: &[&str],
+    lines: &mut BTreeMap<String, usize>,
+) -> Result<Value, Error> {
+    let mut pairs = Vec::new();
+    for node in table.leaves() {
+        let Some((_, key)) = node.key.split_once('.') else {
+            return Err(node.expected("a table of Kafka's broker configs, as in [set]"));
+        };
+        if options.contains(&key) {
+            return Err(node.error("this is not one of Kafka's broker configs; move it above [set]"));
+        }
+        if let Some(first) = lines.insert(key.to_owned(), node.line) {
+            return Err(node.error(format!("this key is already set in line {first}")));
+        }
+        let value = match &node.value {
+            config_file::Value::Integer(number, _) => number.to_string(),
+            _ => Vec::<String>::deserialize(node)?.join(","),
+        };
+        pairs.push(format!("{key}={value}"));
+    }
+    for pair in matches.get_many::<String>("set").into_iter().flatten() {
+        lines.remove(pair.split('=').next().unwrap_or_default().trim());
+        pairs.push(pair.clone());
+    }
+    Ok(pairs.into())
 }

@@ -5,6 +5,7 @@ mod agent;
 mod cli;
 mod commands;
 mod config;
+mod config_file;
 mod endpoints;
 mod greeting;
 mod guard;
@@ -28,8 +29,16 @@ fn main() -> ExitCode {
         Err(cli::Exit::Sentence(sentence)) => return refuse(&sentence),
     };
     let outcome = match command {
-        cli::Command::Serve(options) => roles::serve(*options),
-        cli::Command::Coordinator(options) => roles::coordinate(*options),
+        cli::Command::Serve(options) => {
+            let origins = options.common.origins.clone();
+            roles::serve(*options)
+                .map_err(|refusal| roles::Refusal::new(origins.annotate(&refusal.to_string())))
+        }
+        cli::Command::Coordinator(options) => {
+            let origins = options.common.origins.clone();
+            roles::coordinate(*options)
+                .map_err(|refusal| roles::Refusal::new(origins.annotate(&refusal.to_string())))
+        }
         cli::Command::Mirror(options) => mirror::run(&options).map_err(roles::Refusal::new),
         cli::Command::Load(options) => load::run(&options).map_err(roles::Refusal::new),
         cli::Command::Agent(options) => agent::run(&options).map_err(roles::Refusal::new),

@@ -87,6 +87,10 @@ const PURE: &[&str] = &[
     "src/load/manifest.rs",
     "src/load/cut.rs",
     "src/agent/syslog.rs",
+    "src/agent/framing.rs",
+    "src/agent/timestamps.rs",
+    "src/config_file/parse.rs",
+    "src/config_file/coerce.rs",
 ];
 
 /// What a pure room may not name.

@@ -7,7 +7,11 @@ use std::time::Duration;
 use loggos_client::{ClusterConfig, ProducerConfig};
 use loggos_protocol::batch::Compression;
 use loggos_protocol::ids::TopicName;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
+
+use super::listener;
+use super::sockets::Format;
+use crate::config_file;
 
 /// The agent never gives a record up: whoever is away for longer than this won't come back.
 const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
@@ -21,17 +25,21 @@ const RECORD_ROOM: usize = 64 * 1024;
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
     /// Brokers to begin with.
+    #[serde(deserialize_with = "config_file::addresses")]
     pub bootstrap: String,
     /// The topic of every input that names none.
     pub topic: String,
     /// Where positions and the spool are kept; made if absent.
     pub state_dir: PathBuf,
     /// Where /status, /metrics and /healthz are served; port 0 takes a free one.
+    #[serde(deserialize_with = "config_file::listen_address")]
     pub http_listen: SocketAddr,
     /// What the `host` header says; the machine's name when empty.
     pub host: String,
     /// none, gzip, snappy, lz4 or zstd.
     pub compression: String,
+    /// With `--once`, how long failed deliveries are retried, in milliseconds.
+    pub once_retry_ms: u64,
     /// How long a batch waits to be filled, in milliseconds.
     pub linger_ms: u64,
     /// Size at which a batch is full.
@@ -73,6 +81,7 @@ impl Default for Config {
             http_listen: SocketAddr::from(([127, 0, 0, 1], 9645)),
             host: String::new(),
             compression: "lz4".to_owned(),
+            once_retry_ms: 15_000,
             linger_ms: 100,
             batch_bytes: 64 * 1024,
             window_bytes: 1024 * 1024,
@@ -187,6 +196,9 @@ pub struct Stdin {
 pub struct Listener {
     /// `tcp:ADDR:PORT`, `unix:PATH`, and for syslog `udp:ADDR:PORT` and `unixgram:PATH`.
     pub listen: String,
+    /// The permissions of a socket file.
+    #[serde(default = "everybody", deserialize_with = "octal_mode")]
+    pub mode: u32,
     /// Where records go.
     pub topic: Option<String>,
     /// What decides the partition.
@@ -228,6 +240,19 @@ const fn by_path() -> Key {
     Key::Path
 }
 
+const fn everybody() -> u32 {
+    0o666
+}
+
+/// Permissions are octal however they are typed: `"0660"`, `660` or `0o660`.
+fn octal_mode<'de, D: Deserializer<'de>>(value: D) -> Result<u32, D::Error> {
+    let text = String::deserialize(value)?;
+    let mode = u32::from_str_radix(text.trim_start_matches("0o"), 8).ok().filter(|mode| *mode <= 0o777);
+    mode.ok_or_else(|| {
+        de::Error::custom(format!("expected octal permissions, as in \"0660\", found {text:?}"))
+    })
+}
+
 const fn by_host() -> Key {
     Key::Host
 }
@@ -243,9 +268,11 @@ const fn ten_seconds() -> u64 {
 impl Config {
     /// Reads a file; the error is a sentence.
     pub fn read(file: &Path) -> Result<Self, String> {
-        let text = std::fs::read_to_string(file)
-            .map_err(|error| format!("--config: can't read {}: {error}", file.display()))?;
-        toml::from_str(&text).map_err(|error| format!("--config: {}: {error}", file.display()))
+        config_file::read(file, |root| {
+            let config = Self::deserialize(root)?;
+            config.check_values().map_err(|(key, message)| root.find(&key).error(message))?;
+            Ok(config)
+        })
     }
 
     /// Refuses what can't be, before anything is opened.
@@ -263,14 +290,54 @@ impl Config {
                     .to_owned(),
             );
         }
-        self.compression()?;
-        let topics = std::iter::once(Some(&self.topic))
-            .chain(self.files.iter().map(|input| input.topic.as_ref()))
-            .chain(self.lines.iter().chain(&self.syslog).map(|input| input.topic.as_ref()))
-            .chain(self.journal.iter().map(|input| input.topic.as_ref()));
-        if let Some(wrong) = topics.flatten().find(|name| !TopicName::is_valid(name)) {
-            return Err(format!("'{wrong}' is not a topic's name: 1 to 249 of a-z A-Z 0-9 . _ -"));
+        self.check_values().map_err(|(_, message)| message)
+    }
+
+    /// Checks each input's values; the error is a key such as `files.0.topic`, and a message.
+    fn check_inputs(&self) -> Result<(), (String, String)> {
+        let mut topics = vec![
+            ("topic".to_owned(), Some(&self.topic)),
+            ("stdin.0.topic".to_owned(), self.stdin.as_ref().and_then(|input| input.topic.as_ref())),
+            ("metrics.0.topic".to_owned(), self.metrics.as_ref().and_then(|input| input.topic.as_ref())),
+        ];
+        for (index, input) in self.files.iter().enumerate() {
+            let key = |name: &str| format!("files.{index}.{name}");
+            topics.push((key("topic"), input.topic.as_ref()));
+            if let Some(Err(error)) = input.multiline.as_deref().map(regex::bytes::Regex::new) {
+                return Err((key("multiline"), format!("expected a regular expression: {error}")));
+            }
+            for (name, patterns) in [("paths", &input.paths), ("exclude", &input.exclude)] {
+                for pattern in patterns {
+                    glob::Pattern::new(pattern).map_err(|error| {
+                        (key(name), format!("'{pattern}' is not a shell pattern: {error}"))
+                    })?;
+                }
+            }
         }
+        for (name, inputs, format) in
+            [("lines", &self.lines, Format::Lines), ("syslog", &self.syslog, Format::Syslog)]
+        {
+            for (index, input) in inputs.iter().enumerate() {
+                topics.push((format!("{name}.{index}.topic"), input.topic.as_ref()));
+                listener::parse(&input.listen, format)
+                    .map_err(|error| (format!("{name}.{index}.listen"), error))?;
+            }
+        }
+        for (index, input) in self.journal.iter().enumerate() {
+            topics.push((format!("journal.{index}.topic"), input.topic.as_ref()));
+        }
+        for (key, topic) in topics {
+            if let Some(wrong) = topic.filter(|name| !TopicName::is_valid(name)) {
+                return Err((key, format!("'{wrong}' is not a topic's name: 1 to 249 of a-z A-Z 0-9 . _ -")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks every value; the error is a key and a message.
+    fn check_values(&self) -> Result<(), (String, String)> {
+        self.compression().map_err(|message| ("compression".to_owned(), message))?;
+        self.check_inputs()?;
         let at_least = [
             ("linger-ms", self.linger_ms, 0, 60_000),
             ("batch-bytes", self.batch_bytes as u64, 1_024, 16 << 20),
@@ -283,7 +350,10 @@ impl Config {
         ];
         for (name, value, least, most) in at_least {
             if value < least || value > most {
-                return Err(format!("{name} is {value}; it must be from {least} to {most}"));
+                return Err((
+                    name.to_owned(),
+                    format!("expected a number from {least} to {most}, found {value}"),
+                ));
             }
         }
         Ok(())
@@ -295,9 +365,8 @@ impl Config {
     }
 
     fn compression(&self) -> Result<Compression, String> {
-        Compression::from_name(&self.compression).ok_or_else(|| {
-            format!("compression is '{}'; it must be none, gzip, snappy, lz4 or zstd", self.compression)
-        })
+        Compression::from_name(&self.compression.to_ascii_lowercase())
+            .ok_or_else(|| format!("expected none, gzip, snappy, lz4 or zstd, found {:?}", self.compression))
     }
 
     /// How records are sent: in order, numbered, and never given up.

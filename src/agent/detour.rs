@@ -1,16 +1,21 @@
 //! The way round by the disk: what can't be read twice goes into the spool at once, what files gave goes there while
-//! brokers are away; both are sent from there, in order. Called by `pump`, which decides when.
+//! brokers are away; both are sent from there, in order. While the disk is full, live records bypass the spool.
+//! Called by `pump`, which decides when.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
 use loggos_client::Message;
+use rustix::io::Errno;
 
 use super::flight::Flight;
 use super::item::{Item, Origin, Parcel};
 use super::spool::{Cursor, Spool};
 use super::status::{Status, add, set};
+
+/// The subject of the fault when the spool is full.
+const SPOOL: &str = "spool";
 
 /// The spool, and what is between it and everything else.
 #[derive(Debug)]
@@ -25,6 +30,18 @@ pub struct Detour {
     written: Vec<Origin>,
     /// Stretches that hold copies of what is on its way: read only by a later run.
     copies: VecDeque<(Cursor, Cursor)>,
+    /// Why the last append failed, if the disk had no room for it.
+    disk_error: Option<io::Error>,
+    /// Whether the last append was refused for lack of room in the spool or on the disk.
+    full: bool,
+    /// The spool's count of dropped records, as far as the status has it.
+    dropped: u64,
+}
+
+/// Whether an error ends by itself when space or descriptors are freed.
+pub fn is_exhaustion(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 impl Detour {
@@ -37,6 +54,9 @@ impl Detour {
             stalled: Vec::new(),
             written: Vec::new(),
             copies: VecDeque::new(),
+            disk_error: None,
+            full: false,
+            dropped: 0,
         }
     }
 
@@ -48,6 +68,11 @@ impl Detour {
     /// Whether something waits for room.
     pub const fn is_stalled(&self) -> bool {
         !self.stalled.is_empty()
+    }
+
+    /// How many records are on their way around the spool, or wait for room in it: a stop would lose them.
+    pub fn unsaved(&self) -> usize {
+        self.stalled.len() + self.read.iter().filter(|item| !item.in_spool).count()
     }
 
     /// Appends what a live input gave; what has no room waits for it, and nothing more must come meanwhile.
@@ -79,6 +104,9 @@ impl Detour {
                 last.origin = Origin::Spool(behind);
             }
         }
+        if self.read.is_empty() && self.disk_error.is_some() {
+            self.read.extend(self.stalled.drain(..));
+        }
         Ok(self.read.pop_front())
     }
 
@@ -99,7 +127,12 @@ impl Detour {
             let together = items[written..].iter().take_while(|item| of_topic(item));
             let messages: Vec<&Message> =
                 together.filter_map(|item| item.record.as_ref().map(|(_, message)| message)).collect();
-            if !self.spool.append(topic, &messages)? {
+            (self.full, self.disk_error) = match self.spool.append(topic, &messages) {
+                Ok(appended) => (!appended, None),
+                Err(error) if is_exhaustion(&error) => (true, Some(error)),
+                Err(error) => return Err(error),
+            };
+            if self.full {
                 break;
             }
             written += messages.len();
@@ -136,7 +169,27 @@ impl Detour {
     pub fn release(&mut self, arrived: Cursor) -> io::Result<()> {
         self.spool.release(arrived)?;
         set(&self.status.spool_bytes, self.spool.bytes());
-        set(&self.status.records_dropped, self.spool.dropped());
+        let dropped = self.spool.dropped() - std::mem::replace(&mut self.dropped, self.spool.dropped());
+        add(&self.status.records_dropped, dropped);
+        if dropped > 0 {
+            self.status
+                .faults
+                .report(SPOOL, "it is full; the oldest records are dropped (see records_dropped)");
+        } else if self.is_empty() {
+            self.full = false;
+            self.status.faults.clear(SPOOL);
+        } else if self.full {
+            let cause =
+                self.disk_error.as_ref().map_or_else(|| "spool.max-bytes".to_owned(), ToString::to_string);
+            let reason =
+                format!("it is full ({cause}); inputs wait, and datagrams are dropped (see records_dropped)");
+            self.status.faults.report(SPOOL, reason);
+        }
         Ok(())
+    }
+
+    /// Why an append has failed for lack of disk space since the last call.
+    pub const fn take_disk_error(&mut self) -> Option<io::Error> {
+        self.disk_error.take()
     }
 }

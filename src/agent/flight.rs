@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use loggos_client::{ClientError, Delivery, RecordMeta};
+use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::ErrorCode;
 use tokio::time::Instant;
 
 use super::item::{Item, Origin};
 use super::status::{Status, add, set};
+use super::timestamps::{Choice, Fallbacks};
 
 #[derive(Debug)]
 struct Sent {
@@ -19,6 +21,7 @@ struct Sent {
     delivery: Option<Delivery>,
     item: Item,
     bytes: usize,
+    timestamp: Choice,
 }
 
 /// Everything that was sent and hasn't arrived.
@@ -35,6 +38,10 @@ pub struct Flight {
     held: Vec<Origin>,
     arrived: Vec<Origin>,
     last_progress: Instant,
+    /// Why the records in `failed` did.
+    last_error: Option<ClientError>,
+    fallbacks: Fallbacks,
+    started: Instant,
 }
 
 impl Flight {
@@ -49,6 +56,9 @@ impl Flight {
             held: Vec::new(),
             arrived: Vec::new(),
             last_progress: Instant::now(),
+            last_error: None,
+            fallbacks: Fallbacks::default(),
+            started: Instant::now(),
         }
     }
 
@@ -67,6 +77,12 @@ impl Flight {
         !self.failed.is_empty() || !self.unsent.is_empty()
     }
 
+    /// Whether what was sent again, or anything sent with it, is still on its way. New records wait meanwhile, or the
+    /// positions in `held` would never count under a steady load.
+    pub const fn is_recovering(&self) -> bool {
+        self.last_error.is_some()
+    }
+
     /// Whether so many bytes more don't go beyond the window; one record always has room.
     pub fn has_room(&self, bytes: usize, window: usize) -> bool {
         self.sent.is_empty() || self.bytes + bytes <= window
@@ -82,16 +98,34 @@ impl Flight {
         self.last_progress = Instant::now();
     }
 
+    /// Why records had to be sent again, until all of them have arrived.
+    pub const fn last_error(&self) -> Option<&ClientError> {
+        self.last_error.as_ref()
+    }
+
+    /// Which timestamp the topic's next record is sent with.
+    pub fn timestamp_choice(&self, topic: &TopicName) -> Choice {
+        self.fallbacks.choice(topic)
+    }
+
+    /// Counts and reports a record that is left out.
+    pub fn give_up(&mut self, topic: &TopicName, error: &ClientError) {
+        self.excuse();
+        add(&self.status.records_refused, 1);
+        let reason = format!("some were refused for good and left out (see records_refused): {error}");
+        self.status.faults.report(&format!("records for {topic}"), reason);
+    }
+
     /// Takes a record that the producer has.
-    pub fn push(&mut self, item: Item, bytes: usize, delivery: Delivery) {
+    pub fn push(&mut self, item: Item, bytes: usize, timestamp: Choice, delivery: Delivery) {
         self.bytes += bytes;
-        self.sent.push_back(Sent { delivery: Some(delivery), item, bytes });
+        self.sent.push_back(Sent { delivery: Some(delivery), item, bytes, timestamp });
     }
 
     /// Takes what isn't sent: it arrives when everything before it has.
     pub fn pass(&mut self, origin: Origin) {
         let item = Item { record: None, origin, in_spool: true };
-        self.sent.push_back(Sent { delivery: None, item, bytes: 0 });
+        self.sent.push_back(Sent { delivery: None, item, bytes: 0, timestamp: Choice::Original });
     }
 
     /// What is on its way and in no spool, in order; from now on it is.
@@ -140,6 +174,10 @@ impl Flight {
         }
         if self.is_empty() {
             self.arrived.append(&mut self.held);
+            self.last_error = None;
+        }
+        if !self.has_failed() {
+            self.fallbacks.expire(self.started.elapsed());
         }
         set(&self.status.in_flight_records, self.sent.len() as u64);
         std::mem::take(&mut self.arrived)
@@ -149,21 +187,20 @@ impl Flight {
     fn settled(&mut self, outcome: Option<Result<RecordMeta, ClientError>>) {
         let sent = self.sent.pop_front().expect("it was in front");
         self.bytes -= sent.bytes;
-        match outcome {
+        match outcome.zip(sent.item.record.as_ref()) {
             None => {}
-            Some(Ok(_)) => {
+            Some((Ok(_), _)) => {
                 self.last_progress = Instant::now();
                 add(&self.status.records_acknowledged, 1);
             }
-            Some(Err(error)) if is_hopeless(&error) => {
-                tracing::error!(%error, "a record that no broker takes is left out");
-                add(&self.status.records_refused, 1);
-            }
-            Some(Err(error)) => {
-                tracing::warn!(%error, "a record is sent again");
-                add(&self.status.records_sent_again, 1);
-                self.failed.push_back(sent.item);
-                return;
+            Some((Err(error), (topic, _))) => {
+                if self.may_retry(topic, sent.timestamp, &error) {
+                    add(&self.status.records_sent_again, 1);
+                    self.last_error = Some(error);
+                    self.failed.push_back(sent.item);
+                    return;
+                }
+                self.give_up(topic, &error);
             }
         }
         let counts =
@@ -172,9 +209,23 @@ impl Flight {
             counts.push(sent.item.origin);
         }
     }
+
+    fn may_retry(&mut self, topic: &TopicName, tried: Choice, error: &ClientError) -> bool {
+        if error.code() != Some(ErrorCode::INVALID_TIMESTAMP) {
+            if self.last_error.is_none() && !is_hopeless(error) {
+                tracing::warn!(%error, "records were not acknowledged and are sent again");
+            }
+            return !is_hopeless(error);
+        }
+        if !self.fallbacks.has_refused(topic) {
+            tracing::warn!(%error, "the brokers refuse timestamps, so the agent replaces them; check the clocks");
+        }
+        self.fallbacks.refused(topic, tried, self.started.elapsed())
+    }
 }
 
-/// Whether sending the same record again can't help.
+/// Whether the record itself is what the brokers refuse. Other final errors, such as a missing permission, hit every
+/// record of a topic until an operator acts, so those records are kept.
 pub fn is_hopeless(error: &ClientError) -> bool {
     match error {
         ClientError::RecordTooLarge { .. } => true,

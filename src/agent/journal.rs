@@ -1,25 +1,35 @@
-//! systemd's journal, through `journalctl -o json`: each entry is a record, its cursor the position. The program is
-//! started again where it stopped. Called by `mod`.
+//! systemd's journal, through `journalctl -o json`: each entry is a record, its cursor the position. Whenever the
+//! program ends, it is started again after the last cursor. Called by `mod`.
 
+use std::io;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Command;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::process::{ChildStderr, ChildStdout, Command};
 use tokio::sync::mpsc;
 
 use super::config::{Journal, Key};
+use super::framing;
 use super::item::{Item, Origin, Parcel, Stamp, wall_clock};
 use super::status::{Status, add};
 use loggos_protocol::ids::{Timestamp, TopicName};
 
 /// Before `journalctl` is started again.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Entries that go on together.
-const TOGETHER: usize = 256;
+/// A `journalctl` that has run this long has recovered, even if no entry has come.
+const RECOVERED_AFTER: Duration = Duration::from_secs(5);
+/// Bytes read at a time; the entries in them go on together.
+const CHUNK: usize = 64 * 1024;
+/// The longest entry, as JSON. Only core dumps are longer.
+const ENTRY_LIMIT: u64 = 64 * 1024 * 1024;
+/// Bytes of `journalctl`'s stderr that are kept.
+const STDERR_LIMIT: usize = 1_024;
+/// How long its stderr must be quiet before it is reported. A failure ends the program sooner, and is reported as such.
+const STDERR_QUIET: Duration = Duration::from_millis(500);
 
 /// One `[[journal]]`.
 #[derive(Debug)]
@@ -36,28 +46,29 @@ pub struct Follower {
     pub parcels: mpsc::Sender<Parcel>,
     /// Where they are counted.
     pub status: Arc<Status>,
+    /// The longest text of a record.
+    pub limit: usize,
 }
 
 impl Follower {
     /// Follows from behind `cursor`; with `once`, to the end.
     pub async fn run(self, mut cursor: Option<String>, once: bool) {
         loop {
-            match self.read(&mut cursor, once).await {
-                Ok(true) if !once => {}
-                Ok(_) => return,
-                Err(error) => tracing::warn!(%error, "journalctl"),
+            if let Err(error) = self.read(&mut cursor, once).await {
+                let next = if once { "" } else { "; it will be started again" };
+                self.status.faults.report(&self.input, format!("journalctl failed: {error}{next}"));
             }
-            if once {
+            if once || self.parcels.is_closed() {
                 return;
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// Whether anybody takes more.
-    async fn read(&self, cursor: &mut Option<String>, once: bool) -> std::io::Result<bool> {
+    fn command(&self, cursor: Option<&str>, once: bool) -> Command {
         let mut command = Command::new("journalctl");
-        command.args(["--output=json", "--all", "--quiet", "--no-pager"]);
+        // Not `--quiet`, which hides that journals are missing or unreadable.
+        command.args(["--output=json", "--all", "--no-pager"]).env("SYSTEMD_COLORS", "0");
         if !once {
             command.args(["--follow", "--no-tail"]);
         }
@@ -70,27 +81,90 @@ impl Follower {
         if let Some(cursor) = cursor {
             command.arg(format!("--after-cursor={cursor}"));
         }
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-        let mut lines = BufReader::new(child.stdout.take().expect("stdout is piped")).lines();
-        while let Some(line) = lines.next_line().await? {
-            let mut items = Vec::new();
-            self.take(line, cursor, &mut items);
-            // Entries that are there already go together.
-            while items.len() < TOGETHER
-                && let Ok(Ok(Some(line))) =
-                    tokio::time::timeout(Duration::from_millis(5), lines.next_line()).await
-            {
-                self.take(line, cursor, &mut items);
-            }
-            if !items.is_empty() && self.parcels.send(items).await.is_err() {
-                return Ok(false);
-            }
-        }
-        Ok(child.wait().await?.success())
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+        command
     }
 
-    fn take(&self, line: String, cursor: &mut Option<String>, items: &mut Vec<Item>) {
-        let Ok(entry) = serde_json::from_str::<Value>(&line) else { return };
+    /// Runs `journalctl` until it ends or the pump stops.
+    async fn read(&self, cursor: &mut Option<String>, once: bool) -> io::Result<()> {
+        let mut child = self.command(cursor.as_deref(), once).spawn()?;
+        let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
+        let said = tokio::select! {
+            outcome = async { tokio::try_join!(self.entries(stdout, cursor), self.warnings(stderr)) } => outcome?.1,
+            () = self.parcels.closed() => return Ok(()),
+        };
+        let exit = child.wait().await?;
+        if exit.success() {
+            self.report_warnings(&said);
+            return Ok(());
+        }
+        if said.contains("seek to cursor: Invalid argument") && !once {
+            tracing::warn!(input = %self.input, "the saved cursor is invalid; the journal is read from its start");
+            *cursor = None;
+        }
+        Err(io::Error::other(format!("{said} ({exit})").trim_start().to_owned()))
+    }
+
+    async fn entries(&self, stdout: ChildStdout, cursor: &mut Option<String>) -> io::Result<()> {
+        let mut stdout = BufReader::with_capacity(CHUNK, stdout);
+        if tokio::time::timeout(RECOVERED_AFTER, stdout.fill_buf()).await.is_err() {
+            self.status.faults.clear(&self.input);
+        }
+        let mut items = Vec::new();
+        loop {
+            let mut line = Vec::new();
+            let length = (&mut stdout).take(ENTRY_LIMIT).read_until(b'\n', &mut line).await?;
+            if length == 0 {
+                return Ok(());
+            }
+            if length as u64 == ENTRY_LIMIT && line.starts_with(b"{") {
+                add(&self.status.records_refused, 1);
+                let reason = format!("an entry of more than {ENTRY_LIMIT} bytes was left out");
+                self.status.faults.report(&format!("{} entries", self.input), reason);
+            }
+            line.pop_if(|byte| *byte == b'\n');
+            self.take(line, cursor, &mut items);
+            if !items.is_empty() && !stdout.buffer().contains(&b'\n') {
+                self.status.faults.clear(&self.input);
+                if self.parcels.send(std::mem::take(&mut items)).await.is_err() {
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    /// Reports what a running `journalctl` writes to stderr. Returns what it wrote just before it ended.
+    async fn warnings(&self, mut stderr: ChildStderr) -> io::Result<String> {
+        let (mut said, mut chunk) = (Vec::new(), [0; STDERR_LIMIT]);
+        let one_line =
+            |said: &[u8]| String::from_utf8_lossy(said).split_whitespace().collect::<Vec<_>>().join(" ");
+        loop {
+            tokio::select! {
+                count = stderr.read(&mut chunk) => match count? {
+                    0 => return Ok(one_line(&said)),
+                    count => {
+                        said.extend_from_slice(&chunk[..count]);
+                        said.drain(..said.len().saturating_sub(STDERR_LIMIT));
+                    }
+                },
+                () = tokio::time::sleep(STDERR_QUIET), if !said.is_empty() => {
+                    self.report_warnings(&one_line(&std::mem::take(&mut said)));
+                }
+            }
+        }
+    }
+
+    fn report_warnings(&self, said: &str) {
+        if !said.is_empty() {
+            self.status
+                .faults
+                .report(&format!("{} warnings", self.input), format!("journalctl said: {said}"));
+        }
+    }
+
+    fn take(&self, line: Vec<u8>, cursor: &mut Option<String>, items: &mut Vec<Item>) {
+        // Other lines are notes such as "-- No entries --", or half an entry that the next run repeats.
+        let Ok(entry) = serde_json::from_str::<Value>(&String::from_utf8_lossy(&line)) else { return };
         let text = |name: &str| entry.get(name).and_then(Value::as_str);
         let Some(place) = text("__CURSOR") else { return };
         *cursor = Some(place.to_owned());
@@ -105,8 +179,12 @@ impl Follower {
         );
         let sequence = text("__SEQNUM").and_then(|text| text.parse().ok()).unwrap_or(0);
         let origin = Origin::Journal { input: Arc::clone(&self.input), cursor: place.into() };
-        add(&self.status.records_read, 1);
         add(&self.status.bytes_read, line.len() as u64);
-        items.push(stamp.item(line.into(), sequence, time, facts, origin));
+        for frame in framing::split(line.into(), self.limit) {
+            add(&self.status.records_read, 1);
+            let headers = facts.iter().cloned().chain(frame.piece_header());
+            let origin = if frame.last { origin.clone() } else { Origin::None };
+            items.push(stamp.item(frame.text, sequence, time, headers, origin));
+        }
     }
 }

@@ -6,11 +6,14 @@
 //! | `tail` (P) | which file to read next, from where: rotation, truncation, copies, inodes given out again |
 //! | `sighting` (P) | what is known of a file, and how to know it again |
 //! | `lines` (P) | bytes into records |
-//! | `syslog` (P) | messages on a stream, and what their headers say |
+//! | `framing`, `syslog` (P) | messages on a stream, and what their headers say |
 //! | `files`, `on_disk`, `sockets`, `journal`, `host` | the inputs |
 //! | `item` | a record on its way, and what its arrival moves |
 //! | `pump` | what is sent when |
 //! | `flight`, `detour` | what is on its way to the brokers, what goes by the spool |
+//! | `listener` | binds sockets |
+//! | `brokers`, `faults` | whether brokers and topics are there; what keeps the agent from shipping |
+//! | `timestamps` (P) | what replaces a timestamp that brokers refuse |
 //! | `allowance` (P) | the user's limit |
 //! | `spool`, `position` | what is kept on disk |
 //! | `status` | the numbers |
@@ -18,14 +21,18 @@
 //! Of our crates it names the client's producer alone. Called by `main`.
 
 mod allowance;
+mod brokers;
 mod config;
 mod detour;
+mod faults;
 mod files;
 mod flight;
+mod framing;
 mod host;
 mod item;
 mod journal;
 mod lines;
+mod listener;
 mod on_disk;
 mod position;
 mod pump;
@@ -35,6 +42,7 @@ mod spool;
 mod status;
 mod syslog;
 mod tail;
+mod timestamps;
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -54,7 +62,7 @@ use self::config::{Config, Files, From as Begin, Key, Stdin};
 use self::item::{Origin, Parcel, Stamp, wall_clock};
 use self::position::Positions;
 use self::pump::{Inputs, Pump};
-use self::sockets::{Format, Outlet, Socket};
+use self::sockets::{Format, Outlet};
 use self::spool::Spool;
 use self::status::Status;
 use crate::{ops, telemetry};
@@ -254,6 +262,7 @@ impl Starting<'_> {
                 host: self.host.to_owned(),
                 parcels: to.clone(),
                 status: Arc::clone(self.status),
+                limit: self.config.max_record_bytes,
             };
             self.tasks.spawn(follower.run(cursor, self.once));
         }
@@ -266,14 +275,18 @@ impl Starting<'_> {
             let outlet = self.outlet(stdin.topic.as_ref(), "stdin", stdin.key, to);
             std::thread::spawn(move || {
                 if let Err(error) = sockets::read_stdin(&outlet) {
-                    tracing::warn!(%error, "stdin");
+                    outlet.status.faults.report("stdin", format!("it can't be read any further: {error}"));
                 }
             });
         }
         let lines = self.config.lines.iter().map(|listener| (listener, Format::Lines));
         let syslog = self.config.syslog.iter().map(|listener| (listener, Format::Syslog));
-        for (listener, format) in lines.chain(syslog).filter(|_| !self.once) {
-            let socket: Socket = sockets::bind(&listener.listen, format).await?;
+        for (listener, format) in lines.chain(syslog) {
+            if self.once {
+                tracing::info!(listen = listener.listen, "--once does not open this socket");
+                continue;
+            }
+            let socket = listener::bind(listener, format).await?;
             addresses.push(socket.address());
             let outlet = self.outlet(listener.topic.as_ref(), &listener.listen, listener.key, to);
             self.tasks.spawn(sockets::serve(socket, format, outlet));
@@ -315,6 +328,8 @@ async fn serve_http(
         (config.state_dir.join("addresses.json.new"), config.state_dir.join("addresses.json"));
     std::fs::write(&aside, text)
         .and_then(|()| std::fs::rename(&aside, &path))
+        // The pump reports a full disk.
+        .or_else(|error| if detour::is_exhaustion(&error) { Ok(()) } else { Err(error) })
         .map_err(|error| format!("state-dir: {}: {error}", path.display()))?;
     tracing::info!(%http, listeners = listeners.join(" "), "agent");
     let shown = Arc::clone(status);

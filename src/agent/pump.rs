@@ -11,15 +11,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_client::Producer;
+use loggos_client::{Message, Producer};
+use loggos_protocol::ids::Timestamp;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::allowance::Allowance;
+use super::brokers::Brokers;
 use super::config::Config;
-use super::detour::Detour;
+use super::detour::{Detour, is_exhaustion};
 use super::flight::{Flight, is_hopeless};
-use super::item::{Item, Parcel, weight};
+use super::item::{Item, Parcel, wall_clock, weight};
 use super::position::Positions;
 use super::spool::Spool;
 use super::status::{Status, add, set};
@@ -30,8 +32,14 @@ const SEND_AT_ONCE: usize = 512;
 const BACKOFF: Duration = Duration::from_millis(500);
 /// At the end, what is on its way is waited for so long.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
-/// With `--once`, brokers that take nothing for so long end the run.
+/// With `--once`, brokers that neither take records nor report an error for so long end the run.
 const ONCE_PATIENCE: Duration = Duration::from_secs(120);
+/// Records that wait this long beyond `linger-ms` are reported as a fault.
+const STALL_AFTER: Duration = Duration::from_secs(5);
+/// The pump looks at its state at least this often.
+const TICK: Duration = Duration::from_secs(1);
+/// The subject of the fault when the state directory can't be written.
+const STATE_DIR: &str = "state-dir";
 
 /// What inputs give.
 #[derive(Debug)]
@@ -47,6 +55,7 @@ pub struct Inputs {
 pub struct Pump {
     config: Arc<Config>,
     producer: Producer,
+    brokers: Brokers,
     positions: Positions,
     status: Arc<Status>,
     once: bool,
@@ -72,6 +81,7 @@ impl Pump {
     ) -> Self {
         let now = Instant::now();
         Self {
+            brokers: Brokers::new(producer.cluster().clone(), Arc::clone(&status)),
             producer,
             positions,
             once,
@@ -89,7 +99,8 @@ impl Pump {
 
     /// Runs until the inputs have ended and everything has arrived, or until `stop` says so.
     pub async fn run(mut self, mut inputs: Inputs, mut stop: watch::Receiver<bool>) -> Result<(), String> {
-        self.positions.save(false).map_err(|error| disk("positions", &error))?;
+        let saved = self.positions.save(false);
+        self.tolerate_full_disk(saved).map_err(|error| disk("positions", &error))?;
         let (mut files_open, mut live_open) = (true, true);
         loop {
             self.settle();
@@ -98,13 +109,22 @@ impl Pump {
             if Instant::now() >= self.next_commit {
                 self.commit(false).map_err(|error| disk("positions", &error))?;
             }
+            let hopeless = self.check_progress();
             if self.once && !files_open && !live_open && self.is_empty() {
-                return self.commit(true).map_err(|error| disk("positions", &error));
+                self.commit(true).map_err(|error| disk("positions", &error))?;
+                // A wrong address must show even if there was nothing to ship.
+                self.brokers.probe().await;
+                return self.status.faults.check();
             }
-            if self.once && self.flight.silence() > ONCE_PATIENCE {
+            if self.once && hopeless {
                 self.commit(false).map_err(|error| disk("positions", &error))?;
-                return Err(format!("{} takes no records", self.config.bootstrap));
+                return self
+                    .status
+                    .faults
+                    .check()
+                    .and(Err(format!("{} takes no records", self.config.bootstrap)));
             }
+            set(&self.status.spool_full, u64::from(self.detour.is_stalled()));
             // What has no room goes when an outcome has come.
             let now = Instant::now();
             let wake = match (more, self.not_before > now) {
@@ -124,10 +144,24 @@ impl Pump {
                     Some(parcel) => self.detour.take(parcel).map_err(|error| disk("the spool", &error))?,
                     None => live_open = false,
                 },
-                () = sleep_until(wake) => {}
+                () = sleep_until(wake.min(now + TICK)) => {}
+                () = self.brokers.looked_up() => {}
                 _ = stop.wait_for(|stop| *stop) => return self.stop(inputs).await,
             }
         }
+    }
+
+    /// Reports records that wait in vain. Returns whether `--once` has waited long enough for them.
+    fn check_progress(&self) -> bool {
+        let silence = self.flight.silence().saturating_sub(Duration::from_millis(self.config.linger_ms));
+        let retry = Duration::from_millis(self.config.once_retry_ms);
+        if silence < STALL_AFTER || self.is_empty() {
+            self.brokers.clear_stall();
+            return false;
+        }
+        let cause = self.producer.last_error().or_else(|| self.flight.last_error().map(ToString::to_string));
+        let has_cause = self.brokers.report_stall(cause);
+        silence >= retry && (has_cause || silence >= ONCE_PATIENCE)
     }
 
     fn is_empty(&self) -> bool {
@@ -145,18 +179,19 @@ impl Pump {
         if Instant::now() < self.not_before {
             return Ok(false);
         }
-        if self.flight.has_failed() {
-            self.repeat().await;
+        let now = wall_clock();
+        if self.flight.is_recovering() {
+            self.repeat(now).await;
             return Ok(false);
         }
         for _ in 0..SEND_AT_ONCE {
             if let Some(item) = self.detour.next()? {
-                if let Some(item) = self.send(item).await {
+                if let Some(item) = self.send(item, now).await {
                     self.detour.put_back(item);
                     return Ok(false);
                 }
             } else if let Some(item) = self.waiting.pop_front() {
-                if let Some(item) = self.send(item).await {
+                if let Some(item) = self.send(item, now).await {
                     self.waiting.push_front(item);
                     return Ok(false);
                 }
@@ -171,10 +206,13 @@ impl Pump {
     }
 
     /// Sends again what failed: behind everything that is on its way, before everything else.
-    async fn repeat(&mut self) {
+    async fn repeat(&mut self, now: Timestamp) {
         let mut failed = self.flight.take_failed();
+        if !failed.is_empty() {
+            self.not_before = Instant::now() + BACKOFF;
+        }
         while let Some(item) = failed.pop_front() {
-            if let Some(item) = self.send(item).await {
+            if let Some(item) = self.send(item, now).await {
                 failed.push_front(item);
                 break;
             }
@@ -183,20 +221,27 @@ impl Pump {
     }
 
     /// Hands an item to the producer, if it may go now; if not, it's given back.
-    async fn send(&mut self, item: Item) -> Option<Item> {
+    async fn send(&mut self, item: Item, now: Timestamp) -> Option<Item> {
         let Some((topic, message)) = &item.record else {
             self.flight.pass(item.origin);
             return None;
         };
         let bytes = weight(message);
-        if !self.flight.has_room(bytes, self.config.window_bytes) || !self.may_send() {
+        if !self.flight.has_room(bytes, self.config.window_bytes)
+            || !self.brokers.is_ready(topic)
+            || !self.may_send()
+        {
             return Some(item);
         }
-        match self.producer.queue(topic, None, message).await {
-            Ok(delivery) => self.flight.push(item, bytes, delivery),
+        let choice = self.flight.timestamp_choice(topic);
+        let restamped = choice.replacement(message.timestamp, now).map(|timestamp| {
+            add(&self.status.timestamps_replaced, 1);
+            Message { timestamp: Some(timestamp), ..message.clone() }
+        });
+        match self.producer.queue(topic, None, restamped.as_ref().unwrap_or(message)).await {
+            Ok(delivery) => self.flight.push(item, bytes, choice, delivery),
             Err(error) if is_hopeless(&error) => {
-                tracing::error!(%error, "a record that no broker takes is left out");
-                add(&self.status.records_refused, 1);
+                self.flight.give_up(topic, &error);
                 self.flight.pass(item.origin);
             }
             Err(error) => {
@@ -224,7 +269,13 @@ impl Pump {
     fn divert(&mut self) -> io::Result<()> {
         let away = self.flight.silence() >= Duration::from_millis(self.config.spool.after_ms);
         set(&self.status.brokers_away, u64::from(away));
-        if away && !self.waiting.is_empty() && !self.once && self.detour.copy(&mut self.flight)? {
+        // Records that failed are in no spool, so no position may move past them.
+        if away
+            && !self.flight.has_failed()
+            && !self.waiting.is_empty()
+            && !self.once
+            && self.detour.copy(&mut self.flight)?
+        {
             let waiting = self.waiting.drain(..).collect();
             self.waiting = self.detour.append(waiting)?.into();
         }
@@ -234,12 +285,34 @@ impl Pump {
     /// Makes durable what has arrived.
     fn commit(&mut self, clean: bool) -> io::Result<()> {
         self.next_commit = Instant::now() + Duration::from_millis(self.config.commit_ms);
-        self.detour.sync()?.into_iter().for_each(|origin| self.positions.arrived(origin));
-        if self.positions.is_dirty() || clean {
-            self.positions.save(clean)?;
-        }
+        let synced = self.detour.sync();
+        let synced =
+            synced.map(|origins| origins.into_iter().for_each(|origin| self.positions.arrived(origin)));
+        // Delivered records leave the spool first: that may be the space which the positions need.
         self.detour.release(self.positions.spool())?;
+        let saved = synced.and_then(|()| {
+            if self.positions.is_dirty() || clean { self.positions.save(clean) } else { Ok(()) }
+        });
+        let appended = self.detour.take_disk_error().map_or(Ok(()), Err);
+        self.tolerate_full_disk(saved.and(appended))?;
         self.status.record();
+        Ok(())
+    }
+
+    /// Reports a full disk as a fault and passes other errors on. The next commit tries again.
+    fn tolerate_full_disk(&self, outcome: io::Result<()>) -> io::Result<()> {
+        set(&self.status.disk_full, u64::from(outcome.is_err()));
+        match outcome {
+            Ok(()) => self.status.faults.clear(STATE_DIR),
+            Err(error) if is_exhaustion(&error) => {
+                let reason = format!(
+                    "{} can't be written: {error}; shipping goes on, but a restart will send records again",
+                    self.config.state_dir.display()
+                );
+                self.status.faults.report(STATE_DIR, reason);
+            }
+            Err(error) => return Err(error),
+        }
         Ok(())
     }
 
@@ -251,9 +324,18 @@ impl Pump {
             self.detour.take(parcel).map_err(|error| disk("the spool", &error))?;
         }
         drop(inputs);
+        if self.detour.unsaved() > 0 {
+            while self.send_some().await.map_err(|error| disk("the spool", &error))? {}
+        }
         self.settle();
         while self.flight.is_waiting() && timeout_at(deadline, self.flight.next()).await.is_ok() {
             self.settle();
+        }
+        if self.detour.unsaved() > 0 {
+            tracing::error!(
+                records = self.detour.unsaved(),
+                "records are lost: the spool had no room at the stop"
+            );
         }
         let clean = self.flight.is_empty();
         self.commit(clean).map_err(|error| disk("positions", &error))

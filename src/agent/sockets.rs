@@ -1,26 +1,39 @@
-//! Inputs that others write to: stdin, and sockets for lines and for syslog. What they give goes into a bounded
-//! channel; while it is full, senders on streams wait, and the kernel drops datagrams. Called by `mod`.
+//! Reads the inputs that others write to: stdin, and sockets for lines and for syslog.
+//!
+//! Records go into a bounded channel. While the spool is full, senders on streams wait; datagrams are read, dropped and
+//! counted, because an unread `/dev/log` would block every program that calls `syslog(3)`. Called by `mod`.
 
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::net::{TcpListener, UdpSocket, UnixDatagram, UnixListener};
+use bytes::Bytes;
+use rustix::net::RecvFlags;
+use rustix::process::{Resource, getrlimit};
+use tokio::io::{AsyncRead, AsyncReadExt, Interest};
+use tokio::net::UnixDatagram;
 use tokio::sync::{Semaphore, mpsc};
 
+use super::framing::{self, Frame, Framer};
 use super::item::{Item, Origin, Parcel, Stamp, wall_clock};
 use super::lines::{Cutting, Line, Lines};
+use super::listener::Socket;
 use super::status::{Status, add};
 use super::syslog;
 
-/// Senders that one listener serves at the same time; more wait to be accepted.
-const CONNECTIONS: usize = 256;
+/// The least and the most senders that one listener serves at a time; more wait to be accepted.
+const CONNECTIONS: (u64, u64) = (256, 4_096);
+/// Within these bounds, a listener may use one in this many of the process's descriptors.
+const DESCRIPTOR_SHARE: u64 = 4;
+/// An idle connection is probed after this time, so that a sender that vanished frees its place.
+const KEEPALIVE: Duration = Duration::from_secs(300);
+/// How often datagrams that wait for the pump check whether the spool is full.
+const FULL_CHECK: Duration = Duration::from_millis(50);
 /// Bytes read at a time.
 const CHUNK: usize = 16 * 1024;
-/// The largest datagram.
+/// The largest UDP datagram. The buffer of a UNIX socket grows as needed.
 const DATAGRAM: usize = 64 * 1024;
 /// Datagrams that go on together.
 const TOGETHER: usize = 128;
@@ -50,11 +63,26 @@ pub struct Outlet {
 }
 
 impl Outlet {
-    fn item(&self, text: Bytes, offset: u64, format: Format) -> Item {
-        let facts = if format == Format::Syslog { syslog::facts(&text) } else { Vec::new() };
+    fn message(&self, frame: Frame, offset: u64, peer: Option<SocketAddr>) -> Item {
+        let mut headers = if frame.first { syslog::headers(&frame.text) } else { Vec::new() };
+        headers.extend(peer.map(|peer| ("peer", peer.ip().to_canonical().to_string().into())));
+        headers.extend(frame.piece_header());
         add(&self.status.records_read, 1);
-        add(&self.status.bytes_read, text.len() as u64);
-        self.stamp.item(text, offset, wall_clock(), facts, Origin::None)
+        add(&self.status.bytes_read, frame.text.len() as u64);
+        self.stamp.item(frame.text, offset, wall_clock(), headers, Origin::None)
+    }
+
+    /// Hands datagrams to the pump, or drops them if the spool is full. Returns whether the pump still runs.
+    async fn send_or_drop(&self, items: Parcel) -> bool {
+        while self.parcels.capacity() > 0 || self.status.spool_full.load(Ordering::Relaxed) == 0 {
+            if let Ok(permit) = tokio::time::timeout(FULL_CHECK, self.parcels.reserve()).await {
+                return permit.map(|permit| permit.send(items)).is_ok();
+            }
+        }
+        add(&self.status.records_dropped, items.len() as u64);
+        // A flood must not keep the pump, which shares this thread, from running.
+        tokio::task::yield_now().await;
+        true
     }
 
     fn line(&self, line: Line) -> Item {
@@ -70,124 +98,92 @@ impl Outlet {
     }
 }
 
-/// A bound socket.
-#[derive(Debug)]
-pub enum Socket {
-    /// A stream of lines or messages.
-    Tcp(TcpListener),
-    /// The same on this machine.
-    Unix(UnixListener),
-    /// A message per datagram.
-    Udp(UdpSocket),
-    /// The same on this machine.
-    Unixgram(UnixDatagram),
-}
-
-/// Binds `tcp:…`, `unix:…`, `udp:…`, `unixgram:…`; the error is a sentence.
-pub async fn bind(listen: &str, format: Format) -> Result<Socket, String> {
-    let failed = |error: io::Error| format!("can't listen on {listen}: {error}");
-    let (kind, address) = listen.split_once(':').unwrap_or((listen, ""));
-    match (kind, format) {
-        ("tcp", _) => TcpListener::bind(address).await.map(Socket::Tcp).map_err(failed),
-        ("unix", _) => {
-            remove_stale(Path::new(address));
-            UnixListener::bind(address).map(Socket::Unix).map_err(failed)
-        }
-        ("udp", Format::Syslog) => UdpSocket::bind(address).await.map(Socket::Udp).map_err(failed),
-        ("unixgram", Format::Syslog) => {
-            remove_stale(Path::new(address));
-            UnixDatagram::bind(address).map(Socket::Unixgram).map_err(failed)
-        }
-        _ => Err(format!(
-            "'{listen}' is no address to listen on: tcp:ADDR:PORT or unix:PATH, for syslog udp:ADDR:PORT and \
-             unixgram:PATH too"
-        )),
-    }
-}
-
-/// A socket that a killed agent left behind; anything else at the path stays.
-fn remove_stale(path: &Path) {
-    use std::os::unix::fs::FileTypeExt;
-    if std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket()) {
-        // If it can't be removed, binding says why.
-        let _ = std::fs::remove_file(path);
-    }
-}
-
-impl Socket {
-    /// The address, with the port that was free.
-    pub fn address(&self) -> String {
-        match self {
-            Self::Tcp(listener) => {
-                listener.local_addr().map(|address| format!("tcp:{address}")).unwrap_or_default()
-            }
-            Self::Udp(socket) => {
-                socket.local_addr().map(|address| format!("udp:{address}")).unwrap_or_default()
-            }
-            Self::Unix(listener) => format!("unix:{}", path_of(listener.local_addr().ok())),
-            Self::Unixgram(socket) => format!("unixgram:{}", path_of(socket.local_addr().ok())),
-        }
-    }
-}
-
-fn path_of(address: Option<tokio::net::unix::SocketAddr>) -> String {
-    let path = address.and_then(|address| address.as_pathname().map(PathBuf::from));
-    path.map_or_else(String::new, |path| path.display().to_string())
-}
-
 /// Serves until nobody takes parcels any more, or the task is ended.
 pub async fn serve(socket: Socket, format: Format, outlet: Outlet) {
+    let name = socket.address();
     match socket {
         Socket::Tcp(listener) => {
-            accept(format, outlet, || async { listener.accept().await.map(|(stream, _)| stream) }).await;
+            let next = || async {
+                let (stream, peer) = listener.accept().await?;
+                let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE);
+                socket2::SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+                Ok((stream, Some(peer)))
+            };
+            accept(&name, format, outlet, next).await;
         }
         Socket::Unix(listener) => {
-            accept(format, outlet, || async { listener.accept().await.map(|(stream, _)| stream) }).await;
+            accept(&name, format, outlet, || async { Ok((listener.accept().await?.0, None)) }).await;
         }
         Socket::Udp(socket) => {
-            let wait = || async { socket.readable().await };
-            datagrams(outlet, wait, |buffer| socket.try_recv(buffer)).await;
+            let receive =
+                |buffer: &mut Vec<u8>| socket.try_recv_from(buffer).map(|(count, peer)| (count, Some(peer)));
+            datagrams(&name, outlet, || socket.readable(), receive).await;
         }
         Socket::Unixgram(socket) => {
-            let wait = || async { socket.readable().await };
-            datagrams(outlet, wait, |buffer| socket.try_recv(buffer)).await;
+            datagrams(
+                &name,
+                outlet,
+                || socket.readable(),
+                |buffer| Ok((receive_whole(&socket, buffer)?, None)),
+            )
+            .await;
         }
     }
 }
 
-async fn accept<S, F>(format: Format, outlet: Outlet, next: impl Fn() -> F)
+/// Receives a datagram of any size: only the sender's buffer limits it.
+fn receive_whole(socket: &UnixDatagram, buffer: &mut Vec<u8>) -> io::Result<usize> {
+    let peek = || Ok(rustix::net::recv(socket, &mut [0_u8; 0], RecvFlags::PEEK | RecvFlags::TRUNC)?.1);
+    let size = socket.try_io(Interest::READABLE, peek)?;
+    buffer.resize(size.max(buffer.len()), 0);
+    socket.try_recv(buffer)
+}
+
+async fn accept<S, F>(name: &str, format: Format, outlet: Outlet, next: impl Fn() -> F)
 where
     S: AsyncRead + Unpin + Send + 'static,
-    F: Future<Output = io::Result<S>>,
+    F: Future<Output = io::Result<(S, Option<SocketAddr>)>>,
 {
-    let places = Arc::new(Semaphore::new(CONNECTIONS));
+    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let limit = (descriptors / DESCRIPTOR_SHARE).clamp(CONNECTIONS.0, CONNECTIONS.1);
+    let (places, faults) = (Arc::new(Semaphore::new(limit as usize)), &outlet.status.faults);
     loop {
-        let place = Arc::clone(&places).acquire_owned().await.expect("nobody closes the semaphore");
-        match next().await {
-            Ok(stream) => {
-                let outlet = outlet.clone();
-                tokio::spawn(async move {
-                    let _place = place;
-                    if let Err(error) = read_stream(stream, format, &outlet).await {
-                        tracing::debug!(%error, "a sender's connection ended");
-                    }
-                });
-            }
+        let (stream, peer) = match next().await {
+            Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "can't accept");
+                faults.report(name, format!("a connection can't be accepted: {error}; senders wait"));
                 tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
             }
+        };
+        if places.available_permits() == 0 {
+            faults.report(name, format!("all {limit} connections are in use; further senders wait"));
         }
+        let place = Arc::clone(&places).acquire_owned().await.expect("nobody closes the semaphore");
+        faults.clear(name);
+        let outlet = outlet.clone();
+        tokio::spawn(async move {
+            let _place = place;
+            read_stream(stream, peer, format, &outlet).await;
+        });
     }
 }
 
-async fn read_stream(mut stream: impl AsyncRead + Unpin, format: Format, outlet: &Outlet) -> io::Result<()> {
+async fn read_stream(
+    mut stream: impl AsyncRead + Unpin,
+    peer: Option<SocketAddr>,
+    format: Format,
+    outlet: &Outlet,
+) {
     let mut lines = Lines::new(outlet.cutting(), 0);
-    let mut messages = BytesMut::new();
+    let mut messages = Framer::new(outlet.limit);
     let mut chunk = vec![0; CHUNK];
     let mut offset = 0;
     loop {
-        let count = stream.read(&mut chunk).await?;
+        let count = stream.read(&mut chunk).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "a sender's connection broke; what it has sent is shipped");
+            0
+        });
         let mut items = Vec::new();
         match format {
             Format::Lines => {
@@ -199,48 +195,45 @@ async fn read_stream(mut stream: impl AsyncRead + Unpin, format: Format, outlet:
                 items.extend(found.into_iter().map(|line| outlet.line(line)));
             }
             Format::Syslog => {
-                messages.extend_from_slice(&chunk[..count]);
-                while let Some(message) = syslog::next_message(&mut messages, outlet.limit) {
-                    let length = message.len() as u64;
-                    items.push(outlet.item(message, offset, format));
+                messages.push(&chunk[..count]);
+                while let Some(frame) = messages.next(count == 0) {
+                    let length = frame.text.len() as u64;
+                    items.push(outlet.message(frame, offset, peer));
                     offset += length;
-                }
-                if count == 0 && !messages.is_empty() {
-                    items.push(outlet.item(messages.split().freeze(), offset, format));
                 }
             }
         }
-        if !items.is_empty() && outlet.parcels.send(items).await.is_err() {
-            return Ok(());
-        }
-        if count == 0 {
-            return Ok(());
+        if (!items.is_empty() && outlet.parcels.send(items).await.is_err()) || count == 0 {
+            return;
         }
     }
 }
 
-async fn datagrams<F>(outlet: Outlet, wait: impl Fn() -> F, receive: impl Fn(&mut [u8]) -> io::Result<usize>)
-where
-    F: Future<Output = io::Result<()>>,
-{
+async fn datagrams<F: Future<Output = io::Result<()>>>(
+    name: &str,
+    outlet: Outlet,
+    wait: impl Fn() -> F,
+    receive: impl Fn(&mut Vec<u8>) -> io::Result<(usize, Option<SocketAddr>)>,
+) {
     let mut buffer = vec![0; DATAGRAM];
     let mut number = 0;
     loop {
         if let Err(error) = wait().await {
-            tracing::error!(%error, "a datagram socket failed");
-            return;
+            return outlet.status.faults.report(name, format!("the socket failed and is closed: {error}"));
         }
-        let mut items = Vec::new();
-        while items.len() < TOGETHER {
-            let Ok(count) = receive(&mut buffer) else { break };
-            let mut message = BytesMut::from(&buffer[..count]).freeze();
-            while message.ends_with(b"\n") || message.ends_with(b"\0") {
-                message.truncate(message.len() - 1);
+        let (mut items, mut bytes) = (Vec::new(), 0);
+        for _ in 0..TOGETHER {
+            let Ok((count, peer)) = receive(&mut buffer) else { break };
+            for frame in framing::split(framing::unwrap_datagram(&buffer[..count]), outlet.limit) {
+                items.push(outlet.message(frame, number, peer));
+                number += 1;
             }
-            items.push(outlet.item(message, number, Format::Syslog));
-            number += 1;
+            bytes += count;
+            if bytes >= DATAGRAM {
+                break;
+            }
         }
-        if !items.is_empty() && outlet.parcels.send(items).await.is_err() {
+        if !outlet.send_or_drop(items).await {
             return;
         }
     }

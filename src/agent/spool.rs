@@ -51,7 +51,10 @@ pub struct Spool {
     pieces: VecDeque<Piece>,
     next_number: u64,
     read: Cursor,
-    unsynced: bool,
+    /// Bytes at the end of the newest file that are not synced.
+    unsynced: u64,
+    /// Whether a sync of them has failed. Linux then marks their pages clean, so they must be written again.
+    sync_failed: bool,
     dropped: u64,
 }
 
@@ -71,7 +74,8 @@ impl Spool {
             pieces: VecDeque::new(),
             next_number: numbers.last().map_or(0, |last| last + 1).max(arrived.file + 1),
             read: arrived,
-            unsynced: false,
+            unsynced: 0,
+            sync_failed: false,
             dropped: 0,
         };
         for number in numbers {
@@ -133,6 +137,9 @@ impl Spool {
 
     /// Appends records of one topic; `false` when there's no room for them.
     pub fn append(&mut self, topic: &TopicName, messages: &[&Message]) -> io::Result<bool> {
+        if self.sync_failed {
+            self.sync()?;
+        }
         let frame = encode(topic, messages);
         let bytes = frame.len() as u64;
         while self.bytes() > 0 && self.bytes() + bytes > self.max_bytes {
@@ -151,7 +158,7 @@ impl Spool {
             return Err(error);
         }
         last.len += bytes;
-        self.unsynced = true;
+        self.unsynced += bytes;
         Ok(true)
     }
 
@@ -160,7 +167,10 @@ impl Spool {
         self.sync()?;
         let number = self.next_number;
         let file = OpenOptions::new().read(true).append(true).create_new(true).open(self.path(number))?;
-        File::open(&self.dir)?.sync_all()?;
+        if let Err(error) = File::open(&self.dir).and_then(|dir| dir.sync_all()) {
+            fs::remove_file(self.path(number))?;
+            return Err(error);
+        }
         self.next_number += 1;
         self.pieces.push_back(Piece { number, len: 0, file });
         Ok(())
@@ -203,6 +213,7 @@ impl Spool {
                     at = self.read.at,
                     "the spool is damaged here; the rest of the file is left out"
                 );
+                self.read.at = piece.len;
             }
             if self.pieces.back().is_none_or(|last| last.number == self.read.file) {
                 return Ok(None);
@@ -213,12 +224,17 @@ impl Spool {
 
     /// Makes durable what was appended.
     pub fn sync(&mut self) -> io::Result<()> {
-        if self.unsynced
+        if self.unsynced > 0
             && let Some(last) = self.pieces.back()
         {
-            last.file.sync_data()?;
+            if self.sync_failed {
+                let (from, mut tail) = (last.len - self.unsynced, vec![0; self.unsynced as usize]);
+                last.file.read_exact_at(&mut tail, from)?;
+                OpenOptions::new().write(true).open(self.path(last.number))?.write_all_at(&tail, from)?;
+            }
+            last.file.sync_data().inspect_err(|_| self.sync_failed = true)?;
         }
-        self.unsynced = false;
+        (self.unsynced, self.sync_failed) = (0, false);
         Ok(())
     }
 

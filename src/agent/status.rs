@@ -6,16 +6,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use metrics::{counter, gauge};
 use serde_json::{Value, json};
 
+use super::faults::Faults;
+
 macro_rules! numbers {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
         /// Counters since the start, and a few levels.
         #[derive(Debug, Default)]
-        pub struct Status { $($(#[$doc])* pub $name: AtomicU64),* }
+        pub struct Status {
+            $($(#[$doc])* pub $name: AtomicU64,)*
+            /// What keeps the agent from shipping.
+            pub faults: Faults,
+        }
 
         impl Status {
             /// As JSON.
             pub fn to_json(&self) -> Value {
-                json!({ $(stringify!($name): self.$name.load(Ordering::Relaxed)),* })
+                json!({ $(stringify!($name): self.$name.load(Ordering::Relaxed),)* "faults": self.faults.current() })
             }
 
             fn each(&self, mut show: impl FnMut(&'static str, u64)) {
@@ -40,6 +46,12 @@ numbers! {
     records_spooled,
     /// Records that a full spool dropped.
     records_dropped,
+    /// Times that a record was sent with another timestamp than its own.
+    timestamps_replaced,
+    /// 1 while records of sockets or stdin wait for room in the spool.
+    spool_full,
+    /// 1 while the state directory has no space.
+    disk_full,
     /// Records on their way.
     in_flight_records,
     /// Bytes in the spool.
@@ -57,11 +69,20 @@ numbers! {
 }
 
 /// What goes up and down, among the numbers.
-const LEVELS: [&str; 5] = ["in_flight_records", "spool_bytes", "open_files", "brokers_away", "unclean_start"];
+const LEVELS: [&str; 7] = [
+    "spool_full",
+    "disk_full",
+    "in_flight_records",
+    "spool_bytes",
+    "open_files",
+    "brokers_away",
+    "unclean_start",
+];
 
 impl Status {
     /// Hands the numbers to the recorder behind `/metrics`.
     pub fn record(&self) {
+        gauge!("loggos_agent_faults").set(self.faults.current().len() as f64);
         self.each(|name, value| {
             if LEVELS.iter().any(|level| name.ends_with(level)) {
                 gauge!(name).set(value as f64);

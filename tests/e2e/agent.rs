@@ -74,7 +74,8 @@ impl Agent {
     pub fn status(&self) -> BTreeMap<String, u64> {
         let (code, body) = http_get(self.addresses().http, "/status");
         assert_eq!(code, 200);
-        serde_json::from_str(&body).expect("JSON")
+        let fields: BTreeMap<String, serde_json::Value> = serde_json::from_str(&body).expect("JSON");
+        fields.into_iter().filter_map(|(name, value)| Some((name, value.as_u64()?))).collect()
     }
 }
 

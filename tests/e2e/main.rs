@@ -4,6 +4,7 @@
 #![expect(clippy::print_stderr, reason = "what a test skips, and what a server said, is for whoever runs it")]
 
 mod agent;
+mod agent_faults;
 mod agent_inputs;
 mod apache_kafka;
 mod awakening;
@@ -19,6 +20,7 @@ mod clients;
 mod closed_clients;
 mod cluster;
 mod command_line;
+mod config_files;
 mod configs;
 mod coordinator_away;
 mod crowd;
@@ -68,6 +70,7 @@ mod registry_sources;
 mod replication;
 mod restart;
 mod rot;
+mod scratch;
 mod spares;
 mod storm;
 mod streams;

@@ -367,6 +367,11 @@ impl<W> Accumulator<W> {
         self.lines.iter().filter(move |(_, line)| waits(line)).map(|(partition, _)| partition)
     }
 
+    /// The last error of some batch that is being retried.
+    pub fn last_error(&self) -> Option<&ClientError> {
+        self.lines.values().find_map(Line::last_error)
+    }
+
     /// Bytes of records that are neither written nor given up.
     pub const fn used(&self) -> usize {
         self.used

@@ -400,6 +400,10 @@ impl<W> Line<W> {
         expired
     }
 
+    pub(super) fn last_error(&self) -> Option<&ClientError> {
+        self.closed.front()?.last.as_ref()
+    }
+
     pub(super) fn oldest_record(&self) -> Option<u64> {
         self.closed.front().or(self.open.as_ref()).map(|entry| entry.first_record)
     }

@@ -129,6 +129,12 @@ impl Producer {
         &self.shared.cluster
     }
 
+    /// Why queued records are still waiting, if an attempt to send them has failed.
+    pub fn last_error(&self) -> Option<String> {
+        let of_batch = self.shared.accumulator.lock().last_error().map(ToString::to_string);
+        of_batch.or_else(|| self.shared.trouble.lock().clone())
+    }
+
     /// Queues `message` for `partition`, or for the one that its key or the turn decides. Waits only while the
     /// topic is unknown or the buffer full; what it gives is the future of the offset.
     ///

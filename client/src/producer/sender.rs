@@ -52,7 +52,7 @@ pub(super) struct Shared {
     started: Instant,
     stale: Mutex<BTreeSet<TopicName>>,
     /// Why nothing can be sent, when that isn't any batch's fault.
-    trouble: Mutex<Option<String>>,
+    pub(super) trouble: Mutex<Option<String>>,
 }
 
 impl Shared {

@@ -1,0 +1,62 @@
+//! What keeps the agent from shipping, apart from single files: brokers, topics, sockets, the journal, the disk.
+//!
+//! A fault is logged when it begins and when it ends, is listed in `/status` in between, and makes `--once` fail.
+//! Subjects come from the configuration, so their number is bounded. Written by `pump` and the inputs.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// A fault that comes and goes is logged at most once in this time.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The current faults, by subject.
+#[derive(Debug, Default)]
+pub struct Faults(Mutex<BTreeMap<String, Fault>>);
+
+#[derive(Debug, Default)]
+struct Fault {
+    /// Absent once the fault has ended.
+    reason: Option<String>,
+    /// Whether the log's last line about this subject says that it is faulty.
+    announced: bool,
+    logged_at: Option<Instant>,
+}
+
+impl Faults {
+    /// Records a fault, or updates its reason.
+    pub fn report(&self, subject: &str, reason: impl Display) {
+        let mut faults = self.0.lock();
+        let fault = faults.entry(subject.to_owned()).or_default();
+        fault.reason = Some(reason.to_string());
+        if !fault.announced && fault.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            tracing::warn!("{subject}: {reason}");
+            (fault.announced, fault.logged_at) = (true, Some(Instant::now()));
+        }
+    }
+
+    /// Ends the subject's fault, if it has one.
+    pub fn clear(&self, subject: &str) {
+        if let Some(fault) = self.0.lock().get_mut(subject) {
+            fault.reason = None;
+            if std::mem::take(&mut fault.announced) {
+                tracing::info!("{subject}: the fault has ended");
+            }
+        }
+    }
+
+    /// The reason of each current fault, by subject.
+    pub fn current(&self) -> BTreeMap<String, String> {
+        let faults = self.0.lock();
+        faults.iter().filter_map(|(subject, fault)| Some((subject.clone(), fault.reason.clone()?))).collect()
+    }
+
+    /// Fails with a list of the current faults, if there are any.
+    pub fn check(&self) -> Result<(), String> {
+        let each: Vec<String> =
+            self.current().iter().map(|(subject, reason)| format!("\n  {subject}: {reason}")).collect();
+        if each.is_empty() { Ok(()) } else { Err(format!("the run ended with faults:{}", each.concat())) }
+    }
+}

@@ -1,0 +1,164 @@
+//! Where a syslog message ends (P): on a stream by octet counting, a newline or a NUL (RFC 6587), otherwise with its
+//! datagram. A message over the limit is split into pieces. Called by `sockets` and `journal`.
+
+use bytes::{Buf, Bytes, BytesMut};
+
+/// The most digits that an octet count may have.
+const COUNT_DIGITS: usize = 9;
+/// A UTF-8 character has at most this many bytes after its first.
+const CONTINUATION_BYTES: usize = 3;
+
+/// A message, or a piece of one.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Frame {
+    /// Its bytes, without the framing.
+    pub text: Bytes,
+    /// Whether a message begins with it.
+    pub first: bool,
+    /// Whether a message ends with it.
+    pub last: bool,
+}
+
+impl Frame {
+    /// The header that marks a piece of a longer message.
+    pub fn piece_header(&self) -> Option<(&'static str, Bytes)> {
+        (!self.first || !self.last).then(|| ("piece", Bytes::from_static(b"1")))
+    }
+}
+
+/// Splits one connection's bytes into messages.
+#[derive(Debug)]
+pub struct Framer {
+    buffer: BytesMut,
+    limit: usize,
+    /// Bytes that are left of an octet-counted message.
+    remaining: Option<usize>,
+    /// Bytes at the front of the buffer that hold no delimiter.
+    searched: usize,
+    /// Whether a piece of the current message has been returned.
+    continued: bool,
+}
+
+impl Framer {
+    /// For frames of at most `limit` bytes.
+    pub fn new(limit: usize) -> Self {
+        Self { buffer: BytesMut::new(), limit, remaining: None, searched: 0, continued: false }
+    }
+
+    /// Takes the next bytes of the stream.
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.buffer.extend_from_slice(bytes);
+    }
+
+    /// The next frame. When the stream has `ended`, an incomplete message is returned too.
+    pub fn next(&mut self, ended: bool) -> Option<Frame> {
+        if !self.continued && self.remaining.is_none() {
+            self.buffer.advance(self.buffer.iter().take_while(|byte| is_trailer(**byte)).count());
+            if let Some((prefix, count)) = octet_count(&self.buffer) {
+                self.buffer.advance(prefix);
+                self.remaining = Some(count);
+            }
+        }
+        let end = self.end_of_message().or((ended && !self.buffer.is_empty()).then_some(self.buffer.len()));
+        let (length, last) = match end {
+            Some(end) if end <= self.limit => (end, true),
+            _ if self.buffer.len() > self.limit => (piece_length(&self.buffer, self.limit), false),
+            _ => return None,
+        };
+        let (text, first) = (self.buffer.split_to(length).freeze(), !self.continued);
+        self.remaining = self.remaining.filter(|_| !last).map(|count| count - length);
+        (self.continued, self.searched) = (!last, 0);
+        Some(Frame { text: if last { trimmed(text) } else { text }, first, last })
+    }
+
+    fn end_of_message(&mut self) -> Option<usize> {
+        if let Some(count) = self.remaining {
+            return (count <= self.buffer.len()).then_some(count);
+        }
+        let from = std::mem::replace(&mut self.searched, self.buffer.len());
+        self.buffer[from..].iter().position(|byte| matches!(byte, b'\n' | 0)).map(|at| from + at)
+    }
+}
+
+/// The message in a datagram. Some senders put an octet count or a trailer even there.
+pub fn unwrap_datagram(datagram: &[u8]) -> Bytes {
+    let counted = octet_count(datagram).filter(|(prefix, count)| prefix + count == datagram.len());
+    trimmed(Bytes::copy_from_slice(&datagram[counted.map_or(0, |(prefix, _)| prefix)..]))
+}
+
+/// A complete message as frames of at most `limit` bytes; none if it is empty.
+pub fn split(mut message: Bytes, limit: usize) -> impl Iterator<Item = Frame> {
+    let mut first = true;
+    std::iter::from_fn(move || {
+        let last = message.len() <= limit;
+        let text = message.split_to(if last { message.len() } else { piece_length(&message, limit) });
+        (!text.is_empty()).then(|| Frame { text, first: std::mem::take(&mut first), last })
+    })
+}
+
+/// Where to cut `text`, which is longer than `limit`, so that no UTF-8 character is split.
+fn piece_length(text: &[u8], limit: usize) -> usize {
+    let earliest = limit.saturating_sub(CONTINUATION_BYTES).max(1);
+    (earliest..=limit).rev().find(|at| text[*at] & 0xc0 != 0x80).unwrap_or(limit)
+}
+
+/// The length of the prefix `COUNT SP`, and the count. A message must follow: a line may begin with a number too.
+fn octet_count(stream: &[u8]) -> Option<(usize, usize)> {
+    let digits = stream.iter().take(COUNT_DIGITS).take_while(|byte| byte.is_ascii_digit()).count();
+    let count = std::str::from_utf8(&stream[..digits]).ok()?.parse().ok()?;
+    (count > 0 && stream[digits..].starts_with(b" <")).then_some((digits + 1, count))
+}
+
+const fn is_trailer(byte: u8) -> bool {
+    matches!(byte, b'\n' | b'\r' | 0)
+}
+
+fn trimmed(mut message: Bytes) -> Bytes {
+    message.truncate(message.iter().rposition(|byte| !is_trailer(*byte)).map_or(0, |at| at + 1));
+    message
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn frames(stream: &[u8], packet: usize, limit: usize) -> Vec<Frame> {
+        let (mut framer, mut found) = (Framer::new(limit), Vec::new());
+        for bytes in stream.chunks(packet).chain([&[][..]]) {
+            framer.push(bytes);
+            found.extend(std::iter::from_fn(|| framer.next(bytes.is_empty())));
+        }
+        found
+    }
+
+    #[test]
+    fn all_framings_can_share_a_connection() {
+        let stream = b"8 <13>a\nbc\r\n<13>line\r\n5 apples\n<13>nul\09 <13>cut";
+        let texts: Vec<Bytes> = frames(stream, 3, 100).into_iter().map(|frame| frame.text).collect();
+        assert_eq!(texts, ["<13>a\nbc", "<13>line", "5 apples", "<13>nul", "<13>cut"]);
+    }
+
+    #[test]
+    fn a_long_counted_message_goes_in_pieces_and_the_next_one_is_intact() {
+        let found = frames("21 <13>a\nb 5 <1>xyüabcd5 <13>z".as_bytes(), 7, 16);
+        let shown: Vec<_> =
+            found.iter().map(|frame| (&frame.text[..], frame.piece_header().is_some())).collect();
+        assert_eq!(shown, [(&b"<13>a\nb 5 <1>xy"[..], true), ("üabcd".as_bytes(), true), (b"<13>z", false)]);
+    }
+
+    #[test]
+    fn a_datagram_loses_its_framing_only() {
+        assert_eq!(unwrap_datagram(b"5 <13>a"), "<13>a");
+        assert_eq!(unwrap_datagram(b"<13>a\nb\r\n\0"), "<13>a\nb");
+    }
+
+    proptest! {
+        #[test]
+        fn packet_sizes_change_nothing(stream in "([0-9]{1,2} <|[aü<1 ]{0,20}|[\n\r\0]){0,12}", packet in 1..20usize) {
+            let found = frames(stream.as_bytes(), packet, 16);
+            prop_assert!(found.iter().all(|frame| frame.text.len() <= 16));
+            prop_assert_eq!(found, frames(stream.as_bytes(), usize::MAX, 16));
+        }
+    }
+}

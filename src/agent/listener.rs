@@ -1,0 +1,114 @@
+//! Binds the sockets that the agent listens on. Called by `mod`; `sockets` reads them.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::path::PathBuf;
+
+use tokio::net::{TcpListener, UdpSocket, UnixDatagram, UnixListener};
+
+use super::config::Listener;
+use super::sockets::Format;
+
+/// The receive buffer that a UDP socket asks for, to outlast bursts. The kernel grants up to `net.core.rmem_max`.
+const UDP_BUFFER: usize = 8 * 1024 * 1024;
+
+/// The kind of a socket.
+#[derive(Clone, Copy, Debug)]
+pub enum Transport {
+    Tcp,
+    Unix,
+    Udp,
+    Unixgram,
+}
+
+/// A bound socket.
+#[derive(Debug)]
+pub enum Socket {
+    /// A stream of lines or messages.
+    Tcp(TcpListener),
+    /// The same on this machine.
+    Unix(UnixListener),
+    /// A message per datagram.
+    Udp(UdpSocket),
+    /// The same on this machine.
+    Unixgram(UnixDatagram),
+}
+
+/// Splits `tcp:ADDR:PORT` or `tcp://ADDR:PORT` into transport and address; the error is a sentence.
+pub fn parse(listen: &str, format: Format) -> Result<(Transport, &str), String> {
+    let (scheme, address) = listen.split_once(':').unwrap_or_default();
+    // The path `//run/x` is `/run/x`, so only a host loses its slashes.
+    let host = address.trim_start_matches("//");
+    let has_port =
+        host.rsplit_once(':').is_some_and(|(name, port)| !name.is_empty() && port.parse::<u16>().is_ok());
+    match (scheme.to_ascii_lowercase().as_str(), format) {
+        ("tcp", _) if has_port => Ok((Transport::Tcp, host)),
+        ("udp", Format::Syslog) if has_port => Ok((Transport::Udp, host)),
+        ("unix", _) if !address.is_empty() => Ok((Transport::Unix, address)),
+        ("unixgram", Format::Syslog) if !address.is_empty() => Ok((Transport::Unixgram, address)),
+        _ => Err(format!(
+            "expected tcp:ADDR:PORT or unix:PATH, for syslog also udp:ADDR:PORT or unixgram:PATH, found {listen:?}"
+        )),
+    }
+}
+
+/// Binds a listener's socket; the error is a sentence.
+pub async fn bind(listener: &Listener, format: Format) -> Result<Socket, String> {
+    let (transport, address) = parse(&listener.listen, format)?;
+    let bound = match transport {
+        Transport::Tcp => TcpListener::bind(address).await.map(Socket::Tcp),
+        Transport::Udp => UdpSocket::bind(address).await.and_then(|socket| {
+            socket2::SockRef::from(&socket).set_recv_buffer_size(UDP_BUFFER)?;
+            Ok(Socket::Udp(socket))
+        }),
+        Transport::Unix => bind_path(address, listener.mode, UnixListener::bind).map(Socket::Unix),
+        Transport::Unixgram => bind_path(address, listener.mode, UnixDatagram::bind).map(Socket::Unixgram),
+    };
+    bound.map_err(|error| format!("can't listen on {}: {error}", listener.listen))
+}
+
+fn bind_path<'a, S>(path: &'a str, mode: u32, bind: impl Fn(&'a str) -> io::Result<S>) -> io::Result<S> {
+    remove_stale(path)?;
+    let socket = bind(path)?;
+    // An abstract socket has no file.
+    if !path.starts_with('\0') {
+        fs::set_permissions(path, Permissions::from_mode(mode))?;
+    }
+    Ok(socket)
+}
+
+/// Removes a socket file that nobody listens on. Anything else at the path stays, and is an error.
+fn remove_stale(path: &str) -> io::Result<()> {
+    let Ok(metadata) = fs::symlink_metadata(path) else { return Ok(()) };
+    if !metadata.file_type().is_socket() {
+        return Err(io::Error::other("the path is in use by a file or a symbolic link"));
+    }
+    // A datagram's connect never waits and sends nothing. A live stream socket answers it with EPROTOTYPE.
+    match std::os::unix::net::UnixDatagram::unbound()?.connect(path) {
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(error),
+        _ => Err(io::Error::other("the socket is in use by another process; stop it or choose another path")),
+    }
+}
+
+impl Socket {
+    /// The address, with the port that was free.
+    pub fn address(&self) -> String {
+        match self {
+            Self::Tcp(listener) => {
+                listener.local_addr().map(|address| format!("tcp:{address}")).unwrap_or_default()
+            }
+            Self::Udp(socket) => {
+                socket.local_addr().map(|address| format!("udp:{address}")).unwrap_or_default()
+            }
+            Self::Unix(listener) => format!("unix:{}", path_of(listener.local_addr().ok())),
+            Self::Unixgram(socket) => format!("unixgram:{}", path_of(socket.local_addr().ok())),
+        }
+    }
+}
+
+fn path_of(address: Option<tokio::net::unix::SocketAddr>) -> String {
+    let path = address.and_then(|address| address.as_pathname().map(PathBuf::from));
+    path.map_or_else(String::new, |path| path.display().to_string())
+}
