@@ -264,7 +264,12 @@ fn open_files() -> usize {
 
 async fn open_logs(path: PathBuf, options: LogDirOptions) -> Result<LogDir, BrokerError> {
     let began = Instant::now();
-    let open = move || LogDir::open(Arc::new(FsDisk), &path, options, clock::now);
+    let open = move || {
+        if LogDir::is_blank(&FsDisk, &path) {
+            Home::new(&path).forget_lives()?;
+        }
+        LogDir::open(Arc::new(FsDisk), &path, options, clock::now).map_err(BrokerError::from)
+    };
     let dir = tokio::task::spawn_blocking(open).await.map_err(|_| BrokerError::Interrupted)??;
     tracing::info!(
         logs = dir.logs().len(),

@@ -69,9 +69,10 @@ fn states(view: &View, me: BrokerId, min_isr: impl Fn(&TopicView) -> usize) -> S
     states
 }
 
-/// The brokers that are away and hold what a partition's next leader must have.
+/// The brokers that are away, or run on another data directory, and hold what a partition's next leader must have.
 fn awaited(view: &View, partition: &PartitionView) -> BTreeSet<BrokerId> {
-    partition.isr.iter().copied().filter(|broker| !view.brokers.contains_key(broker)).collect()
+    let away = partition.isr.iter().filter(|broker| !view.brokers.contains_key(broker));
+    away.chain(partition.awaited.keys()).copied().collect()
 }
 
 /// Says which partitions have no leader, and what would give them one.
@@ -86,10 +87,26 @@ fn sentence(no_leader: &BTreeMap<TopicPartition, BTreeSet<BrokerId>>) -> Option<
     let (noun, verb) = if count == 1 { ("partition", "has") } else { ("partitions", "have") };
     let remedy = match away.as_slice() {
         [] => "they get one as soon as the controller can write to the registry".to_owned(),
-        [one] => format!("start broker {one} again, which has their records"),
-        several => format!("start brokers {} again, which have their records", several.join(", ")),
+        [one] => format!("start broker {one} again, on the data directory that has their records"),
+        several => format!(
+            "start brokers {} again, on the data directories that have their records",
+            several.join(", ")
+        ),
     };
     (count > 0).then(|| format!("{count} {noun} {verb} no leader ({}): {remedy}", names.join(", ")))
+}
+
+/// Says which other broker advertises this one's address, so that clients reach only one of the two.
+fn shared_address(view: &View, me: BrokerId) -> Option<String> {
+    let own = view.brokers.get(&me)?;
+    let (other, _) = view
+        .brokers
+        .iter()
+        .find(|(id, other)| **id != me && (&other.host, other.port) == (&own.host, own.port))?;
+    Some(format!(
+        "brokers {me} and {other} advertise the same address, {}:{}: give each an --advertise of its own",
+        own.host, own.port
+    ))
 }
 
 /// Where each log led here ended when it was looked at last.
@@ -146,7 +163,11 @@ pub async fn keep(me: BrokerId, metadata: Metadata, table: Arc<Table>) {
         show_topics(&table, &mut appended, &mut series);
         let wrong = sentence(&states.no_leader);
         let offline = table.dir().failure().map(|why| format!("the log directory is offline: {why}"));
-        *TROUBLES.lock() = wrong.iter().cloned().chain(offline).collect();
+        let shared = shared_address(&view, me);
+        if let Some(sentence) = shared.as_ref().filter(|sentence| !TROUBLES.lock().contains(sentence)) {
+            tracing::warn!("{sentence}");
+        }
+        *TROUBLES.lock() = wrong.iter().cloned().chain(offline).chain(shared).collect();
         // An election takes its time: only what is still so at the second look is worth a line.
         if wrong == before && wrong != told {
             match &wrong {
@@ -239,16 +260,23 @@ mod tests {
     }
 
     #[test]
+    fn two_brokers_at_one_address_are_named() {
+        assert_eq!(shared_address(&view(&[1], &[]), BrokerId::new(1)), None);
+        let said = shared_address(&view(&[1, 2], &[]), BrokerId::new(1)).expect("both are at h:9092");
+        assert!(said.starts_with("brokers 1 and 2 advertise the same address, h:9092"), "{said}");
+    }
+
+    #[test]
     fn a_lost_broker_shows_in_what_it_alone_kept() {
         let partitions: [(i32, &[i32], &[i32]); 4] =
             [(-1, &[2], &[2]), (1, &[1], &[1]), (1, &[2, 1], &[1]), (2, &[2, 1], &[2])];
         let states = states(&view(&[1], &partitions), BrokerId::new(1), |_| 2);
         assert_eq!((states.led, states.kept, states.under_replicated), (2, 3, 1));
-        assert_eq!((states.under_min_isr, states.not_preferred), (2, 1));
+        assert_eq!((states.under_min_isr, states.not_preferred), (1, 1));
         let said = sentence(&states.no_leader).expect("two have none");
         assert_eq!(
             said,
-            "2 partitions have no leader (pay-0, pay-3): start broker 2 again, which has their records"
+            "2 partitions have no leader (pay-0, pay-3): start broker 2 again, on the data directory that has their records"
         );
         assert_eq!(sentence(&BTreeMap::new()), None);
     }

@@ -97,22 +97,28 @@ impl Home {
         self.dir.join(FILE)
     }
 
-    /// What it says.
+    /// Reads the files. A copy holds only the lives that had ended, unless it `is_whole_cluster`: then the registry was copied
+    /// with it, and nothing newer exists to wait for.
     ///
     /// # Errors
     /// `Identity` with the file that can't be read.
-    pub fn look(&self) -> Result<Found, BrokerError> {
-        let known = self.identity(FILE)?;
+    pub fn look(&self, is_whole_cluster: bool) -> Result<Found, BrokerError> {
+        let known = self.identity(FILE, is_whole_cluster)?;
         // These are for a moment only: a torn one is as good as none.
-        let next = self.identity(NEXT).ok().flatten();
+        let next = self.identity(NEXT, is_whole_cluster).ok().flatten();
         let refused = self.read(REFUSED).ok().flatten().map(|(refused, _)| refused);
         Ok(Found { known, next, refused })
     }
 
-    fn identity(&self, name: &str) -> Result<Option<Identity>, BrokerError> {
+    fn identity(&self, name: &str, is_whole_cluster: bool) -> Result<Option<Identity>, BrokerError> {
         let Some((found, mark)) = self.read::<Identity>(name)? else { return Ok(None) };
         let is_copy = found.file.is_some_and(|file| !file.is_same(mark));
-        let lives = if is_copy { found.lives.copied() } else { found.lives };
+        if is_copy && is_whole_cluster && found.lives.is_begun() {
+            tracing::warn!(
+                "this data directory is a copy of a server that had not stopped: it is served as it is, without what came after the copy"
+            );
+        }
+        let lives = if is_copy && !is_whole_cluster { found.lives.copied() } else { found.lives };
         Ok(Some(Identity { lives, ..found }))
     }
 
@@ -173,6 +179,16 @@ impl Home {
         self.settle()
     }
 
+    /// The logs were removed from beside this file: it keeps its number, and vouches for no record any more.
+    ///
+    /// # Errors
+    /// `Identity`.
+    pub fn forget_lives(&self) -> Result<(), BrokerError> {
+        let Some(known) = self.identity(FILE, false)? else { return Ok(()) };
+        self.prepare(&Identity { lives: Lives::none(), ..known })?;
+        self.settle()
+    }
+
     /// Remembers for whom the directory was refused, and nothing else: at its next start that broker comes first.
     pub fn refuse(&self, refused: Refused) {
         let _ = fs::remove_file(self.dir.join(NEXT));
@@ -206,7 +222,7 @@ mod tests {
     }
 
     fn known(dir: &Path) -> Option<Identity> {
-        Home::new(dir).look().expect("readable").known
+        Home::new(dir).look(false).expect("readable").known
     }
 
     #[test]
@@ -215,7 +231,7 @@ mod tests {
         let home = Home::new(dir.path());
         home.prepare(&identity(&["a"])).expect("written");
         assert!(known(dir.path()).is_none());
-        assert!(home.look().expect("readable").next.expect("prepared").lives.hold("a"));
+        assert!(home.look(false).expect("readable").next.expect("prepared").lives.hold("a"));
         home.settle().expect("renamed");
         assert!(known(dir.path()).expect("registered").lives.hold("a"));
     }

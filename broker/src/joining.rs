@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use loggos_client::registry::Registry;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, TopicId};
+use loggos_protocol::registry::path;
 use parking_lot::Mutex;
 
 use crate::error::BrokerError;
@@ -75,7 +76,9 @@ async fn once(
     let fresh = TopicId::new(uuid::Uuid::new_v4()).to_string();
     let cluster_id = registry.ensure_roots(&fresh).await?;
     let home = Home::new(&options.data_dir);
-    let mut found = home.look()?;
+    let is_alone = options.beside.as_ref().is_some_and(|beside| beside.address == options.coordinator)
+        && registry.session().children(path::BROKER_LIVES).await?.len() <= 1;
+    let mut found = home.look(is_alone)?;
     promote(&mut found, registry).await?;
     let id = match number(options, found.known.as_ref(), &cluster_id)? {
         Some(id) => id,

@@ -17,6 +17,8 @@ const PIECE_BYTES: usize = 1 << 20;
 const REST: Duration = Duration::from_secs(10);
 /// How often damage is looked after.
 const LOOK: Duration = Duration::from_millis(500);
+/// How often damage that can't be repaired is logged.
+const REPORT_EVERY: Duration = Duration::from_secs(60);
 /// How long a folder that could not be made is left alone.
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -60,7 +62,7 @@ async fn scrub_one(table: &Table, partition: Arc<Partition>) {
 
 /// Mends what is damaged, as far as others have it, and tries again to make the logs whose folders could not be made.
 pub async fn mend(admin: Admin, table: Arc<Table>) {
-    let mut tried = Instant::now();
+    let (mut tried, mut report_at) = (Instant::now(), Instant::now());
     loop {
         tokio::time::sleep(LOOK).await;
         if tried.elapsed() >= RETRY {
@@ -68,9 +70,13 @@ pub async fn mend(admin: Admin, table: Arc<Table>) {
             let _ = tokio::task::spawn_blocking(move || theirs.retry()).await;
             tried = Instant::now();
         }
+        let reports = Instant::now() >= report_at;
         for partition in table.all() {
             if let Some(offset) = partition.damage() {
-                mend_one(&admin, &table, &partition, offset).await;
+                mend_one(&admin, &table, &partition, offset, reports).await;
+                if reports {
+                    report_at = Instant::now() + REPORT_EVERY;
+                }
             }
         }
     }
@@ -81,11 +87,12 @@ async fn mend_one(
     table: &Table,
     partition: &Arc<Partition>,
     offset: loggos_protocol::ids::Offset,
+    reports: bool,
 ) {
     if partition.is_in_sync() {
         let named = (partition.topic().clone(), partition.id());
         match admin.leave(&[named]).await {
-            Ok(0) if partition.role().isr.len() < 2 => tracing::error!(
+            Ok(0) if reports && partition.role().isr.len() < 2 => tracing::error!(
                 topic = %partition.topic(), partition = %partition.id(), %offset,
                 "a batch is damaged, and no other replica is in sync to mend it from"
             ),

@@ -84,6 +84,8 @@ pub struct PartitionView {
 pub struct View {
     /// Counts the views.
     pub version: u64,
+    /// The session in which all of it was read, if there is one. Within one session the registry never goes back.
+    pub session: Option<i64>,
     /// The cluster's id.
     pub cluster_id: String,
     /// Who the controller is.
@@ -260,7 +262,8 @@ async fn forward(mut watch: TreeWatch, sender: mpsc::Sender<String>) {
 }
 
 async fn read_all(registry: &Registry, cluster_id: &str) -> Result<View, RegistryError> {
-    let mut view = View { version: 1, cluster_id: cluster_id.to_owned(), ..View::default() };
+    let session = Some(registry.session().id());
+    let mut view = View { version: 1, session, cluster_id: cluster_id.to_owned(), ..View::default() };
     read(registry, &mut view, BTreeSet::from([Subject::Brokers, Subject::Topics])).await?;
     read(
         registry,
@@ -313,6 +316,7 @@ async fn read(
         let stored = registry.topic(&name).await?;
         view.set_topic(&name, stored);
     }
+    view.session.take_if(|session| *session != registry.session().id());
     Ok(())
 }
 

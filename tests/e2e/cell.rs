@@ -97,8 +97,11 @@ impl Node {
         if std::net::TcpStream::connect(&self.http).is_err() {
             return serde_json::Value::Null;
         }
-        let (_, body) = http_get(address, "/commands/status");
-        serde_json::from_str(&body).expect("JSON")
+        match http_get(address, "/commands/status") {
+            // It is still starting.
+            (503, _) => serde_json::Value::Null,
+            (_, body) => serde_json::from_str(&body).expect("JSON"),
+        }
     }
 
     /// Loses what the stopped process kept.

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use crate::process::{Server, binary, eventually, loggos_ok};
 use crate::storm::{Plan, Storm, check};
+use crate::wire::{Client, batch};
 
 const RECORDS: usize = 500;
 /// Long enough for who was refused to take the number, if it did.
@@ -206,4 +207,58 @@ fn what_a_shorter_leader_has_not_is_put_aside() {
     let file = std::fs::read_dir(cuts[0].path()).expect("a folder").flatten().next().expect("a file");
     let dumped = loggos_ok(&["dump-log", file.path().to_str().expect("text")]);
     assert!(dumped.lines().count() > 1, "{dumped}");
+}
+
+/// Creates a topic that only this broker keeps, with one record.
+fn one_record(server: &Server, id: i32) {
+    let mut client = Client::connect(server);
+    client.create("only", &[id], &[]);
+    eventually("the record is taken", || client.produce("only", batch().to_bytes()).is_none());
+}
+
+#[test]
+fn a_copy_of_a_killed_server_that_is_the_whole_cluster_is_served() {
+    let mut server = Server::start(&["--broker-id", "1"]);
+    one_record(&server, 1);
+    let before = range(&server);
+    server.kill();
+    let moved = server.data_dir().with_file_name("moved");
+    copy(server.data_dir(), &moved);
+    server.move_to(&moved);
+    server.restart();
+    eventually("it has its record", || range(&server) == before);
+}
+
+#[test]
+fn an_identity_file_without_the_logs_vouches_for_nothing() {
+    let mut two = Two::start();
+    one_record(&two.second, 2);
+    two.second.stop();
+    for name in ["only-0", "journal", "checkpoint"] {
+        std::fs::rename(two.second.data_dir().join("broker").join(name), two.place(name))
+            .expect("moved away");
+    }
+    two.second.restart();
+    two.second.logs(&["no leader", "unclean.leader.election.enable"]);
+    eventually("nobody leads", || two.row("only")[1] == "none");
+}
+
+#[test]
+fn a_registry_from_an_old_backup_deletes_no_newer_topic() {
+    let (mut first, second) = Server::pair(&["--set", "log.retention.check.interval.ms=100"]);
+    let backup = first.data_dir().with_file_name("backup");
+    first.stop();
+    copy(first.data_dir(), &backup);
+    first.restart();
+    one_record(&second, 2);
+    first.stop();
+    first.move_to(&backup);
+    first.restart();
+    second.logs(&["set aside", "only-0", "stray"]);
+    let strays = second.data_dir().join("broker/stray");
+    let kept = std::fs::read_dir(&strays).expect("a folder").flatten().next().expect("one").path();
+    std::fs::create_dir(strays.join("1000")).expect("a stray of 1970");
+    eventually("old strays expire", || !strays.join("1000").exists());
+    let segment = std::fs::read(kept.join("only-0/00000000000000000000.log")).expect("its segment");
+    assert!(segment.windows(5).any(|bytes| bytes == b"value"));
 }

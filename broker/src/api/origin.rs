@@ -60,6 +60,9 @@ const fn remedy(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT => {
             "use a client that writes message format 2 (Kafka 0.11 or newer)"
         }
+        ErrorCode::KAFKA_STORAGE_ERROR => {
+            "make room on the broker's disk, and check that the partition's folder can be written"
+        }
         ErrorCode::INVALID_REQUIRED_ACKS => "set acks to 0, 1 or all",
         ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED | ErrorCode::INVALID_TXN_STATE => {
             "transactions are not served; leave transactional.id unset"

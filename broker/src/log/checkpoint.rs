@@ -15,7 +15,7 @@ use super::LogId;
 use super::producers::ProducerState;
 
 /// The checkpoint's name in the log directory.
-const FILE: &str = "checkpoint";
+pub(super) const FILE: &str = "checkpoint";
 const VERSION: u32 = 1;
 
 /// What a checkpoint holds.

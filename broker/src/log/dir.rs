@@ -12,6 +12,7 @@
 pub(super) mod folders;
 mod refilling;
 mod settling;
+mod strays;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,7 +27,7 @@ use loggos_storage::disk::Disk;
 use loggos_storage::journal::{Journal, JournalOptions, Lsn, Replayed, Space};
 use parking_lot::{Condvar, Mutex, RwLock};
 
-use super::checkpoint::Checkpoint;
+use super::checkpoint::{self, Checkpoint};
 use super::commit::{Commit, JournalMode};
 use super::entry::{self, Change, Replica};
 use super::lookup::is_damage;
@@ -34,6 +35,8 @@ use super::open_files::OpenFiles;
 use super::recovery::{Found, Recovered, Recovery};
 use super::{Log, LogConfig, LogError, LogId, Recorded};
 
+/// The journal's folder.
+const JOURNAL: &str = "journal";
 /// A journal is written in so many files at least, so that a small ring has small ones.
 const RING_FILES: u64 = 8;
 const FILE_BYTES_MIN: u64 = 1 << 20;
@@ -165,6 +168,13 @@ impl LogDir {
         Ok(Self { inner, upkeep: Mutex::new(upkeep) })
     }
 
+    /// Whether a log directory at `path` has neither a journal nor a checkpoint: it is new, or was emptied by hand.
+    pub fn is_blank(disk: &dyn Disk, path: &Path) -> bool {
+        [JOURNAL, checkpoint::FILE]
+            .iter()
+            .all(|name| disk.exists(&path.join(name)).is_ok_and(|exists| !exists))
+    }
+
     /// The logs that there are.
     pub fn logs(&self) -> Vec<Arc<Log>> {
         self.inner.logs.read().values().cloned().collect()
@@ -264,7 +274,7 @@ fn open_journal(
         inline: options.inline,
         ..JournalOptions::default()
     };
-    Ok(Journal::open(Arc::clone(disk), &path.join("journal"), journal_options, from, visit)?)
+    Ok(Journal::open(Arc::clone(disk), &path.join(JOURNAL), journal_options, from, visit)?)
 }
 
 impl Inner {
@@ -482,6 +492,16 @@ mod tests {
         ends.sort();
         assert_eq!(ends, [("a-0".to_owned(), 1), ("b-0".to_owned(), 2), ("c-0".to_owned(), 3)]);
         assert!(dir.logs().iter().all(|log| !log.dir.ends_with("a-0.copy")));
+    }
+
+    #[test]
+    fn logs_outlive_the_removal_of_checkpoint_and_journal() {
+        let (disk, dir, log) = with_a_log();
+        log.append_as_leader(records(3), LeaderEpoch::new(0), Timestamp::new(1)).expect("appended");
+        drop((dir, log));
+        disk.remove_dir_all(Path::new("/data/journal")).expect("removed");
+        disk.rename(Path::new("/data/checkpoint"), Path::new("/data/gone")).expect("renamed");
+        assert_eq!(open(&disk).logs().remove(0).log_end(), Offset::new(3));
     }
 
     #[test]

@@ -252,6 +252,11 @@ impl Log {
         self.writer.lock().producers.next(header)
     }
 
+    /// Whether it takes no appends any more.
+    pub fn is_closed(&self) -> bool {
+        self.core.closed.load(Ordering::Acquire)
+    }
+
     /// Notes the epoch of a new leader before its first append.
     pub fn begin_epoch(&self, epoch: LeaderEpoch) {
         let mut writer = self.writer.lock();

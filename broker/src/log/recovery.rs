@@ -3,7 +3,7 @@
 //!
 //! Called by `dir` alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,6 +42,8 @@ pub(super) struct Recovery {
     /// Whether batches were kept that the journal doesn't hold: the next replay must begin behind them.
     kept: bool,
     damaged: bool,
+    /// The folders found without a checkpoint. The journal describes them, unless the checkpoint was removed by hand.
+    undescribed: Vec<PathBuf>,
     now: Timestamp,
 }
 
@@ -71,9 +73,11 @@ impl Recovery {
             changed: false,
             kept: false,
             damaged: false,
+            undescribed: Vec::new(),
             now,
         };
         let is_damaged = matches!(checkpoint, Found::Damaged);
+        let is_absent = matches!(checkpoint, Found::Nothing);
         if let Found::Whole(checkpoint) = checkpoint {
             for record in checkpoint.logs {
                 recovery.take_up(record)?;
@@ -89,6 +93,8 @@ impl Recovery {
                 }
             } else if is_damaged {
                 recovery.adopt(&folder)?;
+            } else if is_absent {
+                recovery.undescribed.push(folder);
             }
         }
         Ok(recovery)
@@ -286,6 +292,12 @@ impl Recovery {
     /// # Errors
     /// The disk's, `Full` too, when it didn't take what the journal holds: that must not be forgotten.
     pub(super) fn finish(mut self, commit: &Arc<Commit>) -> Result<Recovered, LogError> {
+        let described: BTreeSet<PathBuf> = self.logs.values().map(|log| log.dir.clone()).collect();
+        for folder in
+            std::mem::take(&mut self.undescribed).iter().filter(|folder| !described.contains(*folder))
+        {
+            self.adopt(folder)?;
+        }
         let mut logs = BTreeMap::new();
         for (replica, mut log) in std::mem::take(&mut self.logs) {
             match log.failure.take() {

@@ -140,16 +140,17 @@ impl Log {
     pub fn delete_records_before(&self, offset: Offset) -> Result<Offset, LogError> {
         let mut writer = self.writer.lock();
         self.core.check()?;
-        let (start, end) = (self.log_start(), self.log_end());
+        if offset > self.flushed_end() && offset <= self.log_end() {
+            // The log start never overtakes the flushed end.
+            self.flush_held(&mut writer);
+            self.sync(self.log_end());
+        }
+        let (start, end) = (self.log_start(), self.flushed_end());
         if offset > end {
             return Err(LogError::OutOfRange { offset, start, end });
         }
         if offset <= start {
             return Ok(start);
-        }
-        if offset > self.flushed_end() {
-            // The new start must not overtake the records before it in the journal.
-            self.flush_held(&mut writer);
         }
         self.commit.change(entry::change(&self.core.id, &Change::LogStart(offset)))?;
         self.core.start.store(offset.raw(), Ordering::Release);

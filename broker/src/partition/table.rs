@@ -47,6 +47,8 @@ pub struct Table {
     applying: Mutex<Arc<View>>,
     /// Topics of which some log could not be made yet.
     unmade: Mutex<BTreeSet<TopicId>>,
+    /// Stray replicas that could not be set aside yet.
+    strays: Mutex<Vec<Arc<Log>>>,
     applied: watch::Sender<u64>,
 }
 
@@ -65,6 +67,7 @@ impl Table {
             copied: Bucket::default(),
             applying: Mutex::new(Arc::new(View::default())),
             unmade: Mutex::default(),
+            strays: Mutex::default(),
             applied: watch::Sender::new(0),
         }
     }
@@ -171,7 +174,7 @@ impl Table {
             }
         }
         // First what goes: a topic of the same name may have come since, whose logs lie in the same folders.
-        self.drop_unwanted(view)?;
+        self.drop_unwanted(&last, view)?;
         self.make_missing(&wanted)?;
         let (mut taken, mut given) = (0, 0);
         for topic in &wanted {
@@ -197,7 +200,8 @@ impl Table {
         if topics.is_empty() {
             return;
         }
-        if let Err(error) = self.make_missing(&topics) {
+        let freed = self.dir.set_aside(&mut self.strays.lock());
+        if let Err(error) = freed.and_then(|()| self.make_missing(&topics)) {
             tracing::warn!(%error, "logs can't be made yet");
             self.unmade.lock().extend(unmade);
         }
@@ -283,8 +287,13 @@ impl Table {
 
     /// The logs of these partitions that there are, and those that have none.
     fn find_logs(&self, wanted: Vec<Wish>) -> (Vec<Arc<Log>>, Vec<Wish>) {
-        let mut found: HashMap<(TopicId, PartitionId), Arc<Log>> =
-            self.dir.logs().into_iter().map(|log| ((log.id().topic_id, log.id().partition), log)).collect();
+        let mut found: HashMap<(TopicId, PartitionId), Arc<Log>> = self
+            .dir
+            .logs()
+            .into_iter()
+            .filter(|log| !log.is_closed())
+            .map(|log| ((log.id().topic_id, log.id().partition), log))
+            .collect();
         let (mut logs, mut absent) = (Vec::new(), Vec::new());
         for wish in wanted {
             match found.remove(&(wish.0, wish.2)) {
@@ -323,23 +332,29 @@ impl Table {
         (taken, given)
     }
 
-    /// Deletes the logs of partitions that are no longer this broker's, of those too that ceased to be while it was
-    /// away.
-    fn drop_unwanted(&self, view: &View) -> Result<(), LogError> {
-        let is_wanted = |log: &Arc<Log>| {
+    /// Removes the replicas that are no longer this broker's. Records are deleted only where this broker has seen the replica
+    /// go, between two views of one session; the others are set aside.
+    fn drop_unwanted(&self, last: &View, view: &View) -> Result<(), LogError> {
+        let assigns = |view: &View, log: &Log| {
             let topic = view.topic_by_id(log.id().topic_id);
             let held = topic.and_then(|topic| topic.partitions.get(&log.id().partition));
             held.is_some_and(|held| self.is_mine(held))
         };
-        for log in self.dir.logs().into_iter().filter(|log| !is_wanted(log)) {
+        let is_continuous = view.session.is_some() && view.session == last.session;
+        let mut strays = self.strays.lock();
+        for log in self.dir.logs().into_iter().filter(|log| !log.is_closed() && !assigns(view, log)) {
             let (topic, topic_id, partition) = (&log.id().topic, log.id().topic_id, log.id().partition);
-            tracing::info!(%topic, %topic_id, %partition, "a replica is deleted");
             if let Some(partition) = self.take(topic_id, partition) {
                 partition.close();
             }
-            self.dir.delete(&log)?;
+            if (is_continuous && assigns(last, &log)) || log.size() == 0 {
+                tracing::info!(%topic, %topic_id, %partition, "a replica is deleted");
+                self.dir.delete(&log)?;
+            } else {
+                strays.push(log);
+            }
         }
-        Ok(())
+        self.dir.set_aside(&mut strays)
     }
 
     /// Takes a partition out of the table.
@@ -357,6 +372,7 @@ impl Table {
     /// Lets go what has had its time, in all partitions. Waits for the disk.
     pub fn expire(&self) {
         let horizon = Timestamp::new(clock::now().raw().saturating_add(CLOCK_SKEW_MS));
+        self.dir.expire_strays();
         let mut blocked = Vec::new();
         for partition in self.all() {
             partition.log().learn_times();
@@ -392,7 +408,7 @@ mod tests {
     }
 
     fn view(version: u64, topics: &[(&str, u8)]) -> Arc<View> {
-        let mut view = View { version, ..View::default() };
+        let mut view = View { version, session: Some(1), ..View::default() };
         for (name, id) in topics {
             let (name, id) = (TopicName::new(*name), TopicId::from_bytes([*id; 16]));
             let partition = PartitionView { replicas: vec![ME], leader: ME, ..PartitionView::default() };

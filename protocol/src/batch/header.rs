@@ -274,12 +274,12 @@ impl BatchHeader {
     }
 
     /// Whether the greatest timestamp can be believed. Some clients name the first record's alone and leave this one at
-    /// -1; then only the records tell.
+    /// -1 or 0; then only the records tell.
     pub const fn has_max_timestamp(&self) -> bool {
         let (base, max) = (self.base_timestamp.raw(), self.max_timestamp.raw());
         match self.attributes.timestamp_type() {
             TimestampType::LogAppendTime => true,
-            TimestampType::CreateTime => max >= 0 && (max >= base || self.attributes.has_delete_horizon()),
+            TimestampType::CreateTime => max > 0 && (max >= base || self.attributes.has_delete_horizon()),
         }
     }
 

@@ -179,7 +179,13 @@ mod tests {
     fn records_without_any_time_are_neither_too_old_nor_too_new() {
         let limits = Limits::produced(1 << 20).with_timestamps(Timestamp::new(1000), Timestamp::new(2000));
         let batch = without_greatest(Compression::None, &[-1, -1]);
-        assert_eq!(validate(batch.to_bytes(), &limits), Ok(vec![batch]));
+        // librdkafka begins its search for the greatest time at 0.
+        let mut of_1970 = batch.clone();
+        of_1970.header.max_timestamp = Timestamp::new(0);
+        of_1970.seal();
+        for sent in [&batch, &of_1970] {
+            assert_eq!(validate(sent.to_bytes(), &limits), Ok(vec![batch.clone()]));
+        }
     }
 
     #[test]
