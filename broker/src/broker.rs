@@ -17,17 +17,17 @@ use crate::clock;
 use crate::config::BrokerConfigs;
 use crate::controller::{Admin, Controller};
 use crate::error::BrokerError;
-use crate::figures;
-use crate::group::table::Groups;
+use crate::group::ownership::table::Groups;
+use crate::health;
 use crate::identity::{Home, Identity};
 use crate::joining::{self, Joined, Start};
 use crate::lag;
 use crate::log::{JournalMode, LogDir, LogDirOptions, LogError};
-use crate::mend;
 use crate::metadata::{Metadata, PartitionView, View};
 use crate::options::BrokerOptions;
 use crate::partition::{Table, follower, isr};
 use crate::registration::Presence;
+use crate::repair;
 use crate::server::Listener;
 
 /// How long a start waits for its partitions to have their leaders.
@@ -104,8 +104,8 @@ async fn start(options: BrokerOptions) -> Result<BrokerHandle, BrokerError> {
         tokio::spawn(presence.keep(session)),
         tokio::spawn(follow(metadata.clone(), Arc::clone(&table))),
         tokio::spawn(expire(Arc::clone(&table))),
-        tokio::spawn(mend::scrub(Arc::clone(&table))),
-        tokio::spawn(mend::mend(admin.clone(), Arc::clone(&table))),
+        tokio::spawn(repair::scrub(Arc::clone(&table))),
+        tokio::spawn(repair::run(admin.clone(), Arc::clone(&table))),
         tokio::spawn(follower::run(id, metadata.clone(), Arc::clone(&table))),
         tokio::spawn(isr::run(registry.clone(), metadata.clone(), Arc::clone(&table))),
     ];
@@ -132,7 +132,7 @@ async fn start(options: BrokerOptions) -> Result<BrokerHandle, BrokerError> {
     let listener = listener.open().map_err(failed)?;
     let serving = tokio::spawn(listener.run(context, stopping));
     tasks.push(tokio::spawn(gauges(Arc::clone(&table))));
-    tasks.push(tokio::spawn(figures::keep(id, metadata.clone(), Arc::clone(&table))));
+    tasks.push(tokio::spawn(health::keep(id, metadata.clone(), Arc::clone(&table))));
     tracing::info!(broker = %id, %address, "broker started");
     Ok(BrokerHandle {
         id,

@@ -10,12 +10,12 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId, TopicId};
 use loggos_protocol::registry::path;
 use parking_lot::Mutex;
 
+use crate::duplicate_id;
 use crate::error::BrokerError;
 use crate::identity::{Found, Home, Identity, Refused};
 use crate::last_life::LastLife;
 use crate::lives::Lives;
 use crate::metadata::Metadata;
-use crate::namesake;
 use crate::options::BrokerOptions;
 use crate::partition::lease;
 use crate::registration::Registration;
@@ -91,7 +91,7 @@ async fn once(
     let (lives, is_guest) = lives(&found, id, (start.has_logs, *given == Some(id)), name);
     // Who has never had this number comes after who has it.
     if is_guest && found.refused.is_some_and(|refused| refused.broker_id == id) {
-        namesake::give_precedence(registry, id).await?;
+        duplicate_id::give_precedence(registry, id).await?;
     }
     let identity = Identity::new(id, cluster_id.clone(), lives);
     let registration = registration(start, identity.clone());

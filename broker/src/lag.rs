@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName};
 
-use crate::group::table::Groups;
+use crate::group::ownership::table::Groups;
 use crate::partition::Table;
 
 /// How often the groups are looked at: each costs a question to the ensemble.

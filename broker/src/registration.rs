@@ -11,14 +11,14 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::clock;
-use crate::disowning;
+use crate::duplicate_id;
 use crate::error::BrokerError;
 use crate::identity::Identity;
 use crate::last_life::LastLife;
 use crate::metadata::Metadata;
-use crate::namesake;
 use crate::partition::Table;
 use crate::partition::lease::{Moment, Stalls};
+use crate::replaced_directory;
 
 /// Pause before something that the registry refused is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -71,7 +71,7 @@ impl Registration {
         loop {
             let number = registry.number(self.identity.broker_id).await?;
             if number.holder.as_ref().is_some_and(|holder| holder.session != registry.session().id()) {
-                namesake::wait_out(registry, self.identity.broker_id, &number).await?;
+                duplicate_id::wait_out(registry, self.identity.broker_id, &number).await?;
             }
             if let Some(begun) = self.try_to_register(registry).await? {
                 return Ok(begun);
@@ -100,7 +100,7 @@ impl Registration {
                 let count = if lives.hold(&number.life) {
                     Some(number.lives)
                 } else {
-                    disowning::disown(registry, id, &number).await?
+                    replaced_directory::disown(registry, id, &number).await?
                 };
                 let Some(count) = count else { return Ok(None) };
                 registry.begin_life(id, &self.record(), (lives.last(), count)).await?

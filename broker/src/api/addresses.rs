@@ -2,7 +2,7 @@
 //!
 //! That is what the brokers registered. Where this one listens on all interfaces and was given no address to tell,
 //! a client is told the address by which it reached us: that one it can reach. Called by `metadata`,
-//! `find_coordinator`, `describe_cluster` and `successors`.
+//! `find_coordinator`, `describe_cluster` and `leader_hints`.
 
 use std::net::SocketAddr;
 

@@ -11,8 +11,8 @@ use loggos_protocol::kafka::messages::{ConsumerGroupDescribeRequest, ConsumerGro
 
 use super::{Context, names, operations};
 use crate::group::assignor::{Held, Topics};
-use crate::group::consumer_member::ConsumerMember;
-use crate::group::consumer_state::ConsumerState;
+use crate::group::consumer::member::ConsumerMember;
+use crate::group::consumer::state::ConsumerState;
 use crate::group::machine::Machine;
 
 /// The first version that tells which protocol a member speaks.

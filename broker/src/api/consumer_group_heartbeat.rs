@@ -11,10 +11,8 @@ use loggos_protocol::kafka::messages::{ConsumerGroupHeartbeatRequest, ConsumerGr
 
 use super::{Context, Origin, names};
 use crate::group::assignor::Held;
-use crate::group::consumer_beat::{Beat, Beaten, Refusal};
-use crate::group::consumer_member::{AWAY, JOINING};
-use crate::group::state::{Event, Reply};
-use crate::group::table::Groups;
+use crate::group::event::{AWAY, ConsumerHeartbeat, Event, HeartbeatReply, JOINING, Refusal, Reply};
+use crate::group::ownership::table::Groups;
 
 /// The first version whose members draw their ids themselves.
 const OWN_IDS: i16 = 1;
@@ -30,9 +28,9 @@ pub(super) async fn handle(
         return refused((ErrorCode::INVALID_REQUEST, message.to_owned()));
     }
     let beat = beat(request, origin.id_and_host());
-    match context.groups.ask(&group, |waiting| Event::Beat(beat, waiting)).await {
-        Ok(Reply::Beaten(Ok(beaten))) => answer(beaten),
-        Ok(Reply::Beaten(Err((code, message)))) => {
+    match context.groups.ask(&group, |waiting| Event::ConsumerHeartbeat(beat, waiting)).await {
+        Ok(Reply::ConsumerHeartbeat(Ok(reply))) => answer(reply),
+        Ok(Reply::ConsumerHeartbeat(Err((code, message)))) => {
             origin.answered(code, format_args!("a member of group {:?} ({message})", group.as_str()));
             refused((code, message))
         }
@@ -87,7 +85,10 @@ fn check(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), &'
     }
 }
 
-fn beat(request: ConsumerGroupHeartbeatRequest, (client_id, client_host): (String, String)) -> Beat {
+fn beat(
+    request: ConsumerGroupHeartbeatRequest,
+    (client_id, client_host): (String, String),
+) -> ConsumerHeartbeat {
     let member = match request.member_id.as_str() {
         "" => MemberId::new(uuid::Uuid::new_v4().to_string()),
         id => MemberId::new(id),
@@ -101,7 +102,7 @@ fn beat(request: ConsumerGroupHeartbeatRequest, (client_id, client_host): (Strin
         each.collect::<Held>()
     });
     let timeout = u64::try_from(request.rebalance_timeout_ms).ok();
-    Beat {
+    ConsumerHeartbeat {
         member,
         epoch: request.member_epoch,
         instance: request.instance_id.map(|id| id.to_string()),
@@ -125,13 +126,13 @@ fn refused((code, message): Refusal) -> ConsumerGroupHeartbeatResponse {
         .with_assignment(None)
 }
 
-fn answer(beaten: Beaten) -> ConsumerGroupHeartbeatResponse {
-    let interval = i32::try_from(beaten.interval.as_millis()).unwrap_or(i32::MAX);
+fn answer(reply: HeartbeatReply) -> ConsumerGroupHeartbeatResponse {
+    let interval = i32::try_from(reply.interval.as_millis()).unwrap_or(i32::MAX);
     ConsumerGroupHeartbeatResponse::default()
-        .with_member_id(Some(names::text(beaten.member.as_str())))
-        .with_member_epoch(beaten.epoch)
+        .with_member_id(Some(names::text(reply.member.as_str())))
+        .with_member_epoch(reply.epoch)
         .with_heartbeat_interval_ms(interval)
-        .with_assignment(beaten.assignment.map(|held| {
+        .with_assignment(reply.assignment.map(|held| {
             let mut topics: Vec<TopicPartitions> = Vec::new();
             for (topic, partition) in held {
                 match topics.last_mut() {

@@ -9,8 +9,8 @@ use loggos_protocol::kafka::messages::describe_groups_response::{DescribedGroup,
 use loggos_protocol::kafka::messages::{DescribeGroupsRequest, DescribeGroupsResponse};
 
 use super::{Context, names, operations};
+use crate::group::classic::state::{Phase, State};
 use crate::group::machine::Machine;
-use crate::group::state::{Phase, State};
 
 /// The first version that tells static members' names.
 const STATIC: i16 = 4;
@@ -57,12 +57,12 @@ fn describe(answer: DescribedGroup, state: &State, version: i16) -> DescribedGro
     let members = state.members().map(|member| {
         let mut told = DescribedGroupMember::default()
             .with_member_id(names::text(member.id.as_str()))
-            .with_client_id(names::text(&member.introduction.client_id))
-            .with_client_host(names::text(&member.introduction.client_host))
+            .with_client_id(names::text(&member.info.client_id))
+            .with_client_host(names::text(&member.info.client_host))
             .with_member_metadata(if is_stable { member.metadata(&protocol) } else { Bytes::new() })
             .with_member_assignment(if is_stable { member.assignment.clone() } else { Bytes::new() });
         if version >= STATIC {
-            told.group_instance_id = names::optional(member.introduction.instance.clone());
+            told.group_instance_id = names::optional(member.info.instance.clone());
         }
         told
     });

@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::fetch_session::{Member, MemberKey, Session, Sessions, Wanted};
-use super::{Answer, Context, Outcome, names, successors};
+use super::{Answer, Context, Outcome, leader_hints, names};
 use crate::log::LogSlice;
 use crate::partition::{self, Asker, Partition};
 
@@ -86,7 +86,7 @@ async fn handle(
         return outcome;
     }
     let leaders = found.values().filter_map(|one| Some(one.leader?.0));
-    let endpoints = successors::endpoints(context, sessions.reached(), leaders, |told| {
+    let endpoints = leader_hints::endpoints(context, sessions.reached(), leaders, |told| {
         NodeEndpoint::default()
             .with_node_id(told.id)
             .with_host(told.host)
@@ -346,7 +346,7 @@ fn read(
                 found.log_start = partition.log().log_start();
                 found.high_watermark = partition.high_watermark();
             } else if code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
-                found.leader = successors::successor(partition, context.me);
+                found.leader = leader_hints::successor(partition, context.me);
             } else if code == ErrorCode::FENCED_LEADER_EPOCH {
                 // This broker leads, in an epoch that the asker hasn't heard of.
                 found.leader = Some(partition.leader());

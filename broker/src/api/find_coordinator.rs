@@ -7,7 +7,7 @@ use loggos_protocol::kafka::messages::find_coordinator_response::Coordinator;
 use loggos_protocol::kafka::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 
 use super::{Context, Origin, Reached, names};
-use crate::group::runner::runner;
+use crate::group::ownership::runner::runner;
 
 /// The first version that asks for many at once.
 const MANY: i16 = 4;

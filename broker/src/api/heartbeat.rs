@@ -7,7 +7,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{HeartbeatRequest, HeartbeatResponse};
 
 use super::{Context, Origin};
-use crate::group::state::{Caller, Event, Reply};
+use crate::group::event::{Caller, Event, Reply};
 
 pub(super) async fn handle(
     context: Arc<Context>,
@@ -21,7 +21,7 @@ pub(super) async fn handle(
         generation: Generation::new(request.generation_id),
     };
     let code = match context.groups.ask(&group, |waiting| Event::Heartbeat(caller, waiting)).await {
-        Ok(Reply::Heard(code)) | Err(code) => code,
+        Ok(Reply::Heartbeat(code)) | Err(code) => code,
         Ok(_) => ErrorCode::UNKNOWN_SERVER_ERROR,
     };
     origin.answered(code, format_args!("a member of group {:?}", group.as_str()));

@@ -9,9 +9,8 @@ use loggos_protocol::kafka::messages::{JoinGroupRequest, JoinGroupResponse};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use super::{Context, Origin, names};
-use crate::group::member::{Introduction, Protocol};
-use crate::group::state::{Event, Join, Joined, Reply};
-use crate::group::table::Groups;
+use crate::group::event::{Event, Join, Joined, MemberInfo, Protocol, Reply};
+use crate::group::ownership::table::Groups;
 
 /// The first version whose new members come again with the id that they are given.
 const MUST_RETURN: i16 = 4;
@@ -42,7 +41,7 @@ pub(super) async fn handle(
     let join = Join {
         member: member.clone(),
         fresh,
-        introduction: Introduction {
+        info: MemberInfo {
             instance: request.group_instance_id.as_ref().map(ToString::to_string),
             client_id,
             client_host,

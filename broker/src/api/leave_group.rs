@@ -8,7 +8,7 @@ use loggos_protocol::kafka::messages::leave_group_response::MemberResponse;
 use loggos_protocol::kafka::messages::{LeaveGroupRequest, LeaveGroupResponse};
 
 use super::{Context, names};
-use crate::group::state::{Event, Leaver, Reply};
+use crate::group::event::{Event, Leaver, Reply};
 
 /// The first version that names many.
 const MANY: i16 = 3;

@@ -30,6 +30,7 @@ mod heartbeat;
 mod incremental_alter_configs;
 mod init_producer_id;
 mod join_group;
+mod leader_hints;
 mod leave_group;
 mod list_config_resources;
 mod list_groups;
@@ -45,7 +46,6 @@ mod operations;
 mod origin;
 mod produce;
 mod replicas;
-mod successors;
 mod sync_group;
 
 use std::path::PathBuf;
@@ -62,7 +62,7 @@ use loggos_protocol::kafka::{
 
 use crate::config::Configs;
 use crate::controller::{Admin, AdminError, Defaults, Entity};
-use crate::group::table::Groups;
+use crate::group::ownership::table::Groups;
 use crate::log::LogSlice;
 use crate::metadata::Metadata;
 use crate::partition::{Partition, Table};

@@ -13,8 +13,8 @@ use loggos_protocol::kafka::messages::{OffsetCommitRequest, OffsetCommitResponse
 use loggos_protocol::registry::group::OffsetRecord;
 
 use super::{Context, Origin, names};
-use crate::group::state::Caller;
-use crate::group::table::Groups;
+use crate::group::event::Caller;
+use crate::group::ownership::table::Groups;
 use crate::group::{Offsets, Presence};
 use crate::metadata::TopicView;
 

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
-use crate::refused::{self, Kind, Reason};
+use crate::refusal_log::{self, Kind, Reason};
 
 /// Characters of a request's description that are logged: clients choose the names in it.
 const DESCRIPTION_MAX: usize = 600;
@@ -35,7 +35,7 @@ impl Origin {
     pub(super) fn refused(&self, code: ErrorCode, what: impl Display, remedy: impl Display) {
         let what = what.to_string().replace(char::is_control, " ");
         let what = format_args!("{code} for {what:.DESCRIPTION_MAX$}");
-        refused::tell(
+        refusal_log::tell(
             self.address,
             self.client_id.as_deref(),
             &Reason::new(Kind::Answer(code.raw()), what, remedy),

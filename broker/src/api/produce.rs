@@ -16,7 +16,7 @@ use loggos_protocol::kafka::{ErrorCode, Request, RequestHeader};
 use tokio::time::Instant;
 
 use super::replicas::Topic;
-use super::{Answer, Context, Origin, Outcome, Reached, names, reply, successors};
+use super::{Answer, Context, Origin, Outcome, Reached, leader_hints, names, reply};
 use crate::clock;
 use crate::partition::{Acks, Partition, Ticket};
 
@@ -161,7 +161,7 @@ fn append(
 fn endpoints(context: &Context, client: Reached, topics: &[TopicProduceResponse]) -> Vec<NodeEndpoint> {
     let partitions = topics.iter().flat_map(|topic| &topic.partition_responses);
     let successors = partitions.map(|partition| BrokerId::new(partition.current_leader.leader_id.0));
-    successors::endpoints(context, client, successors.filter(|id| *id != BrokerId::NONE), |told| {
+    leader_hints::endpoints(context, client, successors.filter(|id| *id != BrokerId::NONE), |told| {
         NodeEndpoint::default()
             .with_node_id(told.id)
             .with_host(told.host)
@@ -203,7 +203,7 @@ async fn settle(
     response.error_code = code.raw();
     response.error_message = names::optional(appended.message);
     if version >= LEADER_HINTS && code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
-        let successor = appended.partition.and_then(|partition| successors::successor(&partition, me));
+        let successor = appended.partition.and_then(|partition| leader_hints::successor(&partition, me));
         let said = |(leader, epoch): (BrokerId, LeaderEpoch)| {
             LeaderIdAndEpoch::default().with_leader_id(names::broker(leader)).with_leader_epoch(epoch.raw())
         };

@@ -7,7 +7,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{SyncGroupRequest, SyncGroupResponse};
 
 use super::{Context, names};
-use crate::group::state::{Caller, Event, Reply, Sync};
+use crate::group::event::{Caller, Event, Reply, Sync};
 
 /// The first version that tells the protocol (KIP-559).
 const PROTOCOLS: i16 = 5;

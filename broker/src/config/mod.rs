@@ -7,13 +7,11 @@
 //! | `keys` and the tables beside it | which names there are |
 //! | `value` | how a value is written, and what it is then |
 //! | `change` | what becomes of an entity's configs when some are set, appended to, taken away |
-//! | `file` | configs from the table of a file |
 //!
 //! Called by the api, which reports them, and by `partition`, which obeys them.
 
 mod broker_keys;
 pub mod change;
-mod file;
 mod kept_keys;
 pub mod keys;
 #[cfg(test)]
@@ -31,7 +29,6 @@ use crate::partition::throttle::Throttled;
 
 pub use broker_keys::BROKER_KEYS;
 pub use change::Refusal;
-pub use file::from_file;
 pub use kept_keys::KEPT_KEYS;
 pub use keys::{FORGOTTEN, Key, Set, broker_key, topic_key};
 pub use place_keys::{LISTENER, PLACE_KEYS};

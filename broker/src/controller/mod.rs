@@ -6,11 +6,11 @@
 //! |---|---|
 //! | `mod` | [`Admin`]: requests on topics, configs, producer ids |
 //! | `moves` | requests on who leads and who keeps what |
-//! | `elected` | the controller's loop |
+//! | `active` | the controller's loop |
 //! | `placement`, `election`, `reassignment`, `balance` | which brokers keep and lead what (pure) |
 
+mod active;
 mod balance;
-mod elected;
 pub mod election;
 mod moves;
 pub mod placement;
@@ -31,7 +31,7 @@ use crate::config::{Configs, Refusal};
 use crate::metadata::{Metadata, View};
 use placement::{Leads, Tally};
 
-pub use elected::Controller;
+pub use active::Controller;
 pub use moves::{Named, Target};
 
 /// Producer ids that a broker takes at once.

@@ -9,7 +9,7 @@ use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use tokio::time::Instant;
 
-use super::elected::new_state;
+use super::active::new_state;
 use super::election::{self, Elected, NotElected};
 use super::reassignment::{self, Step};
 use super::{ATTEMPTS, Admin, AdminError, RETRY_PAUSE};

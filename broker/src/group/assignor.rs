@@ -1,16 +1,16 @@
 //! Who reads what, when the broker decides (KIP-848): `uniform` shares all partitions evenly and moves as few as it
 //! can; `range` gives each member a run of each topic's partitions, the same run of each topic. Pure; called by
-//! `consumer_state`.
+//! `state`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_protocol::ids::{MemberId, PartitionId, TopicId, TopicName};
 
 /// A partition of a topic's identity.
-pub type Spot = (TopicId, PartitionId);
+pub type TopicIdPartition = (TopicId, PartitionId);
 
 /// Partitions that somebody has or is to have.
-pub type Held = BTreeSet<Spot>;
+pub type Held = BTreeSet<TopicIdPartition>;
 
 /// Rounds of moves towards balance where members read different topics; each makes some member's share smaller.
 const BALANCE_ROUNDS: usize = 64;
@@ -104,7 +104,7 @@ pub struct Subscriber {
     pub held: Held,
 }
 
-fn all_of(topic: TopicId, topics: &Topics) -> impl Iterator<Item = Spot> {
+fn all_of(topic: TopicId, topics: &Topics) -> impl Iterator<Item = TopicIdPartition> {
     (0..topics.partitions(topic)).map(move |partition| (topic, PartitionId::new(partition)))
 }
 
@@ -117,7 +117,7 @@ fn range(members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, Held> {
     for topic in read {
         let readers: Vec<&&Subscriber> =
             order.iter().filter(|member| member.topics.contains(&topic)).collect();
-        let spots: Vec<Spot> = all_of(topic, topics).collect();
+        let spots: Vec<TopicIdPartition> = all_of(topic, topics).collect();
         let (least, more) = (spots.len() / readers.len(), spots.len() % readers.len());
         let mut rest = spots.into_iter();
         for (at, reader) in readers.iter().enumerate() {
@@ -181,7 +181,7 @@ fn fair(members: &[Subscriber], given: &mut BTreeMap<MemberId, Held>, free: Held
     let least = |topic: TopicId, given: &BTreeMap<MemberId, Held>| {
         readers(topic).map(|member| &member.id).min_by_key(|id| given[*id].len()).cloned()
     };
-    let mut order: Vec<Spot> = free.into_iter().collect();
+    let mut order: Vec<TopicIdPartition> = free.into_iter().collect();
     order.sort_by_key(|spot| (readers(spot.0).count(), *spot));
     for spot in order {
         if let Some(id) = least(spot.0, given) {
@@ -190,7 +190,7 @@ fn fair(members: &[Subscriber], given: &mut BTreeMap<MemberId, Held>, free: Held
     }
     for _ in 0..BALANCE_ROUNDS {
         let mut moved = false;
-        let places: Vec<(MemberId, Spot)> =
+        let places: Vec<(MemberId, TopicIdPartition)> =
             given.iter().flat_map(|(id, held)| held.iter().map(|spot| (id.clone(), *spot))).collect();
         for (from, spot) in places {
             let Some(to) = least(spot.0, given) else { continue };

@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use loggos_protocol::ids::MemberId;
 
-use super::consumer_member::{ConsumerMember, Progress};
+use super::classic::member::Member;
+use super::classic::state::{Phase, State};
+use super::consumer::member::{ConsumerMember, Progress};
 use super::machine::Machine;
-use super::member::Member;
-use super::state::{Phase, State};
 
 /// What a member hasn't done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +69,7 @@ fn classic<'a>(state: &State, member: &'a Member, now: Instant) -> Option<Delay<
         _ => return None,
     };
     let until = state.phase_deadline.map_or(member.deadline, |deadline| deadline.min(member.deadline));
-    let said = &member.introduction;
+    let said = &member.info;
     Some(Delay { member: &member.id, client_id: &said.client_id, host: &said.client_host, omission, until })
 }
 

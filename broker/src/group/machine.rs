@@ -10,35 +10,14 @@ use loggos_protocol::ids::{Generation, MemberId, TopicName};
 use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
-use super::assignor::Topics;
-use super::consumer_member::ConsumerMember;
-use super::consumer_record;
-use super::consumer_state::{ConsumerLimits, ConsumerState};
+use super::classic::state::{Phase, State};
+use super::consumer;
+use super::consumer::member::ConsumerMember;
+use super::consumer::state::ConsumerState;
+use super::conversion::{can_upgrade, named};
+use super::event::{Action, Caller, Event, Reply};
 use super::record::{CONSUMER, HeadRecord, Kind, MemberRecord};
-use super::state::{Action, Caller, Event, Limits, Phase, Reply, State};
-use super::upgrade::{can_upgrade, named};
-
-/// Which conversions are made: `group.consumer.migration.policy`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Migration {
-    /// From classic to consumer.
-    pub upgrade: bool,
-    /// And back.
-    pub downgrade: bool,
-}
-
-/// What the broker's configs and topics are.
-#[derive(Clone, Debug)]
-pub struct Setting {
-    /// Bounds of the classic protocol.
-    pub classic: Limits,
-    /// Bounds of KIP-848's.
-    pub consumer: ConsumerLimits,
-    /// Conversions.
-    pub migration: Migration,
-    /// Topics.
-    pub topics: Arc<Topics>,
-}
+use super::setting::Setting;
 
 /// A group of either protocol.
 #[derive(Clone, Debug)]
@@ -59,7 +38,7 @@ impl Machine {
     pub fn restore(setting: &Setting, head: HeadRecord, members: Vec<MemberRecord>, now: Instant) -> Self {
         match head.kind {
             Kind::Classic => Self::Classic(State::restore(setting.classic.clone(), head, members, now)),
-            Kind::Consumer => Self::Consumer(consumer_record::restore(setting, &head, members, now)),
+            Kind::Consumer => Self::Consumer(consumer::record::restore(setting, &head, members, now)),
         }
     }
 
@@ -68,10 +47,10 @@ impl Machine {
         self.convert(now, setting, &event, actions);
         match self {
             Self::Classic(state) => match event {
-                Event::Beat(beat, waiting) if beat.epoch == 0 => {
+                Event::ConsumerHeartbeat(beat, waiting) if beat.epoch == 0 => {
                     let message = "The group's members follow the classic protocol.".to_owned();
                     let refusal = (ErrorCode::GROUP_ID_NOT_FOUND, message);
-                    actions.push(Action::Reply(waiting, Reply::Beaten(Err(refusal))));
+                    actions.push(Action::Reply(waiting, Reply::ConsumerHeartbeat(Err(refusal))));
                 }
                 event => state.step(now, event, actions),
             },
@@ -85,7 +64,7 @@ impl Machine {
                     actions.push(Action::Persist(classic.change()));
                     *self = Self::Classic(classic);
                 } else if state.is_dirty || !state.dirty.is_empty() {
-                    actions.push(Action::Persist(consumer_record::change(state)));
+                    actions.push(Action::Persist(consumer::record::change(state)));
                 }
                 // Nobody hears of what isn't in the registry.
                 actions.extend(replies);
@@ -96,7 +75,7 @@ impl Machine {
     /// Changes the group's protocol where the newcomer's asks for it.
     fn convert(&mut self, now: Instant, setting: &Setting, event: &Event, actions: &mut Vec<Action>) {
         match (&mut *self, event) {
-            (Self::Classic(state), Event::Beat(beat, _)) if beat.epoch == 0 => {
+            (Self::Classic(state), Event::ConsumerHeartbeat(beat, _)) if beat.epoch == 0 => {
                 let may = state.phase() == Phase::Empty || setting.migration.upgrade;
                 if !may || !can_upgrade(state) {
                     return;
@@ -176,7 +155,7 @@ impl Machine {
     pub fn head(&self) -> HeadRecord {
         match self {
             Self::Classic(state) => state.head(),
-            Self::Consumer(state) => consumer_record::head(state),
+            Self::Consumer(state) => consumer::record::head(state),
         }
     }
 
@@ -271,7 +250,7 @@ fn consumer_step(
     replies: &mut Vec<Action>,
 ) {
     match event {
-        Event::Beat(beat, waiting) => state.beat(now, beat, waiting, replies),
+        Event::ConsumerHeartbeat(beat, waiting) => state.beat(now, beat, waiting, replies),
         Event::Topics(topics) => state.set_topics(topics),
         Event::Join(join, waiting) => {
             replies.push(Action::Reply(waiting, state.classic_join(now, join, &setting.classic)));
@@ -281,7 +260,7 @@ fn consumer_step(
         }
         Event::Heartbeat(caller, waiting) => {
             let code = state.classic_heartbeat(now, &caller);
-            replies.push(Action::Reply(waiting, Reply::Heard(code)));
+            replies.push(Action::Reply(waiting, Reply::Heartbeat(code)));
         }
         Event::Leave(leavers, waiting) => {
             replies.push(Action::Reply(waiting, state.classic_leave(leavers)));

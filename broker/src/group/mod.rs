@@ -1,48 +1,31 @@
-//! Consumer groups that the broker runs for Kafka's clients. What a group is stands in the registry (decision D9), so
-//! that any broker can take it over; this room holds the machine that moves it.
+//! Consumer groups that the broker runs for Kafka's clients. A group's state stands in the registry, so that any broker can
+//! take it over.
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
-//! | `runner` | which broker runs a group |
-//! | `state`, `rebalance`, `member` | a classic group as a pure machine |
-//! | `consumer_state`, `consumer_beat`, `consumer_newcomers`, `consumer_member`, `assignor` | a consumer group (KIP-848) as a pure machine |
-//! | `upgrade` | classic members in a consumer group, and the conversions |
-//! | `machine` | a group of either protocol |
-//! | `record`, `consumer_record` | what the registry keeps of a group |
-//! | `setting` | from configs to what machines obey |
-//! | `table` | the groups that this broker runs, and their answers |
-//! | `offsets`, `shelf` | commits and fetches of offsets; what a group has committed |
-//! | `commits`, `committer` | commits on their way: gathered, and written a round at a time |
-//! | `presence` | whether a client still waits for its answer |
-//! | `seen` | a group that its members run, as tools show it |
-//! | `liveness` | whether this broker may speak for its groups |
-//! | `delays` | which members a group waits for, and why |
-//! | `upkeep` | silence, take-overs, deleted topics, expiry |
+//! | `event` | events, actions and replies of both machines |
+//! | `machine` | `step` for a group of either protocol |
+//! | `classic` | the machine of the classic protocol |
+//! | `consumer`, `assignor` | the machine of the consumer protocol (KIP-848), and its assignors |
+//! | `conversion` | online migration between the two |
+//! | `delays` | the members that a group waits for, and why |
+//! | `record`, `setting` | a group's values in the registry; the broker's configs as the machines take them |
+//! | `offsets` | committed offsets |
+//! | `ownership` | the groups that this broker runs: claims, I/O, timers |
+//! | `member_run` | a group that its members run, as tools show it |
 
 pub mod assignor;
-mod commits;
-mod committer;
-pub mod consumer_beat;
-pub mod consumer_member;
-mod consumer_newcomers;
-pub mod consumer_record;
-pub mod consumer_state;
+pub mod classic;
+pub mod consumer;
+mod conversion;
 mod delays;
-mod liveness;
+pub mod event;
 pub mod machine;
-pub mod member;
+mod member_run;
 mod offsets;
-mod presence;
-mod rebalance;
+pub mod ownership;
 pub mod record;
-pub mod runner;
-mod seen;
-mod setting;
-mod shelf;
-pub mod state;
-pub mod table;
-mod upgrade;
-mod upkeep;
+pub mod setting;
 
-pub use presence::Presence;
-pub use shelf::Offsets;
+pub use offsets::committed::Offsets;
+pub use offsets::presence::Presence;

@@ -2,17 +2,12 @@
 //! group's own node, and each member in its own, which 0.8's tools read too. Values only; `table` stores them.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
-use loggos_protocol::ids::{Generation, MemberId, Timestamp};
-use loggos_protocol::kafka::consumer_protocol;
+use loggos_protocol::ids::{Generation, MemberId, PartitionId, Timestamp};
 use loggos_protocol::registry::group::{ConsumerRecord, RunBy};
 use loggos_protocol::registry::record::Record;
 use serde::{Deserialize, Serialize};
-
-use super::consumer_record::ConsumerPart;
-use super::member::{Introduction, Member, Protocol};
 
 /// Which protocol a group follows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,6 +102,36 @@ impl Record for MemberRecord {
     const WHAT: &'static str = "a member of a broker-run group";
 }
 
+/// Partitions by their topics' identities.
+pub(super) type Kept = BTreeMap<String, Vec<PartitionId>>;
+
+/// What a member of a consumer group is, beside what all members are.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ConsumerPart {
+    /// The epoch that it is in.
+    pub(super) epoch: i32,
+    /// The one before.
+    pub(super) previous_epoch: i32,
+    /// Whether it speaks the classic protocol.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) classic: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) rack: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) regex: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) assignor: Option<String>,
+    /// What it holds.
+    #[serde(default)]
+    pub(super) assigned: Kept,
+    /// What it is giving up.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) revoking: Kept,
+    /// What it is to hold in the group's epoch.
+    #[serde(default)]
+    pub(super) target: Kept,
+}
+
 /// Bytes that stand as base64 in JSON.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -119,50 +144,6 @@ pub struct Change {
     pub head: HeadRecord,
     /// Members that changed; `None` for those that have gone.
     pub members: BTreeMap<MemberId, Option<MemberRecord>>,
-}
-
-impl MemberRecord {
-    /// A classic member as the registry keeps it.
-    pub fn of(member: &Member) -> Self {
-        let said = &member.introduction;
-        let topics =
-            said.protocols.first().and_then(|offered| consumer_protocol::subscription(&offered.metadata));
-        let streams =
-            topics.unwrap_or_default().topics.into_iter().map(|topic| (topic.as_str().to_owned(), 1));
-        Self {
-            consumer: ConsumerRecord::new(streams.collect(), "static", said.since.raw()),
-            id: member.id.clone(),
-            instance: said.instance.clone(),
-            client_id: said.client_id.clone(),
-            client_host: said.client_host.clone(),
-            session_timeout_ms: said.session_timeout.as_millis() as u64,
-            rebalance_timeout_ms: said.rebalance_timeout.as_millis() as u64,
-            protocols: said
-                .protocols
-                .iter()
-                .map(|offered| (offered.name.clone(), Text(offered.metadata.clone())))
-                .collect(),
-            assignment: member.assignment.clone(),
-            reconciling: None,
-        }
-    }
-
-    /// What the member said of itself.
-    pub fn into_introduction(self) -> Introduction {
-        Introduction {
-            since: Timestamp::new(self.consumer.timestamp.parse().unwrap_or(-1)),
-            instance: self.instance,
-            client_id: self.client_id,
-            client_host: self.client_host,
-            session_timeout: Duration::from_millis(self.session_timeout_ms),
-            rebalance_timeout: Duration::from_millis(self.rebalance_timeout_ms),
-            protocols: self
-                .protocols
-                .into_iter()
-                .map(|(name, Text(metadata))| Protocol { name, metadata })
-                .collect(),
-        }
-    }
 }
 
 /// The protocol type of consumers.

@@ -1,12 +1,56 @@
 //! From the broker's configs to what groups' machines obey. Called by `table`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::assignor::Topics;
-use super::consumer_state::ConsumerLimits;
-use super::machine::{Migration, Setting};
-use super::state::Limits;
 use crate::config::BrokerConfigs;
+
+/// Bounds that the broker's configs set.
+#[derive(Clone, Debug)]
+pub struct Limits {
+    /// `group.min.session.timeout.ms`.
+    pub session_min: Duration,
+    /// `group.max.session.timeout.ms`.
+    pub session_max: Duration,
+    /// `group.max.size`.
+    pub members: usize,
+    /// `group.initial.rebalance.delay.ms`: how long an empty group waits for more members.
+    pub initial_delay: Duration,
+}
+
+/// Bounds that the broker's configs set.
+#[derive(Clone, Debug)]
+pub struct ConsumerLimits {
+    /// `group.consumer.session.timeout.ms`.
+    pub session: Duration,
+    /// `group.consumer.heartbeat.interval.ms`.
+    pub interval: Duration,
+    /// `group.consumer.max.size`.
+    pub members: usize,
+}
+
+/// Which conversions are made: `group.consumer.migration.policy`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Migration {
+    /// From classic to consumer.
+    pub upgrade: bool,
+    /// And back.
+    pub downgrade: bool,
+}
+
+/// What the broker's configs and topics are.
+#[derive(Clone, Debug)]
+pub struct Setting {
+    /// Bounds of the classic protocol.
+    pub classic: Limits,
+    /// Bounds of KIP-848's.
+    pub consumer: ConsumerLimits,
+    /// Conversions.
+    pub migration: Migration,
+    /// Topics.
+    pub topics: Arc<Topics>,
+}
 
 /// What a machine is to obey.
 pub(super) fn setting_of(configs: &BrokerConfigs, topics: Arc<Topics>) -> Setting {

@@ -12,7 +12,7 @@ use loggos_storage::journal::Lsn;
 use serde::{Deserialize, Serialize};
 
 use super::LogId;
-use super::producers::ProducerState;
+use super::producer_sequence::ProducerState;
 
 /// The checkpoint's name in the log directory.
 pub(super) const FILE: &str = "checkpoint";

@@ -5,16 +5,17 @@
 //! |---|---|
 //! | `mod` | [`Log`], the writer: append, roll |
 //! | `flush` | how far it is flushed, and what makes it so |
-//! | `shrink` | what a log gives up: truncation, deleted records, retention |
+//! | `truncation` | cuts at the end |
+//! | `retention` | expired and deleted records at the start |
 //! | `aside` | what is kept of a truncation |
 //! | `scrub` | looking for rot |
 //! | `reader` | what the log gives to read: slices of files, bytes not read |
 //! | `times` | records by their time |
 //! | `segment`, `lookup`, `index` | one base offset: its batches, finding them, its sparse index |
 //! | `open_files` | the segments' files, of which a bounded number is open |
-//! | `policy`, `producers`, `epochs` | pure rules: when to roll, flush, expire; sequences; leader epochs |
+//! | `policy`, `producer_sequence`, `epochs` | pure rules: when to roll, flush, expire; sequences; leader epochs |
 //! | `entry`, `commit`, `checkpoint` | what goes to the journal, when it may be forgotten |
-//! | `dir` | the directory: lock, create, delete, checkpoints |
+//! | `dir`, `folders` | the directory: lock, create, delete, checkpoints |
 //! | `recovery`, `restore` | what a start finds: in the directory, and of one log |
 //!
 //! Synchronous: no tokio, no socket. Called by `partition`, and by tools that look at files.
@@ -27,18 +28,20 @@ mod entry;
 mod epochs;
 mod error;
 mod flush;
+mod folders;
 mod index;
 mod lookup;
 mod open_files;
 mod policy;
-mod producers;
+mod producer_sequence;
 mod reader;
 mod recovery;
 mod restore;
+mod retention;
 mod scrub;
 mod segment;
-mod shrink;
 mod times;
+mod truncation;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -55,7 +58,7 @@ pub use dir::{LogDir, LogDirOptions};
 pub use epochs::Epochs;
 pub use error::LogError;
 pub use policy::LogConfig;
-pub use producers::SequenceError;
+pub use producer_sequence::SequenceError;
 pub use reader::LogSlice;
 pub use scrub::Scrubbed;
 pub use times::TimedOffset;
@@ -66,7 +69,7 @@ use entry::Replica;
 use flush::Core;
 use open_files::OpenFiles;
 use policy::BatchFacts;
-use producers::{Producers, Verdict};
+use producer_sequence::{Producers, Verdict};
 use reader::Tail;
 use segment::{Piece, Segment};
 

@@ -8,17 +8,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use loggos_protocol::ids::{Timestamp, TopicName};
+use loggos_protocol::ids::{Offset, Timestamp, TopicName};
 use loggos_storage::journal::{Lsn, Replayed};
 
 use super::checkpoint::{Checkpoint, LogRecord};
 use super::commit::Commit;
-use super::dir::EMPTY;
-use super::dir::folders::{self, DELETED_SUFFIX, ReplicaFile};
 use super::entry::{self, Change, Replica};
 use super::epochs::Epochs;
+use super::folders::{self, DELETED_SUFFIX, ReplicaFile};
 use super::open_files::OpenFiles;
-use super::producers::Producers;
+use super::producer_sequence::Producers;
 use super::restore::{Missing, Recovering, open_segments};
 use super::segment::{LOG_SUFFIX, file_name};
 use super::{Log, LogError, LogId};
@@ -165,7 +164,7 @@ impl Recovery {
         let segments = open_segments(&self.files, folder).map_err(failed)?;
         // Who wrote the indexes isn't known.
         segments.iter().for_each(|segment| segment.set_times(None, Timestamp::NONE, false));
-        let start = segments.first().map_or(EMPTY, |first| first.base);
+        let start = segments.first().map_or(Offset::ZERO, |first| first.base);
         let mut log = Recovering {
             dir: folder.to_owned(),
             segments,
@@ -273,10 +272,10 @@ impl Recovery {
             id,
             dir,
             segments,
-            start: EMPTY,
-            end: EMPTY,
+            start: Offset::ZERO,
+            end: Offset::ZERO,
             since: Lsn::default(),
-            place: (EMPTY, 0),
+            place: (Offset::ZERO, 0),
             epochs: Epochs::default(),
             producers: Producers::default(),
             missing: None,

@@ -13,13 +13,13 @@ use bytes::Bytes;
 use loggos_client::connection::Connection;
 use loggos_protocol::batch::{self, Limits};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
-use loggos_protocol::kafka::{ErrorCode, messages};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::copying::{Copying, FETCH_WAIT, Member};
 use super::divergence::Verdict;
+use super::follower_session::{FETCH_WAIT, FollowerSession, Member};
 use super::{Table, waiters};
 use crate::clock;
 use crate::log::LogError;
@@ -60,7 +60,7 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>) {
         loops.retain(|leader, _| wanted.contains_key(leader));
         for (key, address) in wanted {
             loops.entry(key).or_insert_with(|| {
-                let copier = Copier { me, leader: key.0, address, table: Arc::clone(&table) };
+                let copier = ReplicaFetcher { me, leader: key.0, address, table: Arc::clone(&table) };
                 Loop(tokio::spawn(copier.run()))
             });
         }
@@ -80,14 +80,14 @@ impl Drop for Loop {
 }
 
 /// Copies from one leader.
-struct Copier {
+struct ReplicaFetcher {
     me: BrokerId,
     leader: BrokerId,
     address: String,
     table: Arc<Table>,
 }
 
-impl Copier {
+impl ReplicaFetcher {
     async fn run(self) {
         let mut report_at = Instant::now() + UNREACHABLE_AFTER;
         loop {
@@ -115,7 +115,7 @@ impl Copier {
 
     /// Fetches until the connection breaks.
     async fn copy(&self, connection: &Connection) -> Result<(), String> {
-        let mut copying = Copying::new(self.me, self.leader);
+        let mut copying = FollowerSession::new(self.me, self.leader);
         let mut applied = self.table.applied();
         applied.mark_changed();
         loop {
@@ -228,9 +228,4 @@ fn take_one(member: &Member, data: PartitionData) -> Result<bool, String> {
         partition.log().delete_records_before(start).map_err(told)?;
     }
     Ok(has_records)
-}
-
-/// The id of a broker on the wire.
-pub(super) fn wire_id(broker: BrokerId) -> messages::BrokerId {
-    messages::BrokerId(broker.raw())
 }

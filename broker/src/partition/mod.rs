@@ -12,16 +12,16 @@
 //! | `waiters` | parked producers and fetches |
 //! | `refusals` | what was refused and is on its way again (pure) |
 //! | `table` | all partitions of this broker; follows the metadata |
-//! | `follower`, `copying` | copies from leaders elsewhere; what it asks them for |
-//! | `following` | what that does to a partition: copied, cut, begun again |
+//! | `follower`, `follower_session` | copies from leaders elsewhere; what it asks them for |
+//! | `follower_log` | what that does to a partition: copied, cut, begun again |
 //! | `isr` | asks the registry for other replicas in sync |
 //!
 //! Calls go down to the log and never up; answers return through futures. Called by the api.
 
-mod copying;
 pub mod divergence;
 pub mod follower;
-mod following;
+mod follower_log;
+mod follower_session;
 pub mod isr;
 pub mod lease;
 mod read;

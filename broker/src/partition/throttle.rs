@@ -1,7 +1,7 @@
 //! How fast replicas that catch up are copied (KIP-73): a bucket of bytes that fills at the configured rate. Pure.
 //!
 //! Only replicas that their topic names, and only while they are not in sync: who is in sync must not fall out for a
-//! reassignment elsewhere. Called by the fetch handler for what is given, by `copying` for what is asked for.
+//! reassignment elsewhere. Called by the fetch handler for what is given, by `follower_session` for what is asked for.
 
 use std::collections::BTreeSet;
 

@@ -14,12 +14,11 @@ use loggos_protocol::kafka::{ApiKey, Request, StrBytes, decode_request, refuse};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
-use super::listener::told_to_stop;
 use super::send::send;
-use super::{diagnosis, tally};
+use super::{diagnosis, request_metrics};
 use crate::api::{self, Answer, Context, Outcome, Reached, Sessions};
 use crate::log::LogSlice;
-use crate::refused::{self, Kind, Reason};
+use crate::refusal_log::{self, Kind, Reason};
 
 /// Requests of one connection that are under way at the same time.
 const UNDER_WAY: usize = 64;
@@ -95,7 +94,7 @@ pub(super) async fn serve(
     match reason {
         Ok(()) => tracing::trace!(%peer, "connection closed"),
         Err(End::Quiet(reason)) => tracing::debug!(%peer, reason, "connection closed"),
-        Err(End::Refused(reason)) => refused::tell(peer, name.get().map(|name| name.as_str()), &reason),
+        Err(End::Refused(reason)) => refusal_log::tell(peer, name.get().map(|name| name.as_str()), &reason),
     }
 }
 
@@ -136,7 +135,7 @@ async fn read(
                     };
                     // Newer clients learn from the refusal which ApiVersions to ask for: all of them begin like that.
                     if !frame.starts_with(&(ApiKey::ApiVersions as i16).to_be_bytes()) {
-                        refused::tell(peer, called, &reason);
+                        refusal_log::tell(peer, called, &reason);
                     }
                     let answer = Answer::Now(Outcome::Reply(vec![Part::Bytes(answer)]));
                     if begun.send(Begun { answer, held: None, asked: None }).await.is_err() {
@@ -237,7 +236,7 @@ async fn write(stream: &TcpStream, mut answers: mpsc::Receiver<Begun>) -> Result
             }
         };
         if let Some((key, bytes, at)) = asked {
-            tally::answered(key, (bytes, sent), at.elapsed());
+            request_metrics::answered(key, (bytes, sent), at.elapsed());
         }
         drop(held);
     }
@@ -249,4 +248,10 @@ fn length(part: &Part<LogSlice>) -> usize {
         Part::Bytes(bytes) => bytes.len(),
         Part::Records(slice) => slice.len(),
     }
+}
+
+/// Is done when the broker stops.
+pub(super) async fn told_to_stop(stop: &mut watch::Receiver<bool>) {
+    // Without a sender there is no broker any more.
+    let _ = stop.wait_for(|stop| *stop).await;
 }

@@ -6,7 +6,7 @@ use loggos_protocol::error::WireError;
 use loggos_protocol::frame::{FrameError, PREFIX_LEN, put_frame};
 use loggos_protocol::kafka::{ApiKey, ErrorCode, api};
 
-use crate::refused::{Kind, Reason};
+use crate::refusal_log::{Kind, Reason};
 
 /// What HTTP requests begin with.
 const METHODS: [&[u8]; 9] = [b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI "];

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::connection;
 use crate::api::Context;
-use crate::refused::{self, Kind, Reason};
+use crate::refusal_log::{self, Kind, Reason};
 
 /// Connections that the system may hold for us before we accept them.
 const BACKLOG: i32 = 1024;
@@ -62,7 +62,7 @@ impl OpenListener {
     pub async fn run(self, context: Arc<Context>, stop: watch::Receiver<bool>) {
         let mut connections = JoinSet::new();
         let mut stopping = stop.clone();
-        let mut counting = std::pin::pin!(refused::keep_count());
+        let mut counting = std::pin::pin!(refusal_log::keep_count());
         let open = metrics::gauge!("loggos_connections");
         let mut complained: Option<Instant> = None;
         loop {
@@ -74,7 +74,7 @@ impl OpenListener {
                         if i64::try_from(connections.len()).unwrap_or(i64::MAX) >= most {
                             let what = format_args!("{most} connections are open");
                             let remedy = "let clients keep theirs, or raise max.connections";
-                            refused::tell(peer, None, &Reason::new(Kind::Limit, what, remedy));
+                            refusal_log::tell(peer, None, &Reason::new(Kind::Limit, what, remedy));
                             continue;
                         }
                         connections.spawn(connection::serve(stream, peer, Arc::clone(&context), stop.clone()));
@@ -90,7 +90,7 @@ impl OpenListener {
                 },
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
                 () = &mut counting => {}
-                () = told_to_stop(&mut stopping) => break,
+                () = connection::told_to_stop(&mut stopping) => break,
             }
         }
         drop(self.socket);
@@ -99,10 +99,4 @@ impl OpenListener {
             connections.abort_all();
         }
     }
-}
-
-/// Is done when the broker stops.
-pub(super) async fn told_to_stop(stop: &mut watch::Receiver<bool>) {
-    // Without a sender there is no broker any more.
-    let _ = stop.wait_for(|stop| *stop).await;
 }

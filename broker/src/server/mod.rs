@@ -5,7 +5,7 @@
 //! | `listener` | accepting, limits, the end |
 //! | `connection` | one connection's two halves: requests begun in order, answers sent in order |
 //! | `diagnosis` | what is wrong with bytes that aren't Kafka's, in words (pure) |
-//! | `tally` | how many requests there were, how large, how long |
+//! | `request_metrics` | how many requests there were, how large, how long |
 //! | `send` | an answer's pieces onto the socket, those in files by sendfile |
 //!
 //! Called by `broker`.
@@ -13,7 +13,7 @@
 mod connection;
 mod diagnosis;
 mod listener;
+mod request_metrics;
 mod send;
-mod tally;
 
 pub(crate) use listener::Listener;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use loggos_broker::group::assignor::{Held, Spot};
-use loggos_broker::group::consumer_beat::{Beat, Beaten};
-use loggos_broker::group::member::{Introduction, Protocol, Waiting};
-use loggos_broker::group::state::{Caller, Join, Leaver, Reply};
+use loggos_broker::group::assignor::{Held, TopicIdPartition};
+use loggos_broker::group::event::{
+    Caller, ConsumerHeartbeat, HeartbeatReply, Join, Leaver, MemberInfo, Protocol, Reply, Waiting,
+};
 use loggos_protocol::ids::{Generation, MemberId, PartitionId, Timestamp, TopicName};
 use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
@@ -34,7 +34,7 @@ pub struct Client {
     pub belief: Belief,
     pub owned: Held,
     /// The next offset to read of what it has.
-    pub positions: BTreeMap<Spot, i64>,
+    pub positions: BTreeMap<TopicIdPartition, i64>,
     /// Whether it says what it has with its next heartbeat: after an answer was lost, and when that changed.
     pub tells: bool,
     pub by_pattern: bool,
@@ -42,15 +42,15 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn beat(&mut self, epoch: i32) -> Beat {
+    pub fn beat(&mut self, epoch: i32) -> ConsumerHeartbeat {
         let id = self.id.clone().expect("it has one");
         self.beat_of(id, epoch)
     }
 
-    pub fn beat_of(&mut self, member: MemberId, epoch: i32) -> Beat {
+    pub fn beat_of(&mut self, member: MemberId, epoch: i32) -> ConsumerHeartbeat {
         let tells = std::mem::take(&mut self.tells) || epoch == 0;
         let names = BTreeSet::from([TopicName::new("t")]);
-        Beat {
+        ConsumerHeartbeat {
             member,
             epoch,
             instance: self.instance.clone(),
@@ -66,13 +66,13 @@ impl Client {
         }
     }
 
-    pub fn beaten(&mut self, beaten: Beaten) {
+    pub fn reply(&mut self, reply: HeartbeatReply) {
         let asks = matches!(self.belief, Belief::Member(_) | Belief::Joining(_));
-        if !asks || self.id.as_ref() != Some(&beaten.member) {
+        if !asks || self.id.as_ref() != Some(&reply.member) {
             return;
         }
-        self.belief = Belief::Member(beaten.epoch);
-        if let Some(assignment) = beaten.assignment {
+        self.belief = Belief::Member(reply.epoch);
+        if let Some(assignment) = reply.assignment {
             // It gives up and takes at once, and says so with the next heartbeat.
             self.tells |= self.owned != assignment;
             self.positions.retain(|spot, _| assignment.contains(spot));
@@ -112,7 +112,7 @@ impl Client {
         Join {
             member: self.id.clone(),
             fresh,
-            introduction: Introduction {
+            info: MemberInfo {
                 instance: self.instance.clone(),
                 since: Timestamp::NONE,
                 client_id: "sim".to_owned(),

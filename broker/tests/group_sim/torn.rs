@@ -3,17 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use loggos_broker::group::consumer_beat::Beat;
+use loggos_broker::group::event::{Action, ConsumerHeartbeat, Event, Reply, Waiting};
 use loggos_broker::group::machine::Machine;
-use loggos_broker::group::member::Waiting;
 use loggos_broker::group::record::Change;
-use loggos_broker::group::state::{Action, Event, Reply};
 use loggos_protocol::ids::{MemberId, Timestamp, TopicName};
 
 use crate::world::setting;
 
 fn join() -> Event {
-    let beat = Beat {
+    let beat = ConsumerHeartbeat {
         member: MemberId::new("m"),
         epoch: 0,
         instance: None,
@@ -27,7 +25,7 @@ fn join() -> Event {
         client_host: "/127.0.0.1".to_owned(),
         at: Timestamp::NONE,
     };
-    Event::Beat(beat, Waiting(1))
+    Event::ConsumerHeartbeat(beat, Waiting(1))
 }
 
 /// What is written, and whether the member is let in.
@@ -41,7 +39,7 @@ fn joined(machine: &mut Machine) -> (Option<Change>, bool) {
     for action in actions {
         match action {
             Action::Persist(change) => written = Some(change),
-            Action::Reply(_, reply) => let_in = matches!(reply, Reply::Beaten(Ok(_))),
+            Action::Reply(_, reply) => let_in = matches!(reply, Reply::ConsumerHeartbeat(Ok(_))),
         }
     }
     (written, let_in)

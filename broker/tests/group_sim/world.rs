@@ -5,13 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use loggos_broker::group::assignor::{Held, Spot, Topics};
-use loggos_broker::group::consumer_beat::Beat;
-use loggos_broker::group::consumer_state::ConsumerLimits;
-use loggos_broker::group::machine::{Machine, Migration, Setting};
-use loggos_broker::group::member::Waiting;
+use loggos_broker::group::assignor::{Held, TopicIdPartition, Topics};
+use loggos_broker::group::event::{Action, Caller, ConsumerHeartbeat, Event, Reply, Sync, Waiting};
+use loggos_broker::group::machine::Machine;
 use loggos_broker::group::record::{Change, HeadRecord, MemberRecord};
-use loggos_broker::group::state::{Action, Caller, Event, Limits, Reply, Sync};
+use loggos_broker::group::setting::{ConsumerLimits, Limits, Migration, Setting};
 use loggos_protocol::ids::{Generation, MemberId, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::consumer_protocol::{self, Partitions};
 use loggos_protocol::kafka::error_code::ErrorCode;
@@ -51,16 +49,16 @@ pub struct World {
     replies_lost: f64,
     broker_fails: f64,
     /// Records that there are of each partition: offsets from 0.
-    ends: BTreeMap<Spot, i64>,
-    committed: BTreeMap<Spot, i64>,
+    ends: BTreeMap<TopicIdPartition, i64>,
+    committed: BTreeMap<TopicIdPartition, i64>,
     /// Commits that lie in a socket: their clients have given them up, and gone on.
-    late: Vec<(Caller, BTreeMap<Spot, i64>)>,
-    delivered: BTreeSet<(Spot, i64)>,
+    late: Vec<(Caller, BTreeMap<TopicIdPartition, i64>)>,
+    delivered: BTreeSet<(TopicIdPartition, i64)>,
     /// Who read a partition in a generation: never two, save a static member and its heir.
-    readers: BTreeMap<(Spot, i32), (MemberId, Option<String>)>,
+    readers: BTreeMap<(TopicIdPartition, i32), (MemberId, Option<String>)>,
     /// Who was given which partition in which generation of the classic protocol, whether or not it heard of it: never
     /// two, save a static member and its heir.
-    given: BTreeMap<(i32, Spot), MemberId>,
+    given: BTreeMap<(i32, TopicIdPartition), MemberId>,
     /// Ids that a static name has borne: its heir holds what they held.
     borne: BTreeMap<MemberId, String>,
 }
@@ -246,13 +244,16 @@ impl World {
             _ => false,
         });
         match (owner, by, reply) {
-            (Some(index), _, Reply::Beaten(Ok(beaten))) | (None, Some(index), Reply::Beaten(Ok(beaten))) => {
-                self.clients[index].beaten(beaten);
+            (Some(index), _, Reply::ConsumerHeartbeat(Ok(reply)))
+            | (None, Some(index), Reply::ConsumerHeartbeat(Ok(reply))) => {
+                self.clients[index].reply(reply);
             }
-            (Some(index), _, Reply::Beaten(Err((code, _))))
-            | (None, Some(index), Reply::Beaten(Err((code, _)))) => self.clients[index].fenced(code),
+            (Some(index), _, Reply::ConsumerHeartbeat(Err((code, _))))
+            | (None, Some(index), Reply::ConsumerHeartbeat(Err((code, _)))) => {
+                self.clients[index].fenced(code)
+            }
             (Some(index), _, reply) => self.clients[index].answered(reply),
-            (None, Some(index), Reply::Heard(code)) if code != ErrorCode::NONE => {
+            (None, Some(index), Reply::Heartbeat(code)) if code != ErrorCode::NONE => {
                 self.clients[index].refused(code);
             }
             _ => {}
@@ -290,7 +291,7 @@ impl World {
             return;
         }
         let event = match (client.classic, client.belief.clone()) {
-            (false, Belief::Member(epoch)) => Event::Beat(client.beat(epoch), waiting),
+            (false, Belief::Member(epoch)) => Event::ConsumerHeartbeat(client.beat(epoch), waiting),
             (_, Belief::Joining(_) | Belief::Syncing(..)) => {
                 // A client that lost its reply asks again after its own time-out.
                 if self.rng.random_bool(0.05) {
@@ -302,7 +303,7 @@ impl World {
                 client.id.get_or_insert(fresh);
                 client.lose_all();
                 client.belief = Belief::Joining(waiting);
-                Event::Beat(client.beat(0), waiting)
+                Event::ConsumerHeartbeat(client.beat(0), waiting)
             }
             (true, Belief::Outside | Belief::Member(_)) => {
                 client.lose_all();
@@ -362,7 +363,7 @@ impl World {
 
     /// A commit reaches the broker, which believes only a client that still waits when it takes the group back. Nobody
     /// here wants to read again: it never goes back.
-    fn commit(&mut self, caller: &Caller, mut positions: BTreeMap<Spot, i64>, waits: bool) {
+    fn commit(&mut self, caller: &Caller, mut positions: BTreeMap<TopicIdPartition, i64>, waits: bool) {
         match self.machine.may_commit(self.now, caller) {
             ErrorCode::NONE => {}
             ErrorCode::STALE_MEMBER_EPOCH => positions.retain(|(topic, partition), _| {
@@ -406,8 +407,8 @@ impl World {
                     return self.step(Event::Leave(vec![leaver], waiting), None);
                 }
                 let epoch = if client.instance.is_some() { -2 } else { -1 };
-                let beat = Beat { member: id, ..client.beat_of(MemberId::from(""), epoch) };
-                self.step(Event::Beat(beat, waiting), None);
+                let beat = ConsumerHeartbeat { member: id, ..client.beat_of(MemberId::from(""), epoch) };
+                self.step(Event::ConsumerHeartbeat(beat, waiting), None);
             }
             // An upgrade, or back, one client at a time: it leaves and comes again with the other protocol.
             4 if self.protocols == Protocols::Mixed => {

@@ -15,15 +15,15 @@ use loggos_protocol::registry::record::Record;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::commits::{Commits, Part, Ticket};
-use super::shelf::{Expecting, Shelf};
+use super::committed::{Committed, Expecting};
+use super::round::{Commits, Part, Ticket};
 use loggos_client::registry::Place;
 
 /// Attempts at a round whose group was rebalanced by this broker meanwhile.
 const ATTEMPTS: usize = 10;
 
 /// The committer.
-pub(super) struct Committer {
+pub(crate) struct Committer {
     registry: Registry,
     commits: Mutex<Commits<Expecting>>,
     answers: Mutex<HashMap<Ticket, oneshot::Sender<Result<(), ErrorCode>>>>,
@@ -31,11 +31,11 @@ pub(super) struct Committer {
     wake: Notify,
 }
 
-/// One offset on its way to its shelf.
+/// One offset on its way to its committed.
 type Shelved = Part<Expecting>;
 
 impl Committer {
-    pub(super) fn new(registry: Registry) -> Self {
+    pub(crate) fn new(registry: Registry) -> Self {
         Self {
             registry,
             commits: Mutex::default(),
@@ -46,10 +46,10 @@ impl Committer {
     }
 
     /// Queues changes of a group's offsets; the receiver hears when they are durable.
-    pub(super) fn submit(
+    pub(crate) fn submit(
         &self,
         group: &GroupId,
-        shelf: &Arc<Shelf>,
+        committed: &Arc<Committed>,
         changes: Vec<(Place, Option<OffsetRecord>)>,
     ) -> Result<oneshot::Receiver<Result<(), ErrorCode>>, ErrorCode> {
         let (tell, answer) = oneshot::channel();
@@ -60,8 +60,8 @@ impl Committer {
         }
         let ticket = Ticket(self.next.fetch_add(1, Ordering::Relaxed));
         let mut commits = self.commits.lock();
-        let changes = changes.into_iter().inspect(|(place, value)| shelf.expect(place, value.as_ref()));
-        commits.submit(ticket, (group, &Expecting::new(shelf)), changes)?;
+        let changes = changes.into_iter().inspect(|(place, value)| committed.expect(place, value.as_ref()));
+        commits.submit(ticket, (group, &Expecting::new(committed)), changes)?;
         self.answers.lock().insert(ticket, tell);
         drop(commits);
         self.wake.notify_one();
@@ -69,7 +69,7 @@ impl Committer {
     }
 
     /// Writes rounds until the task is ended.
-    pub(super) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         loop {
             self.wake.notified().await;
             loop {
@@ -98,7 +98,8 @@ impl Committer {
                 Err(RoundFailure::Fenced(group)) => {
                     let version = written.iter().find(|part| part.group == group).map(|part| part.version);
                     let is_ours = |part: &Shelved| {
-                        part.group != group || (part.shelf.fence.version() != version && attempts < ATTEMPTS)
+                        part.group != group
+                            || (part.committed.fence.version() != version && attempts < ATTEMPTS)
                     };
                     // A version that has moved on was moved by a rebalance of our own.
                     let (again, lost): (Vec<_>, Vec<_>) = parts.into_iter().partition(is_ours);
@@ -127,11 +128,11 @@ impl Committer {
 
     /// Turns away what belongs to groups that aren't ours any more.
     fn drop_unfit(&self, parts: &mut Vec<Shelved>) {
-        let is_fit = |part: &Shelved| !part.shelf.is_unsure() && part.shelf.fence.version().is_some();
+        let is_fit = |part: &Shelved| !part.committed.is_unsure() && part.committed.fence.version().is_some();
         let (fit, lost): (Vec<_>, Vec<_>) = std::mem::take(parts).into_iter().partition(is_fit);
         self.fail(lost, ErrorCode::NOT_COORDINATOR);
         // What isn't there needs no deletion.
-        let is_void = |part: &Shelved| part.value.is_none() && part.shelf.get(&part.place).is_none();
+        let is_void = |part: &Shelved| part.value.is_none() && part.committed.get(&part.place).is_none();
         let (void, rest): (Vec<_>, Vec<_>) = fit.into_iter().partition(is_void);
         for part in void {
             self.answer(&part.tickets, Ok(()));
@@ -140,14 +141,14 @@ impl Committer {
     }
 
     async fn kept(&self, parts: Vec<Shelved>) {
-        for Part { group, place, value, shelf, tickets } in parts {
-            if shelf.written(&place, value) {
+        for Part { group, place, value, committed, tickets } in parts {
+            if committed.written(&place, value) {
                 match self.registry.drop_offsets_topic(&group, &place.0).await {
-                    Ok(()) => shelf.dropped(&place.0),
+                    Ok(()) => committed.dropped(&place.0),
                     Err(RegistryError::NotEmpty) => {}
                     Err(error) => {
                         tracing::debug!(%error, "a node without offsets stays");
-                        shelf.doubt();
+                        committed.doubt();
                     }
                 }
             }
@@ -157,7 +158,7 @@ impl Committer {
 
     fn fail(&self, parts: Vec<Shelved>, code: ErrorCode) {
         for part in parts {
-            part.shelf.doubt();
+            part.committed.doubt();
             self.answer(&part.tickets, Err(code));
         }
     }
@@ -180,15 +181,15 @@ fn wire_parts(parts: &[Shelved]) -> Vec<CommitPart> {
     // One version for each group, though it may move meanwhile.
     let mut versions: BTreeMap<&GroupId, i32> = BTreeMap::new();
     let wire = parts.iter().map(|part| {
-        let (group, topic, shelf) = (&part.group, &part.place.0, &part.shelf);
-        let version = *versions.entry(group).or_insert_with(|| shelf.fence.version().unwrap_or_default());
+        let (group, topic, committed) = (&part.group, &part.place.0, &part.committed);
+        let version = *versions.entry(group).or_insert_with(|| committed.fence.version().unwrap_or_default());
         CommitPart {
             group: group.clone(),
             version,
             place: part.place.clone(),
             data: part.value.as_ref().map(Record::to_bytes),
-            exists: shelf.get(&part.place).is_some(),
-            first_of_topic: !shelf.has_topic(topic) && made.insert((group.clone(), topic.clone())),
+            exists: committed.get(&part.place).is_some(),
+            first_of_topic: !committed.has_topic(topic) && made.insert((group.clone(), topic.clone())),
         }
     });
     wire.collect()

@@ -15,7 +15,7 @@ pub(super) fn successor(partition: &Partition, me: BrokerId) -> Option<(BrokerId
     (leader != BrokerId::NONE && leader != me).then_some((leader, epoch))
 }
 
-/// Those of `successors` that live, each once, in the order of their ids; `endpoint` says it in the answer's own words.
+/// Those of `leader_hints` that live, each once, in the order of their ids; `endpoint` says it in the answer's own words.
 pub(super) fn endpoints<E>(
     context: &Context,
     client: Reached,

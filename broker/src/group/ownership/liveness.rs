@@ -19,18 +19,18 @@ const PAUSE: Duration = Duration::from_millis(5);
 pub type LeaseInForce = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// What this broker knows of itself.
-pub(super) struct Liveness {
+pub(crate) struct Liveness {
     registry: Registry,
     holds: LeaseInForce,
 }
 
 impl Liveness {
-    pub(super) fn new(registry: Registry, holds: LeaseInForce) -> Self {
+    pub(crate) fn new(registry: Registry, holds: LeaseInForce) -> Self {
         Self { registry, holds }
     }
 
     /// Whether this broker may answer for its groups.
-    pub(super) async fn ensure(&self) -> Result<(), ErrorCode> {
+    pub(crate) async fn ensure(&self) -> Result<(), ErrorCode> {
         let deadline = Instant::now() + PATIENCE;
         while !(self.holds)() {
             if !self.registry.session().is_connected() || Instant::now() > deadline {

@@ -9,17 +9,18 @@ use loggos_protocol::ids::{Generation, MemberId};
 use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
-use super::member::{Introduction, Member, Waiting};
-use super::record::{CONSUMER, Change};
-use super::state::{Action, Join, Joined, Phase, Reply, State, Sync};
+use super::member::Member;
+use super::state::{Phase, State};
+use crate::group::event::{Action, Join, Joined, MemberInfo, Reply, Sync, Waiting};
+use crate::group::record::{CONSUMER, Change};
 
 /// How long a rebalance waits for a member id that was handed out. A client comes back with it within a round trip, or has
 /// dropped it; the id stays good for a whole session.
 const PENDING_WAIT: Duration = Duration::from_secs(3);
 
 impl State {
-    pub(super) fn join(&mut self, now: Instant, join: Join, waiting: Waiting, actions: &mut Vec<Action>) {
-        let timeout = join.introduction.session_timeout;
+    pub(crate) fn join(&mut self, now: Instant, join: Join, waiting: Waiting, actions: &mut Vec<Action>) {
+        let timeout = join.info.session_timeout;
         if timeout < self.limits.session_min || timeout > self.limits.session_max {
             return refuse(waiting, ErrorCode::INVALID_SESSION_TIMEOUT, join.member, actions);
         }
@@ -34,16 +35,15 @@ impl State {
 
     /// A member without an id: it takes its static name over, is asked to come again, or is let in.
     fn join_new(&mut self, now: Instant, join: Join, waiting: Waiting, actions: &mut Vec<Action>) {
-        let bearer =
-            join.introduction.instance.as_ref().and_then(|instance| self.statics.get(instance).cloned());
+        let bearer = join.info.instance.as_ref().and_then(|instance| self.statics.get(instance).cloned());
         if let Some(old) = bearer {
             return self.replace_static(now, old, join, waiting, actions);
         }
         if self.members.len() + self.pending.len() >= self.limits.members {
             return refuse(waiting, ErrorCode::GROUP_MAX_SIZE_REACHED, None, actions);
         }
-        if join.must_return && join.introduction.instance.is_none() {
-            self.pending.insert(join.fresh.clone(), now + join.introduction.session_timeout);
+        if join.must_return && join.info.instance.is_none() {
+            self.pending.insert(join.fresh.clone(), now + join.info.session_timeout);
             self.pending_deadline = Some(now + PENDING_WAIT);
             return refuse(waiting, ErrorCode::MEMBER_ID_REQUIRED, Some(join.fresh), actions);
         }
@@ -61,14 +61,11 @@ impl State {
         if self.pending.remove(&id).is_some() {
             return self.admit(now, id, join, waiting, actions);
         }
-        let code = self.check_member(&id, join.introduction.instance.as_deref());
+        let code = self.check_member(&id, join.info.instance.as_deref());
         if code != ErrorCode::NONE {
             return refuse(waiting, code, Some(id), actions);
         }
-        let unchanged = self
-            .members
-            .get(&id)
-            .is_some_and(|member| offers_the_same(&member.introduction, &join.introduction));
+        let unchanged = self.members.get(&id).is_some_and(|member| offers_the_same(&member.info, &join.info));
         let is_leader = self.leader.as_ref() == Some(&id);
         // A lost reply is repeated as long as the member still says the same; a leader that comes again wants a
         // new assignment.
@@ -80,9 +77,9 @@ impl State {
     }
 
     fn admit(&mut self, now: Instant, id: MemberId, join: Join, waiting: Waiting, actions: &mut Vec<Action>) {
-        let mut member = Member::new(id.clone(), join.introduction, now);
+        let mut member = Member::new(id.clone(), join.info, now);
         member.joining = Some(waiting);
-        if let Some(instance) = &member.introduction.instance {
+        if let Some(instance) = &member.info.instance {
             self.statics.insert(instance.clone(), id.clone());
         }
         self.dirty.insert(id.clone());
@@ -110,7 +107,7 @@ impl State {
                     Reply::NotJoined(ErrorCode::REBALANCE_IN_PROGRESS, Some(id.clone())),
                 ));
             }
-            member.introduction = join.introduction;
+            member.info = join.info;
             member.touch(now);
         }
         self.begin_rebalance(now, actions);
@@ -139,7 +136,7 @@ impl State {
         }
         let id = join.fresh.clone();
         let unchanged = self.protocol.as_ref().is_some_and(|protocol| {
-            let said = join.introduction.protocols.iter().find(|offered| &offered.name == protocol);
+            let said = join.info.protocols.iter().find(|offered| &offered.name == protocol);
             said.is_some_and(|offered| {
                 !self.reads_other_topics(&member.metadata(protocol), &offered.metadata)
             })
@@ -149,9 +146,9 @@ impl State {
             self.leader = Some(id.clone());
         }
         member.id = id.clone();
-        member.introduction = join.introduction.clone();
+        member.info = join.info.clone();
         member.touch(now);
-        if let Some(instance) = &member.introduction.instance {
+        if let Some(instance) = &member.info.instance {
             self.statics.insert(instance.clone(), id.clone());
         }
         self.members.insert(id.clone(), member);
@@ -193,7 +190,7 @@ impl State {
         actions.push(Action::Reply(waiting, Reply::Joined(joined)));
     }
 
-    pub(super) fn begin_rebalance(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(crate) fn begin_rebalance(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.phase == Phase::PreparingRebalance {
             if let Some(limit) = self.initial_limit {
                 // A newcomer prolongs the first wait, so that a group that starts together joins in one go.
@@ -217,10 +214,10 @@ impl State {
 
     /// The longest that any member may take to come again.
     fn rebalance_timeout(&self) -> Duration {
-        self.members.values().map(|member| member.introduction.rebalance_timeout).max().unwrap_or_default()
+        self.members.values().map(|member| member.info.rebalance_timeout).max().unwrap_or_default()
     }
 
-    pub(super) fn complete_join_if_ready(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(crate) fn complete_join_if_ready(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let waits =
             self.initial_limit.is_some() || (!self.pending.is_empty() && self.pending_deadline.is_some());
         let all_here = self.members.values().all(|member| member.joining.is_some());
@@ -230,7 +227,7 @@ impl State {
     }
 
     /// The phase's time is up: who hasn't come is left behind.
-    pub(super) fn end_phase(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(crate) fn end_phase(&mut self, now: Instant, actions: &mut Vec<Action>) {
         match self.phase {
             Phase::PreparingRebalance => {
                 self.initial_limit = None;
@@ -304,7 +301,7 @@ impl State {
     }
 
     /// Members have gone: rebalance, or complete the rebalance that waited for them.
-    pub(super) fn after_removal(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(crate) fn after_removal(&mut self, now: Instant, actions: &mut Vec<Action>) {
         match self.phase {
             Phase::Stable | Phase::CompletingRebalance => {
                 self.begin_rebalance(now, actions);
@@ -317,7 +314,7 @@ impl State {
 
     /// Whether a joiner shares the group's type and at least one protocol with everybody in it.
     fn speaks(&self, join: &Join) -> bool {
-        let offered = &join.introduction.protocols;
+        let offered = &join.info.protocols;
         if join.protocol_type.is_empty() || offered.is_empty() {
             return false;
         }
@@ -331,7 +328,7 @@ impl State {
             && offered.iter().any(|mine| {
                 others
                     .iter()
-                    .all(|member| member.introduction.protocols.iter().any(|theirs| theirs.name == mine.name))
+                    .all(|member| member.info.protocols.iter().any(|theirs| theirs.name == mine.name))
             })
     }
 
@@ -339,12 +336,12 @@ impl State {
     fn choose_protocol(&self) -> String {
         let mut shared: Vec<String> = Vec::new();
         if let Some(first) = self.members.values().next() {
-            shared.extend(first.introduction.protocols.iter().map(|offered| offered.name.clone()));
+            shared.extend(first.info.protocols.iter().map(|offered| offered.name.clone()));
         }
         shared.retain(|name| {
             self.members
                 .values()
-                .all(|member| member.introduction.protocols.iter().any(|offered| &offered.name == name))
+                .all(|member| member.info.protocols.iter().any(|offered| &offered.name == name))
         });
         let votes =
             |name: &String| self.members.values().filter(|member| member.vote(&shared) == Some(name)).count();
@@ -357,7 +354,7 @@ impl State {
         let protocol = self.protocol.clone().unwrap_or_default();
         let members = if &leader == id {
             let each = |member: &Member| {
-                (member.id.clone(), member.introduction.instance.clone(), member.metadata(&protocol))
+                (member.id.clone(), member.info.instance.clone(), member.metadata(&protocol))
             };
             self.members.values().map(each).collect()
         } else {
@@ -374,7 +371,7 @@ impl State {
         }
     }
 
-    pub(super) fn sync(&mut self, now: Instant, sync: Sync, waiting: Waiting, actions: &mut Vec<Action>) {
+    pub(crate) fn sync(&mut self, now: Instant, sync: Sync, waiting: Waiting, actions: &mut Vec<Action>) {
         let code = match self.check(&sync.caller) {
             ErrorCode::NONE if !self.agrees(&sync) => ErrorCode::INCONSISTENT_GROUP_PROTOCOL,
             ErrorCode::NONE if self.phase == Phase::PreparingRebalance => ErrorCode::REBALANCE_IN_PROGRESS,
@@ -450,7 +447,7 @@ impl State {
     }
 }
 
-fn offers_the_same(before: &Introduction, now: &Introduction) -> bool {
+fn offers_the_same(before: &MemberInfo, now: &MemberInfo) -> bool {
     before.protocols == now.protocols
 }
 

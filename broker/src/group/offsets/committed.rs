@@ -16,7 +16,7 @@ pub type Offsets = BTreeMap<Place, OffsetRecord>;
 
 /// A group's offsets.
 #[derive(Debug)]
-pub(super) struct Shelf {
+pub(crate) struct Committed {
     /// The version that commits must find.
     pub fence: GroupFence,
     kept: Mutex<Kept>,
@@ -36,14 +36,14 @@ struct Kept {
     coming: BTreeMap<Place, Offset>,
 }
 
-/// A shelf that one more offset is on its way to, for as long as this lives.
+/// A committed that one more offset is on its way to, for as long as this lives.
 #[derive(Debug)]
-pub(super) struct Expecting(Arc<Shelf>);
+pub(crate) struct Expecting(Arc<Committed>);
 
 impl Expecting {
-    pub(super) fn new(shelf: &Arc<Shelf>) -> Self {
-        shelf.under_way.send_modify(|count| *count += 1);
-        Self(Arc::clone(shelf))
+    pub(crate) fn new(committed: &Arc<Committed>) -> Self {
+        committed.under_way.send_modify(|count| *count += 1);
+        Self(Arc::clone(committed))
     }
 }
 
@@ -60,15 +60,15 @@ impl Drop for Expecting {
 }
 
 impl std::ops::Deref for Expecting {
-    type Target = Shelf;
+    type Target = Committed;
 
-    fn deref(&self) -> &Shelf {
+    fn deref(&self) -> &Committed {
         &self.0
     }
 }
 
-impl Shelf {
-    pub(super) fn new(
+impl Committed {
+    pub(crate) fn new(
         fence: GroupFence,
         offsets: Offsets,
         topics: BTreeSet<TopicName>,
@@ -85,27 +85,27 @@ impl Shelf {
     }
 
     /// All that stands in the registry.
-    pub(super) fn offsets(&self) -> Offsets {
+    pub(crate) fn offsets(&self) -> Offsets {
         self.kept.lock().offsets.clone()
     }
 
     /// How many offsets stand there.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.kept.lock().offsets.len()
     }
 
     /// One of them.
-    pub(super) fn get(&self, place: &Place) -> Option<OffsetRecord> {
+    pub(crate) fn get(&self, place: &Place) -> Option<OffsetRecord> {
         self.kept.lock().offsets.get(place).cloned()
     }
 
     /// Whether a topic has a node for its offsets.
-    pub(super) fn has_topic(&self, topic: &TopicName) -> bool {
+    pub(crate) fn has_topic(&self, topic: &TopicName) -> bool {
         self.kept.lock().topics.contains(topic)
     }
 
     /// A commit was let in, or a deletion.
-    pub(super) fn expect(&self, place: &Place, value: Option<&OffsetRecord>) {
+    pub(crate) fn expect(&self, place: &Place, value: Option<&OffsetRecord>) {
         let mut kept = self.kept.lock();
         match value {
             Some(value) => kept.coming.insert(place.clone(), value.offset),
@@ -114,7 +114,7 @@ impl Shelf {
     }
 
     /// Whether any of these lies before what was let in last.
-    pub(super) fn would_go_back(&self, offsets: &Offsets) -> bool {
+    pub(crate) fn would_go_back(&self, offsets: &Offsets) -> bool {
         let kept = self.kept.lock();
         let stands = |place| {
             let written = || kept.offsets.get(place).map(|record| record.offset);
@@ -124,7 +124,7 @@ impl Shelf {
     }
 
     /// A commit was written, or a deletion: whether it was the topic's last offset.
-    pub(super) fn written(&self, place: &Place, value: Option<OffsetRecord>) -> bool {
+    pub(crate) fn written(&self, place: &Place, value: Option<OffsetRecord>) -> bool {
         let mut kept = self.kept.lock();
         match value {
             Some(value) => {
@@ -147,31 +147,31 @@ impl Shelf {
     }
 
     /// A topic's node has gone.
-    pub(super) fn dropped(&self, topic: &TopicName) {
+    pub(crate) fn dropped(&self, topic: &TopicName) {
         self.kept.lock().topics.remove(topic);
     }
 
-    pub(super) fn doubt(&self) {
+    pub(crate) fn doubt(&self) {
         self.unsure.store(true, Ordering::Release);
     }
 
-    pub(super) fn is_unsure(&self) -> bool {
+    pub(crate) fn is_unsure(&self) -> bool {
         self.unsure.load(Ordering::Acquire)
     }
 
     /// Whether nothing is on its way.
-    pub(super) fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         *self.under_way.borrow() == 0
     }
 
     /// Waits until nothing is on its way.
-    pub(super) async fn settled(&self) {
-        // The sender lives as long as this shelf.
+    pub(crate) async fn settled(&self) {
+        // The sender lives as long as this committed.
         let _ = self.under_way.subscribe().wait_for(|count| *count == 0).await;
     }
 }
 
-impl Drop for Shelf {
+impl Drop for Committed {
     fn drop(&mut self) {
         self.held.fetch_sub(self.kept.lock().offsets.len(), Ordering::Relaxed);
     }

@@ -13,34 +13,34 @@ use loggos_protocol::kafka::consumer_protocol::{self, Partitions, Subscription};
 use loggos_protocol::kafka::error_code::ErrorCode;
 
 use super::assignor::{Held, Topics};
-use super::consumer_member::{AWAY, ClassicSide, ConsumerMember, Profile, Progress};
-use super::consumer_state::{ConsumerLimits, ConsumerState};
-use super::member::{Introduction, Member, Waiting};
+use super::classic::member::Member;
+use super::classic::state::{Phase, State};
+use super::consumer::member::{ClassicSide, ConsumerMember, Profile, Progress};
+use super::consumer::state::ConsumerState;
+use super::event::{AWAY, Action, Caller, Join, Joined, Leaver, MemberInfo, Reply, Sync, Waiting};
 use super::record::CONSUMER;
-use super::state::{Action, Caller, Join, Joined, Leaver, Limits, Phase, Reply, State, Sync};
+use super::setting::{ConsumerLimits, Limits};
 
 impl ConsumerState {
     /// A classic member wants in, or comes again.
     pub(super) fn classic_join(&mut self, now: Instant, join: Join, limits: &Limits) -> Reply {
         let asked = join.member.clone();
         let refused = |code: ErrorCode| Reply::NotJoined(code, asked.clone());
-        let timeout = join.introduction.session_timeout;
+        let timeout = join.info.session_timeout;
         if timeout < limits.session_min || timeout > limits.session_max {
             return refused(ErrorCode::INVALID_SESSION_TIMEOUT);
         }
-        let Some(said) = subscription_of(&join.introduction).filter(|_| join.protocol_type == CONSUMER)
-        else {
+        let Some(said) = subscription_of(&join.info).filter(|_| join.protocol_type == CONSUMER) else {
             return refused(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         };
-        let bearer =
-            join.introduction.instance.as_ref().and_then(|instance| self.statics.get(instance).cloned());
+        let bearer = join.info.instance.as_ref().and_then(|instance| self.statics.get(instance).cloned());
         let id = match (&join.member, bearer) {
             (None, Some(old)) => {
                 // In the classic protocol the newcomer always fences the bearer of its instance id.
                 self.replace(now, &old, &join.fresh);
                 join.fresh.clone()
             }
-            (None, None) if join.must_return && join.introduction.instance.is_none() => {
+            (None, None) if join.must_return && join.info.instance.is_none() => {
                 return Reply::NotJoined(ErrorCode::MEMBER_ID_REQUIRED, Some(join.fresh));
             }
             (None, None) => join.fresh.clone(),
@@ -51,18 +51,18 @@ impl ConsumerState {
             if self.members.len() >= self.limits.members {
                 return refused(ErrorCode::GROUP_MAX_SIZE_REACHED);
             }
-            let member = ConsumerMember::new(id.clone(), profile(&join.introduction, &said), now);
+            let member = ConsumerMember::new(id.clone(), profile(&join.info, &said), now);
             self.put(member, Held::new());
             self.advance();
         }
         let owned = spots(&said.owned, &self.topics);
         let member = self.members.get_mut(&id).expect("it is there now");
-        let mut profile = profile(&join.introduction, &said);
+        let mut profile = profile(&join.info, &said);
         profile.since = member.profile.since;
         let reads_else = member.profile.names != profile.names;
         member.profile = profile;
         let sync_deadline = Some(now + member.profile.rebalance_timeout);
-        member.classic = Some(ClassicSide { protocols: join.introduction.protocols.clone(), sync_deadline });
+        member.classic = Some(ClassicSide { protocols: join.info.protocols.clone(), sync_deadline });
         member.touch(now);
         self.dirty.insert(id.clone());
         if reads_else {
@@ -182,7 +182,7 @@ impl ConsumerState {
         state.protocol_type = Some(CONSUMER.to_owned());
         for kept in self.members.values() {
             let classic = kept.classic.as_ref()?;
-            let introduction = Introduction {
+            let info = MemberInfo {
                 instance: kept.profile.instance.clone(),
                 since: kept.profile.since,
                 client_id: kept.profile.client_id.clone(),
@@ -191,21 +191,20 @@ impl ConsumerState {
                 rebalance_timeout: kept.profile.rebalance_timeout,
                 protocols: classic.protocols.clone(),
             };
-            let mut member = Member::new(kept.id.clone(), introduction, now);
+            let mut member = Member::new(kept.id.clone(), info, now);
             member.assignment = consumer_protocol::write_assignment(&named(&kept.assigned, &self.topics));
-            if let Some(instance) = &member.introduction.instance {
+            if let Some(instance) = &member.info.instance {
                 state.statics.insert(instance.clone(), member.id.clone());
             }
             state.dirty.insert(member.id.clone());
             state.members.insert(member.id.clone(), member);
         }
         let shared = |name: &str| {
-            let offers =
-                |member: &Member| member.introduction.protocols.iter().any(|offer| offer.name == name);
+            let offers = |member: &Member| member.info.protocols.iter().any(|offer| offer.name == name);
             state.members.values().all(offers)
         };
         let first = state.members.values().next()?;
-        if !first.introduction.protocols.iter().any(|offered| shared(&offered.name)) {
+        if !first.info.protocols.iter().any(|offered| shared(&offered.name)) {
             return None;
         }
         state.dirty.extend(self.dirty.iter().cloned());
@@ -225,15 +224,15 @@ impl ConsumerState {
         let mut group = Self::new(limits, state.generation().raw(), topics);
         let mut given = BTreeSet::new();
         for member in state.members() {
-            let said = subscription_of(&member.introduction)?;
-            let mut kept = ConsumerMember::new(member.id.clone(), profile(&member.introduction, &said), now);
+            let said = subscription_of(&member.info)?;
+            let mut kept = ConsumerMember::new(member.id.clone(), profile(&member.info, &said), now);
             let has = consumer_protocol::assignment(&member.assignment).unwrap_or_default();
             // A leader may have given a partition to two; here it has one holder.
             kept.assigned =
                 spots(&has, &group.topics).into_iter().filter(|spot| given.insert(*spot)).collect();
             kept.epoch = group.epoch;
             kept.previous_epoch = group.epoch;
-            let protocols = member.introduction.protocols.clone();
+            let protocols = member.info.protocols.clone();
             kept.classic = Some(ClassicSide { protocols, sync_deadline: None });
             let target = kept.assigned.clone();
             group.dirty.insert(kept.id.clone());
@@ -256,11 +255,11 @@ impl ConsumerState {
 pub(super) fn can_upgrade(state: &State) -> bool {
     state.phase() == Phase::Empty
         || (state.protocol_type() == Some(CONSUMER)
-            && state.members().all(|member| subscription_of(&member.introduction).is_some()))
+            && state.members().all(|member| subscription_of(&member.info).is_some()))
 }
 
-fn subscription_of(introduction: &Introduction) -> Option<Subscription> {
-    introduction.protocols.first().and_then(|offered| consumer_protocol::subscription(&offered.metadata))
+fn subscription_of(info: &MemberInfo) -> Option<Subscription> {
+    info.protocols.first().and_then(|offered| consumer_protocol::subscription(&offered.metadata))
 }
 
 fn protocol_of(member: &ConsumerMember) -> String {
@@ -268,15 +267,15 @@ fn protocol_of(member: &ConsumerMember) -> String {
     classic.map(|offered| offered.name.clone()).unwrap_or_default()
 }
 
-fn profile(introduction: &Introduction, said: &Subscription) -> Profile {
+fn profile(info: &MemberInfo, said: &Subscription) -> Profile {
     Profile {
-        instance: introduction.instance.clone(),
+        instance: info.instance.clone(),
         rack: said.rack.clone(),
-        since: introduction.since,
-        client_id: introduction.client_id.clone(),
-        client_host: introduction.client_host.clone(),
-        session_timeout: introduction.session_timeout,
-        rebalance_timeout: introduction.rebalance_timeout,
+        since: info.since,
+        client_id: info.client_id.clone(),
+        client_host: info.client_host.clone(),
+        session_timeout: info.session_timeout,
+        rebalance_timeout: info.rebalance_timeout,
         names: said.topics.iter().cloned().collect(),
         regex: None,
         assignor: None,

@@ -1,21 +1,14 @@
 //! One member of a consumer group (KIP-848): what it reads, what it holds, what it is still giving up. It moves from
 //! what it holds to what it is to hold in steps: first it gives up, and says so, then it takes what others have given
-//! up. Pure; called by `consumer_state`.
+//! up. Pure; called by `state`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{MemberId, Timestamp, TopicName};
 
-use super::assignor::{Assignor, Held, Spot};
-use super::member::Protocol;
-
-/// The epoch with which a member joins.
-pub const JOINING: i32 = 0;
-/// The epoch with which a member leaves.
-pub const LEAVING: i32 = -1;
-/// The epoch of a static member that is away for a while.
-pub const AWAY: i32 = -2;
+use crate::group::assignor::{Assignor, Held, TopicIdPartition};
+use crate::group::event::{JOINING, Protocol};
 
 /// How far a member has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -82,7 +75,7 @@ pub struct ConsumerMember {
     pub revoking: Held,
     /// Partitions that it has held without a break since an earlier epoch, with that epoch. The registry doesn't keep this:
     /// after a take-over everything counts as held since `epoch`.
-    held_since: BTreeMap<Spot, i32>,
+    held_since: BTreeMap<TopicIdPartition, i32>,
     /// When it is given up unless heard from.
     pub deadline: Instant,
     /// When it is given up unless it has given up `revoking`.
@@ -116,12 +109,12 @@ impl ConsumerMember {
     }
 
     /// All that nobody else may take.
-    pub fn holds(&self) -> impl Iterator<Item = &Spot> {
+    pub fn holds(&self) -> impl Iterator<Item = &TopicIdPartition> {
         self.assigned.iter().chain(&self.revoking)
     }
 
     /// Whether it has held a partition ever since an earlier epoch of its own (KIP-1251).
-    pub fn has_held(&self, spot: &Spot, epoch: i32) -> bool {
+    pub fn has_held(&self, spot: &TopicIdPartition, epoch: i32) -> bool {
         self.held_since.get(spot).is_some_and(|since| (*since..self.epoch).contains(&epoch))
     }
 
@@ -150,7 +143,7 @@ impl ConsumerMember {
         now: Instant,
         (epoch, target): (i32, &Held),
         owned: Option<&Held>,
-        owners: &BTreeMap<Spot, MemberId>,
+        owners: &BTreeMap<TopicIdPartition, MemberId>,
     ) -> bool {
         match self.progress {
             Progress::Stable if self.epoch == epoch => return false,
@@ -169,9 +162,10 @@ impl ConsumerMember {
             self.progress = Progress::Revoking;
             self.revoke_deadline.get_or_insert(now + self.profile.rebalance_timeout);
         } else {
-            let others = |spot: &Spot| owners.get(spot).is_some_and(|owner| *owner != self.id);
+            let others = |spot: &TopicIdPartition| owners.get(spot).is_some_and(|owner| *owner != self.id);
             let (busy, free): (Held, Held) = target.iter().copied().partition(others);
-            let since = |spot: &Spot| (*spot, self.held_since.get(spot).copied().unwrap_or(self.epoch));
+            let since =
+                |spot: &TopicIdPartition| (*spot, self.held_since.get(spot).copied().unwrap_or(self.epoch));
             self.held_since = self.assigned.iter().filter(|_| self.epoch > JOINING).map(since).collect();
             self.assigned = free;
             self.progress = if busy.is_empty() { Progress::Stable } else { Progress::Waiting };

@@ -2,57 +2,47 @@
 //! and what they have, and are told what to give up and what to take; nobody waits for anybody who is silent. Source:
 //! KIP-848, and what Kafka's own coordinator answers in each state.
 //!
-//! What a heartbeat does stands in `consumer_beat`, how newcomers are answered in `consumer_newcomers`. Members of the
-//! classic protocol may be in it too, for as long as a group is being upgraded: see `upgrade`. Called by `machine`.
+//! What a heartbeat does stands in `heartbeat`, how newcomers are answered in `newcomers`. Members of the
+//! classic protocol may be in it too, for as long as a group is being upgraded: see `conversion`. Called by `machine`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use loggos_protocol::ids::{MemberId, TopicId};
 use loggos_protocol::kafka::error_code::ErrorCode;
 use regex::RegexBuilder;
 
-use super::assignor::{Assignor, Held, Spot, Subscriber, Topics};
-use super::consumer_member::{ConsumerMember, Progress};
-use super::consumer_newcomers::Newcomers;
-use super::state::Caller;
+use super::member::{ConsumerMember, Progress};
+use super::newcomers::Newcomers;
+use crate::group::assignor::{Assignor, Held, Subscriber, TopicIdPartition, Topics};
+use crate::group::event::Caller;
+use crate::group::setting::ConsumerLimits;
 
 /// Memory that a pattern may take, in bytes.
 const REGEX_BYTES: usize = 1 << 20;
 
-/// Bounds that the broker's configs set.
-#[derive(Clone, Debug)]
-pub struct ConsumerLimits {
-    /// `group.consumer.session.timeout.ms`.
-    pub session: Duration,
-    /// `group.consumer.heartbeat.interval.ms`.
-    pub interval: Duration,
-    /// `group.consumer.max.size`.
-    pub members: usize,
-}
-
 /// One consumer group.
 #[derive(Clone, Debug)]
 pub struct ConsumerState {
-    pub(super) limits: ConsumerLimits,
-    pub(super) epoch: i32,
-    pub(super) members: BTreeMap<MemberId, ConsumerMember>,
+    pub(crate) limits: ConsumerLimits,
+    pub(crate) epoch: i32,
+    pub(crate) members: BTreeMap<MemberId, ConsumerMember>,
     /// Static names and who bears them now.
-    pub(super) statics: BTreeMap<String, MemberId>,
+    pub(crate) statics: BTreeMap<String, MemberId>,
     /// What everybody is to have in this epoch.
-    pub(super) target: BTreeMap<MemberId, Held>,
+    pub(crate) target: BTreeMap<MemberId, Held>,
     /// Who has a partition, or hasn't said that it gave it up.
-    pub(super) owners: BTreeMap<Spot, MemberId>,
-    pub(super) topics: Arc<Topics>,
+    pub(crate) owners: BTreeMap<TopicIdPartition, MemberId>,
+    pub(crate) topics: Arc<Topics>,
     /// Patterns, and the topics that they mean now.
-    pub(super) patterns: BTreeMap<String, BTreeSet<TopicId>>,
+    pub(crate) patterns: BTreeMap<String, BTreeSet<TopicId>>,
     /// Members that have joined and aren't answered yet.
-    pub(super) newcomers: Newcomers,
+    pub(crate) newcomers: Newcomers,
     /// Members whose nodes in the registry aren't what they are.
-    pub(super) dirty: BTreeSet<MemberId>,
+    pub(crate) dirty: BTreeSet<MemberId>,
     /// Whether the group's own node isn't what it is.
-    pub(super) is_dirty: bool,
+    pub(crate) is_dirty: bool,
 }
 
 impl ConsumerState {
@@ -74,7 +64,7 @@ impl ConsumerState {
     }
 
     /// Puts a member in as it was kept.
-    pub(super) fn put(&mut self, member: ConsumerMember, target: Held) {
+    pub(crate) fn put(&mut self, member: ConsumerMember, target: Held) {
         if let Some(instance) = &member.profile.instance {
             self.statics.insert(instance.clone(), member.id.clone());
         }
@@ -137,7 +127,7 @@ impl ConsumerState {
     }
 
     /// Takes a member out; what it had is free.
-    pub(super) fn take_out(&mut self, id: &MemberId) -> bool {
+    pub(crate) fn take_out(&mut self, id: &MemberId) -> bool {
         let Some(member) = self.members.remove(id) else { return false };
         if let Some(instance) = &member.profile.instance
             && self.statics.get(instance) == Some(id)
@@ -155,7 +145,7 @@ impl ConsumerState {
     }
 
     /// A new epoch with a new target.
-    pub(super) fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         self.epoch = self.epoch.wrapping_add(1).max(1);
         self.is_dirty = true;
         let target = self.compute();
@@ -192,7 +182,7 @@ impl ConsumerState {
     }
 
     /// Topics were made, deleted or enlarged: whoever reads them is to have something else, if that makes a difference.
-    pub(super) fn set_topics(&mut self, topics: Arc<Topics>) {
+    pub(crate) fn set_topics(&mut self, topics: Arc<Topics>) {
         if *self.topics == *topics {
             return;
         }
@@ -208,18 +198,18 @@ impl ConsumerState {
     }
 
     /// Gives everybody what the topics that there are ask for, if that isn't what they are to have.
-    pub(super) fn catch_up(&mut self) {
+    pub(crate) fn catch_up(&mut self) {
         if self.compute() != self.target {
             self.advance();
         }
     }
 
     /// Moves a member on.
-    pub(super) fn reconcile(&mut self, now: Instant, id: &MemberId, owned: Option<&Held>) {
+    pub(crate) fn reconcile(&mut self, now: Instant, id: &MemberId, owned: Option<&Held>) {
         let nothing = Held::new();
         let target = self.target.get(id).unwrap_or(&nothing);
         let Some(member) = self.members.get_mut(id) else { return };
-        let held: Vec<Spot> = member.holds().copied().collect();
+        let held: Vec<TopicIdPartition> = member.holds().copied().collect();
         if !member.reconcile(now, (self.epoch, target), owned, &self.owners) {
             return;
         }
@@ -234,7 +224,7 @@ impl ConsumerState {
     }
 
     /// Gives up who was silent, or slow to give up, for too long.
-    pub(super) fn tick(&mut self, now: Instant) {
+    pub(crate) fn tick(&mut self, now: Instant) {
         let late: Vec<MemberId> = self
             .members
             .values()
@@ -278,7 +268,7 @@ impl ConsumerState {
 }
 
 /// The topics whose whole names match.
-pub(super) fn matching(pattern: &str, topics: &Topics) -> Result<BTreeSet<TopicId>, String> {
+pub(crate) fn matching(pattern: &str, topics: &Topics) -> Result<BTreeSet<TopicId>, String> {
     let regex = RegexBuilder::new(&format!("^(?:{})$", unquoted(pattern)))
         .size_limit(REGEX_BYTES)
         .build()

@@ -1,53 +1,22 @@
 //! What the registry keeps of a consumer group (KIP-848) and its members, and the way back. Values only; called by
 //! `machine`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{Generation, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_protocol::registry::group::ConsumerRecord;
-use serde::{Deserialize, Serialize};
 
-use super::assignor::{Assignor, Held};
-use super::consumer_member::{ClassicSide, ConsumerMember, Profile, Progress};
-use super::consumer_state::ConsumerState;
-use super::machine::Setting;
-use super::member::Protocol;
-use super::record::{CONSUMER, Change, HeadRecord, Kind, MemberRecord, Text};
-
-/// Partitions by their topics' identities.
-type Kept = BTreeMap<String, Vec<PartitionId>>;
-
-/// What a member of a consumer group is, beside what all members are.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ConsumerPart {
-    /// The epoch that it is in.
-    epoch: i32,
-    /// The one before.
-    previous_epoch: i32,
-    /// Whether it speaks the classic protocol.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    classic: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    rack: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    regex: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    assignor: Option<String>,
-    /// What it holds.
-    #[serde(default)]
-    assigned: Kept,
-    /// What it is giving up.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    revoking: Kept,
-    /// What it is to hold in the group's epoch.
-    #[serde(default)]
-    target: Kept,
-}
+use super::member::{ClassicSide, ConsumerMember, Profile, Progress};
+use super::state::ConsumerState;
+use crate::group::assignor::{Assignor, Held};
+use crate::group::event::Protocol;
+use crate::group::record::{CONSUMER, Change, ConsumerPart, HeadRecord, Kept, Kind, MemberRecord, Text};
+use crate::group::setting::Setting;
 
 /// What the group is.
-pub(super) fn head(state: &ConsumerState) -> HeadRecord {
+pub(crate) fn head(state: &ConsumerState) -> HeadRecord {
     let mut head = HeadRecord::new(Kind::Consumer, Generation::new(state.epoch));
     head.protocol_type = CONSUMER.to_owned();
     head.protocol = Some(state.assignor().name().to_owned());
@@ -55,7 +24,7 @@ pub(super) fn head(state: &ConsumerState) -> HeadRecord {
 }
 
 /// What is to be written now.
-pub(super) fn change(state: &mut ConsumerState) -> Change {
+pub(crate) fn change(state: &mut ConsumerState) -> Change {
     state.is_dirty = false;
     let dirty = std::mem::take(&mut state.dirty);
     let members = dirty.into_iter().map(|id| {
@@ -67,7 +36,7 @@ pub(super) fn change(state: &mut ConsumerState) -> Change {
 }
 
 /// A member as it is kept.
-pub(super) fn record(state: &ConsumerState, member: &ConsumerMember) -> MemberRecord {
+pub(crate) fn record(state: &ConsumerState, member: &ConsumerMember) -> MemberRecord {
     let said = &member.profile;
     let streams = said.names.iter().map(|topic| (topic.as_str().to_owned(), 1)).collect();
     let pattern = if said.regex.is_some() { "white_list" } else { "static" };
@@ -98,7 +67,7 @@ pub(super) fn record(state: &ConsumerState, member: &ConsumerMember) -> MemberRe
 }
 
 /// A group as its last broker left it, every member with a whole session before it must be heard.
-pub(super) fn restore(
+pub(crate) fn restore(
     setting: &Setting,
     head: &HeadRecord,
     members: Vec<MemberRecord>,

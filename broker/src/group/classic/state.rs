@@ -6,31 +6,16 @@
 //! is in the registry, so that a member never holds an assignment that the group's next broker doesn't know.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use bytes::Bytes;
 use loggos_protocol::ids::{Generation, MemberId, TopicName};
 use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
-use super::assignor::Topics;
-use super::consumer_beat::{Beat, Beaten, Refusal, unknown};
-use super::member::{Introduction, Member, Waiting};
-use super::record::{CONSUMER, Change, HeadRecord, Kind, MemberRecord};
-
-/// Bounds that the broker's configs set.
-#[derive(Clone, Debug)]
-pub struct Limits {
-    /// `group.min.session.timeout.ms`.
-    pub session_min: Duration,
-    /// `group.max.session.timeout.ms`.
-    pub session_max: Duration,
-    /// `group.max.size`.
-    pub members: usize,
-    /// `group.initial.rebalance.delay.ms`: how long an empty group waits for more members.
-    pub initial_delay: Duration,
-}
+use super::member::Member;
+use crate::group::event::{Action, Caller, Event, Leaver, Reply, Waiting, unknown};
+use crate::group::record::{CONSUMER, Change, HeadRecord, Kind, MemberRecord};
+use crate::group::setting::Limits;
 
 /// Where a group is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,142 +42,28 @@ impl Phase {
     }
 }
 
-/// A JoinGroup request.
-#[derive(Clone, Debug)]
-pub struct Join {
-    /// The member's id; `None` for one that has none yet.
-    pub member: Option<MemberId>,
-    /// An id to give it if it has none: randomness is the shell's.
-    pub fresh: MemberId,
-    /// What it says of itself.
-    pub introduction: Introduction,
-    /// `consumer` for consumers, `connect` for Connect.
-    pub protocol_type: String,
-    /// Whether a new member must come again with the id that it is given (KIP-394).
-    pub must_return: bool,
-    /// Whether the client understands that a returning leader need not assign again (KIP-814).
-    pub may_skip_assignment: bool,
-}
-
-/// A SyncGroup request.
-#[derive(Clone, Debug)]
-pub struct Sync {
-    /// Who asks.
-    pub caller: Caller,
-    /// The protocol type and name that the member believes in, where its version says so (KIP-559).
-    pub protocol: (Option<String>, Option<String>),
-    /// The leader's assignments; empty from everybody else.
-    pub assignments: Vec<(MemberId, Bytes)>,
-}
-
-/// How a member names itself in every request after the first.
-#[derive(Clone, Debug)]
-pub struct Caller {
-    /// Its id.
-    pub member: MemberId,
-    /// Its static name, if it has one.
-    pub instance: Option<String>,
-    /// The generation that it believes in.
-    pub generation: Generation,
-}
-
-/// A member that leaves: by id, or a static one by its name alone.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leaver {
-    /// Its id; empty where only the name is known.
-    pub member: String,
-    /// Its static name.
-    pub instance: Option<String>,
-}
-
-/// What happens to a group.
-#[derive(Clone, Debug)]
-pub enum Event {
-    /// A member wants in, or comes again for a rebalance.
-    Join(Join, Waiting),
-    /// A member wants its assignment.
-    Sync(Sync, Waiting),
-    /// A member is alive.
-    Heartbeat(Caller, Waiting),
-    /// Members go.
-    Leave(Vec<Leaver>, Waiting),
-    /// A member of a consumer group says what it has (KIP-848).
-    Beat(Beat, Waiting),
-    /// Topics were made, deleted or enlarged.
-    Topics(Arc<Topics>),
-    /// Time has passed.
-    Tick,
-}
-
-/// What the shell must do, in order.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Action {
-    /// Keep this in the registry before anything after it.
-    Persist(Change),
-    /// Answer a request.
-    Reply(Waiting, Reply),
-}
-
-/// The answers.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Reply {
-    /// To JoinGroup.
-    Joined(Joined),
-    /// To JoinGroup, a refusal with the id that the member should use.
-    NotJoined(ErrorCode, Option<MemberId>),
-    /// To SyncGroup: protocol type, protocol name, assignment.
-    Synced(String, String, Bytes),
-    /// To SyncGroup, a refusal.
-    NotSynced(ErrorCode),
-    /// To Heartbeat.
-    Heard(ErrorCode),
-    /// To LeaveGroup, one code for each leaver.
-    Left(Vec<(Leaver, ErrorCode)>),
-    /// To ConsumerGroupHeartbeat.
-    Beaten(Result<Beaten, Refusal>),
-}
-
-/// A completed join.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Joined {
-    /// The new generation.
-    pub generation: Generation,
-    /// Who the reply is for.
-    pub member: MemberId,
-    /// Who assigns.
-    pub leader: MemberId,
-    /// The group's protocol type.
-    pub protocol_type: String,
-    /// The strategy that all share.
-    pub protocol: String,
-    /// For the leader: everybody's id, static name and metadata.
-    pub members: Vec<(MemberId, Option<String>, Bytes)>,
-    /// Whether the leader should leave the assignments as they are.
-    pub skip_assignment: bool,
-}
-
 /// One classic group.
 #[derive(Clone, Debug)]
 pub struct State {
-    pub(super) limits: Limits,
-    pub(super) phase: Phase,
-    pub(super) generation: Generation,
-    pub(super) protocol_type: Option<String>,
-    pub(super) protocol: Option<String>,
-    pub(super) leader: Option<MemberId>,
-    pub(super) members: BTreeMap<MemberId, Member>,
+    pub(crate) limits: Limits,
+    pub(crate) phase: Phase,
+    pub(crate) generation: Generation,
+    pub(crate) protocol_type: Option<String>,
+    pub(crate) protocol: Option<String>,
+    pub(crate) leader: Option<MemberId>,
+    pub(crate) members: BTreeMap<MemberId, Member>,
     /// Static names and who bears them now.
-    pub(super) statics: BTreeMap<String, MemberId>,
+    pub(crate) statics: BTreeMap<String, MemberId>,
     /// Ids given out that haven't come back yet (KIP-394), and until when they are good.
-    pub(super) pending: BTreeMap<MemberId, Instant>,
+    pub(crate) pending: BTreeMap<MemberId, Instant>,
     /// Until when a rebalance waits for them.
-    pub(super) pending_deadline: Option<Instant>,
+    pub(crate) pending_deadline: Option<Instant>,
     /// When the current phase ends by itself.
-    pub(super) phase_deadline: Option<Instant>,
+    pub(crate) phase_deadline: Option<Instant>,
     /// An empty group's first rebalance may wait no longer than this for stragglers.
-    pub(super) initial_limit: Option<Instant>,
+    pub(crate) initial_limit: Option<Instant>,
     /// Members whose nodes in the registry aren't what they are.
-    pub(super) dirty: BTreeSet<MemberId>,
+    pub(crate) dirty: BTreeSet<MemberId>,
 }
 
 impl State {
@@ -231,10 +102,10 @@ impl State {
                 continue;
             }
             let assignment = kept.assignment.clone();
-            let mut member = Member::new(kept.id.clone(), kept.into_introduction(), now);
+            let mut member = Member::new(kept.id.clone(), kept.into_info(), now);
             member.assignment = assignment;
             member.synced = true;
-            if let Some(instance) = &member.introduction.instance {
+            if let Some(instance) = &member.info.instance {
                 state.statics.insert(instance.clone(), member.id.clone());
             }
             state.members.insert(member.id.clone(), member);
@@ -244,7 +115,7 @@ impl State {
             (true, _) => Phase::Empty,
             (false, false) => Phase::Stable,
             (false, true) => {
-                let patience = state.members.values().map(|member| member.introduction.rebalance_timeout);
+                let patience = state.members.values().map(|member| member.info.rebalance_timeout);
                 state.phase_deadline = Some(now + patience.max().unwrap_or_default());
                 Phase::PreparingRebalance
             }
@@ -259,14 +130,14 @@ impl State {
             Event::Sync(sync, waiting) => self.sync(now, sync, waiting, actions),
             Event::Heartbeat(caller, waiting) => {
                 let code = self.heartbeat(now, &caller);
-                actions.push(Action::Reply(waiting, Reply::Heard(code)));
+                actions.push(Action::Reply(waiting, Reply::Heartbeat(code)));
             }
             Event::Leave(leavers, waiting) => self.leave(now, leavers, waiting, actions),
             Event::Tick => self.tick(now, actions),
             // Members of this protocol see to their topics themselves.
             Event::Topics(_) => {}
-            Event::Beat(beat, waiting) => {
-                actions.push(Action::Reply(waiting, Reply::Beaten(Err(unknown(&beat.member)))));
+            Event::ConsumerHeartbeat(beat, waiting) => {
+                actions.push(Action::Reply(waiting, Reply::ConsumerHeartbeat(Err(unknown(&beat.member)))));
             }
         }
         self.assert_whole();
@@ -342,7 +213,7 @@ impl State {
             if self.protocol_type.as_deref() != Some(CONSUMER) {
                 return None;
             }
-            for offered in &member.introduction.protocols {
+            for offered in &member.info.protocols {
                 topics.extend(consumer_protocol::subscription(&offered.metadata)?.topics);
             }
         }
@@ -365,7 +236,7 @@ impl State {
     }
 
     /// What is to be written with the generation's assignments, or when everybody has gone.
-    pub(super) fn change(&mut self) -> Change {
+    pub(crate) fn change(&mut self) -> Change {
         let dirty = std::mem::take(&mut self.dirty);
         let members = dirty.into_iter().map(|id| {
             let record = self.members.get(&id).map(MemberRecord::of);
@@ -390,7 +261,7 @@ impl State {
     }
 
     /// Whether the caller is a member, under its own name, in this generation.
-    pub(super) fn check(&self, caller: &Caller) -> ErrorCode {
+    pub(crate) fn check(&self, caller: &Caller) -> ErrorCode {
         match self.check_member(&caller.member, caller.instance.as_deref()) {
             ErrorCode::NONE if caller.generation != self.generation => ErrorCode::ILLEGAL_GENERATION,
             code => code,
@@ -398,7 +269,7 @@ impl State {
     }
 
     /// Whether the caller is a member, and a static name is still its own.
-    pub(super) fn check_member(&self, member: &MemberId, instance: Option<&str>) -> ErrorCode {
+    pub(crate) fn check_member(&self, member: &MemberId, instance: Option<&str>) -> ErrorCode {
         if let Some(instance) = instance {
             return match self.statics.get(instance) {
                 Some(bearer) if bearer == member => ErrorCode::NONE,
@@ -409,7 +280,7 @@ impl State {
         if self.members.contains_key(member) { ErrorCode::NONE } else { ErrorCode::UNKNOWN_MEMBER_ID }
     }
 
-    pub(super) fn touch(&mut self, now: Instant, member: &MemberId) {
+    pub(crate) fn touch(&mut self, now: Instant, member: &MemberId) {
         if let Some(member) = self.members.get_mut(member) {
             member.touch(now);
         }
@@ -468,10 +339,10 @@ impl State {
     }
 
     /// Takes a member out and answers what it waits for.
-    pub(super) fn remove(&mut self, id: &MemberId, actions: &mut Vec<Action>) -> bool {
+    pub(crate) fn remove(&mut self, id: &MemberId, actions: &mut Vec<Action>) -> bool {
         let Some(member) = self.members.remove(id) else { return false };
         self.dirty.insert(id.clone());
-        if let Some(instance) = &member.introduction.instance {
+        if let Some(instance) = &member.info.instance {
             self.statics.remove(instance);
         }
         if let Some(waiting) = member.joining {

@@ -1,7 +1,7 @@
 //! Commits on their way to the registry, coalesced: the latest offset of each partition, whoever committed it, in
 //! bounded rounds. A commit is answered once, when all of its offsets, or later ones in their place, are durable, or
-//! one of them failed. Each offset keeps the shelf that it was let in with: what was let in before a group was claimed
-//! anew must not pass for something newer. Pure; called by `committer`, which says what a shelf is.
+//! one of them failed. Each offset keeps the committed that it was let in with: what was let in before a group was claimed
+//! anew must not pass for something newer. Pure; called by `committer`, which says what a committed is.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -32,8 +32,8 @@ pub struct Part<S> {
     pub place: Place,
     /// The offset; `None` to delete it.
     pub value: Option<OffsetRecord>,
-    /// The shelf that it was let in with.
-    pub shelf: S,
+    /// The committed that it was let in with.
+    pub committed: S,
     /// The commits that it answers.
     pub tickets: Vec<Ticket>,
 }
@@ -41,7 +41,7 @@ pub struct Part<S> {
 #[derive(Debug)]
 struct Waiting<S> {
     value: Option<OffsetRecord>,
-    shelf: S,
+    committed: S,
     tickets: Vec<Ticket>,
 }
 
@@ -69,7 +69,7 @@ impl<S: Clone> Commits<S> {
     pub fn submit(
         &mut self,
         ticket: Ticket,
-        (group, shelf): (&GroupId, &S),
+        (group, committed): (&GroupId, &S),
         changes: impl ExactSizeIterator<Item = (Place, Option<OffsetRecord>)>,
     ) -> Result<(), ErrorCode> {
         assert!(changes.len() > 0, "a commit of nothing is answered by whoever takes it");
@@ -81,12 +81,13 @@ impl<S: Clone> Commits<S> {
             let key = (group.clone(), place);
             match self.waiting.get_mut(&key) {
                 Some(waiting) => {
-                    (waiting.value, waiting.shelf) = (value, shelf.clone());
+                    (waiting.value, waiting.committed) = (value, committed.clone());
                     waiting.tickets.push(ticket);
                 }
                 None => {
                     self.order.push_back(key.clone());
-                    self.waiting.insert(key, Waiting { value, shelf: shelf.clone(), tickets: vec![ticket] });
+                    self.waiting
+                        .insert(key, Waiting { value, committed: committed.clone(), tickets: vec![ticket] });
                 }
             }
         }
@@ -103,9 +104,9 @@ impl<S: Clone> Commits<S> {
                 break;
             }
             let key = self.order.pop_front().expect("looked at above");
-            let Waiting { value, shelf, tickets } = self.waiting.remove(&key).expect("looked at above");
+            let Waiting { value, committed, tickets } = self.waiting.remove(&key).expect("looked at above");
             let (group, place) = key;
-            round.push(Part { group, place, value, shelf, tickets });
+            round.push(Part { group, place, value, committed, tickets });
         }
         round
     }
@@ -167,7 +168,7 @@ mod tests {
             let changes = [(place(partition), at(10))].into_iter();
             commits.submit(Ticket(ticket), (&group, &claim), changes).expect("room");
         }
-        let claims: Vec<&str> = commits.take_round().into_iter().map(|part| part.shelf).collect();
+        let claims: Vec<&str> = commits.take_round().into_iter().map(|part| part.committed).collect();
         assert_eq!(claims, ["old", "new", "new"]);
     }
 

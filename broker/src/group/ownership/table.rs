@@ -18,19 +18,18 @@ use loggos_protocol::registry::record::Record;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 
-use super::assignor::Topics;
-use super::committer::Committer;
 use super::liveness::{LeaseInForce, Liveness};
-use super::machine::{Machine, Setting};
-use super::member::Waiting;
-use super::record::{Change, HeadRecord, Kind, MemberRecord};
 use super::runner::runner;
-use super::seen;
-use super::setting::setting_of;
-use super::shelf::{Offsets, Shelf};
-use super::state::{Action, Event, Reply};
 use crate::clock;
 use crate::config::BrokerConfigs;
+use crate::group::assignor::Topics;
+use crate::group::event::{Action, Event, Reply, Waiting};
+use crate::group::machine::Machine;
+use crate::group::member_run;
+use crate::group::offsets::committed::{Committed, Offsets};
+use crate::group::offsets::committer::Committer;
+use crate::group::record::{Change, HeadRecord, Kind, MemberRecord};
+use crate::group::setting::{Setting, setting_of};
 use crate::metadata::Metadata;
 
 /// No request waits longer for its group than this: the longest rebalance that a client may ask for.
@@ -40,22 +39,22 @@ const PATIENCE: Duration = Duration::from_secs(30 * 60);
 pub type ConfigsInForce = Box<dyn Fn() -> Arc<BrokerConfigs> + Send + Sync>;
 
 /// One group in this broker's care.
-pub(super) struct Group {
-    pub(super) machine: Machine,
-    pub(super) answers: HashMap<Waiting, oneshot::Sender<Reply>>,
-    pub(super) nodes: GroupNodes,
-    pub(super) shelf: Arc<Shelf>,
+pub(crate) struct Group {
+    pub(crate) machine: Machine,
+    pub(crate) answers: HashMap<Waiting, oneshot::Sender<Reply>>,
+    pub(crate) nodes: GroupNodes,
+    pub(crate) committed: Arc<Committed>,
     /// Since when nobody is in it.
-    pub(super) head: HeadRecord,
+    pub(crate) head: HeadRecord,
     /// When the log says next whom it waits for, while it does.
-    pub(super) report_at: Option<Instant>,
+    pub(crate) report_at: Option<Instant>,
     /// The session in which it was claimed.
     session: u64,
 }
 
 impl Group {
     /// Whether there is anything to know of it.
-    pub(super) fn is_void(&self) -> bool {
+    pub(crate) fn is_void(&self) -> bool {
         !self.nodes.exist() && self.answers.is_empty() && self.machine.is_untouched()
     }
 }
@@ -64,16 +63,16 @@ impl Drop for Group {
     /// What was let in and isn't written by now is refused: whoever claims the group next, this broker too, goes on from
     /// what stands in the registry.
     fn drop(&mut self) {
-        self.shelf.doubt();
+        self.committed.doubt();
     }
 }
 
 /// A place for a group: empty until it is claimed, and again when it isn't ours any more. There is one for a group as
 /// long as anybody holds it, so that a group is never claimed twice at a time by one broker.
-pub(super) type Cell = Arc<tokio::sync::Mutex<Option<Group>>>;
+pub(crate) type Cell = Arc<tokio::sync::Mutex<Option<Group>>>;
 
 /// A group that a request works with.
-pub(super) struct Entered {
+pub(crate) struct Entered {
     guard: OwnedMutexGuard<Option<Group>>,
 }
 
@@ -93,7 +92,7 @@ impl std::ops::DerefMut for Entered {
 
 impl Entered {
     /// Lets the group go: what stands in the registry may be something else.
-    pub(super) fn forget(mut self) {
+    pub(crate) fn forget(mut self) {
         *self.guard = None;
     }
 }
@@ -109,23 +108,23 @@ pub struct Described {
 /// The groups.
 pub struct Groups {
     me: BrokerId,
-    pub(super) registry: Registry,
-    pub(super) metadata: Metadata,
-    pub(super) configs: ConfigsInForce,
-    pub(super) cells: Mutex<HashMap<GroupId, Cell>>,
+    pub(crate) registry: Registry,
+    pub(crate) metadata: Metadata,
+    pub(crate) configs: ConfigsInForce,
+    pub(crate) cells: Mutex<HashMap<GroupId, Cell>>,
     /// Topics as machines know them, and the view that they are of.
     topics: Mutex<(u64, Arc<Topics>)>,
-    pub(super) committer: Arc<Committer>,
-    pub(super) liveness: Liveness,
+    pub(crate) committer: Arc<Committer>,
+    pub(crate) liveness: Liveness,
     sessions: watch::Receiver<u64>,
     /// When groups are to be looked at sooner than at the next turn.
-    pub(super) look_at: watch::Sender<Instant>,
+    pub(crate) look_at: watch::Sender<Instant>,
     /// Offsets in the registry for this broker's groups.
-    pub(super) held: Arc<AtomicUsize>,
+    pub(crate) held: Arc<AtomicUsize>,
     next: AtomicU64,
 }
 
-pub(super) fn code_of(error: &RegistryError) -> ErrorCode {
+pub(crate) fn code_of(error: &RegistryError) -> ErrorCode {
     tracing::warn!(%error, "a group's state can't be reached");
     ErrorCode::COORDINATOR_NOT_AVAILABLE
 }
@@ -156,12 +155,12 @@ impl Groups {
     }
 
     /// Whether this broker runs the group.
-    pub(super) fn runs(&self, id: &GroupId) -> bool {
+    pub(crate) fn runs(&self, id: &GroupId) -> bool {
         runner(self.metadata.view().brokers.keys().copied(), id.as_str()) == Some(self.me)
     }
 
     /// What machines are to know of configs and topics.
-    pub(super) fn setting(&self) -> Setting {
+    pub(crate) fn setting(&self) -> Setting {
         let view = self.metadata.view();
         let topics = {
             let mut known = self.topics.lock();
@@ -187,7 +186,7 @@ impl Groups {
     }
 
     /// The group, if this broker runs it and is sure that it does.
-    pub(super) async fn enter(&self, id: &GroupId) -> Result<Entered, ErrorCode> {
+    pub(crate) async fn enter(&self, id: &GroupId) -> Result<Entered, ErrorCode> {
         self.liveness.ensure().await?;
         if !self.runs(id) {
             return Err(ErrorCode::NOT_COORDINATOR);
@@ -195,7 +194,7 @@ impl Groups {
         let cell = Arc::clone(self.cells.lock().entry(id.clone()).or_default());
         let mut guard = cell.lock_owned().await;
         let session = self.session();
-        if guard.as_ref().is_some_and(|group| group.shelf.is_unsure() || group.session != session) {
+        if guard.as_ref().is_some_and(|group| group.committed.is_unsure() || group.session != session) {
             *guard = None;
         }
         if guard.is_none() {
@@ -231,7 +230,7 @@ impl Groups {
                 return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
             }
         };
-        let shelf = Arc::new(Shelf::new(nodes.fence(), offsets, topics, Arc::clone(&self.held)));
+        let committed = Arc::new(Committed::new(nodes.fence(), offsets, topics, Arc::clone(&self.held)));
         let malformed = |error| {
             tracing::error!(group = %id, %error, "a group can't be read; delete its node to begin anew");
             ErrorCode::UNKNOWN_SERVER_ERROR
@@ -247,7 +246,7 @@ impl Groups {
             (Machine::restore(&setting, head.clone(), members, Instant::now()), head)
         };
         tracing::debug!(group = %id, generation = %head.generation, "group claimed");
-        Ok(Group { machine, answers: HashMap::new(), nodes, shelf, head, report_at: None, session })
+        Ok(Group { machine, answers: HashMap::new(), nodes, committed, head, report_at: None, session })
     }
 
     /// Takes an event that is answered, now or when the group is ready.
@@ -283,7 +282,7 @@ impl Groups {
 
     /// Moves a group and does what its machine says, in order. Where the registry can't keep a change, all that wait
     /// are turned away, and the group is read anew: nobody holds what the next broker wouldn't know.
-    pub(super) async fn perform(&self, id: &GroupId, mut group: Entered, event: Event) {
+    pub(crate) async fn perform(&self, id: &GroupId, mut group: Entered, event: Event) {
         let mut actions = Vec::new();
         let setting = self.setting();
         group.machine.step(Instant::now(), &setting, event, &mut actions);
@@ -295,7 +294,7 @@ impl Groups {
                 Action::Persist(change) => {
                     if let Err(error) = self.keep(&mut group, change).await {
                         tracing::warn!(group = %id, %error, "a group could not be kept; it is read anew");
-                        group.shelf.doubt();
+                        group.committed.doubt();
                         group.forget();
                         return;
                     }
@@ -311,7 +310,7 @@ impl Groups {
     }
 
     /// Writes a change: the group's head, its members, and who holds what.
-    pub(super) async fn keep(&self, group: &mut Group, mut change: Change) -> Result<(), RegistryError> {
+    pub(crate) async fn keep(&self, group: &mut Group, mut change: Change) -> Result<(), RegistryError> {
         let is_empty = group.machine.is_empty();
         change.head.empty_since = is_empty.then(|| group.head.empty_since.unwrap_or_else(clock::now));
         let owners = if change.head.rebalancing { BTreeMap::new() } else { new_owners(group, &change) };
@@ -335,7 +334,7 @@ impl Groups {
                 let seen = self.registry.see_group(id).await.map_err(|error| code_of(&error))?;
                 return Ok(Described {
                     exists: true,
-                    machine: seen::shown(&self.setting(), &seen, Instant::now()),
+                    machine: member_run::shown(&self.setting(), &seen, Instant::now()),
                 });
             }
             Err(code) => return Err(code),

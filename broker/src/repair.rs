@@ -61,7 +61,7 @@ async fn scrub_one(table: &Table, partition: Arc<Partition>) {
 }
 
 /// Mends what is damaged, as far as others have it, and tries again to make the logs whose folders could not be made.
-pub async fn mend(admin: Admin, table: Arc<Table>) {
+pub async fn run(admin: Admin, table: Arc<Table>) {
     let (mut tried, mut report_at) = (Instant::now(), Instant::now());
     loop {
         tokio::time::sleep(LOOK).await;
@@ -73,7 +73,7 @@ pub async fn mend(admin: Admin, table: Arc<Table>) {
         let reports = Instant::now() >= report_at;
         for partition in table.all() {
             if let Some(offset) = partition.damage() {
-                mend_one(&admin, &table, &partition, offset, reports).await;
+                repair_one(&admin, &table, &partition, offset, reports).await;
                 if reports {
                     report_at = Instant::now() + REPORT_EVERY;
                 }
@@ -82,7 +82,7 @@ pub async fn mend(admin: Admin, table: Arc<Table>) {
     }
 }
 
-async fn mend_one(
+async fn repair_one(
     admin: &Admin,
     table: &Table,
     partition: &Arc<Partition>,

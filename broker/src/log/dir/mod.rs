@@ -9,9 +9,8 @@
 //! ```
 //! Called by `partition::table`.
 
-pub(super) mod folders;
-mod refilling;
-mod settling;
+mod checkpointing;
+mod rewrite;
 mod strays;
 
 use std::collections::BTreeMap;
@@ -22,7 +21,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicId, TopicName};
+use loggos_protocol::ids::{PartitionId, Timestamp, TopicId, TopicName};
 use loggos_storage::disk::Disk;
 use loggos_storage::journal::{Journal, JournalOptions, Lsn, Replayed, Space};
 use parking_lot::{Condvar, Mutex, RwLock};
@@ -30,6 +29,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use super::checkpoint::{self, Checkpoint};
 use super::commit::{Commit, JournalMode};
 use super::entry::{self, Change, Replica};
+use super::folders;
 use super::lookup::is_damage;
 use super::open_files::OpenFiles;
 use super::recovery::{Found, Recovered, Recovery};
@@ -413,14 +413,11 @@ impl Drop for LogDir {
     }
 }
 
-/// An offset as a start for a log that has none.
-pub(super) const EMPTY: Offset = Offset::ZERO;
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
-    use loggos_protocol::ids::LeaderEpoch;
+    use loggos_protocol::ids::{LeaderEpoch, Offset};
     use loggos_storage::disk::FsDisk;
     use loggos_storage::disk_sim::{Faults, SimDisk};
 

@@ -11,12 +11,14 @@ use loggos_protocol::ids::{Generation, GroupId, MemberId, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
 
+use super::committed::{Committed, Offsets};
 use super::presence::Presence;
-use super::seen;
-use super::shelf::{Offsets, Shelf};
-use super::state::{Caller, Phase};
-use super::table::{Entered, Groups, code_of};
 use crate::clock;
+use crate::group::classic::state::Phase;
+use crate::group::event::Caller;
+use crate::group::member_run;
+use crate::group::ownership::table::{Entered, Groups, code_of};
+use crate::group::record::Change;
 use crate::metadata::View;
 
 /// A commit that says nothing new is written only when the one that stands is older than this.
@@ -44,7 +46,7 @@ impl Groups {
     ) -> Result<BTreeSet<Place>, ErrorCode> {
         let mut stale = BTreeSet::new();
         let (mut group, mut fresh) = self.check_commit(id, caller, offsets, &mut stale).await?;
-        if group.shelf.would_go_back(&fresh) {
+        if group.committed.would_go_back(&fresh) {
             drop(group);
             if !presence.is_lasting().await {
                 tracing::info!(group = %id, member = %caller.member, "a commit came too late, and is left out");
@@ -55,10 +57,10 @@ impl Groups {
         if fresh.is_empty() {
             return Ok(stale);
         }
-        self.has_room(&group.shelf, &fresh)?;
+        self.has_room(&group.committed, &fresh)?;
         self.make_sure_it_exists(&mut group).await?;
         let changes = fresh.into_iter().map(|(place, record)| (place, Some(record)));
-        let answer = self.committer.submit(id, &group.shelf, changes.collect())?;
+        let answer = self.committer.submit(id, &group.committed, changes.collect())?;
         // What was let in is written, whatever becomes of the group meanwhile: the group is free for others.
         drop(group);
         answer.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)??;
@@ -84,7 +86,7 @@ impl Groups {
             }
             code => code.ok()?,
         }
-        let fresh = fresh(&group.shelf, offsets);
+        let fresh = fresh(&group.committed, offsets);
         Ok((group, fresh))
     }
 
@@ -93,17 +95,17 @@ impl Groups {
         if group.nodes.exist() {
             return Ok(());
         }
-        let change = super::record::Change { head: group.machine.head(), members: Default::default() };
+        let change = Change { head: group.machine.head(), members: Default::default() };
         if let Err(error) = self.keep(group, change).await {
-            group.shelf.doubt();
+            group.committed.doubt();
             return Err(code_of(&error));
         }
         Ok(())
     }
 
     /// The registry is in every server's memory: what it holds is bounded, each broker having its share.
-    fn has_room(&self, shelf: &Shelf, fresh: &Offsets) -> Result<(), ErrorCode> {
-        let added = fresh.keys().filter(|place| shelf.get(place).is_none()).count();
+    fn has_room(&self, committed: &Committed, fresh: &Offsets) -> Result<(), ErrorCode> {
+        let added = fresh.keys().filter(|place| committed.get(place).is_none()).count();
         if added == 0 {
             return Ok(());
         }
@@ -121,7 +123,7 @@ impl Groups {
     /// What a group has committed, of topics that there are. A caller with a member id must be current (KIP-848).
     ///
     /// # Errors
-    /// As [`Groups::ask`](super::table::Groups::ask).
+    /// As [`Groups::ask`].
     pub async fn committed(
         &self,
         id: &GroupId,
@@ -133,7 +135,7 @@ impl Groups {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) if caller.is_none() => {
                 // Its members run it: anybody may see where they are.
                 let seen = self.registry.see_group(id).await.map_err(|error| code_of(&error))?;
-                let offsets = seen::offsets(&seen).into_iter();
+                let offsets = member_run::offsets(&seen).into_iter();
                 return Ok(offsets.filter(|(place, record)| is_current(&view, place, record)).collect());
             }
             Err(code) => return Err(code),
@@ -141,32 +143,32 @@ impl Groups {
         if let Some((member, epoch)) = caller {
             group.machine.may_fetch(&member, epoch).ok()?;
         }
-        let shelf = Arc::clone(&group.shelf);
+        let committed = Arc::clone(&group.committed);
         drop(group);
         // Whoever takes a partition over goes on where its last holder said, though that was only just said.
-        let settled = tokio::time::timeout(SETTLE_PATIENCE, shelf.settled());
+        let settled = tokio::time::timeout(SETTLE_PATIENCE, committed.settled());
         settled.await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
-        let offsets = shelf.offsets();
-        self.be_sure(id, &shelf).await?;
+        let offsets = committed.offsets();
+        self.be_sure(id, &committed).await?;
         Ok(offsets.into_iter().filter(|(place, record)| is_current(&view, place, record)).collect())
     }
 
     /// Makes sure that nobody has claimed the group after us: who did may have let more be committed since, whatever
     /// our view says of who runs it. An answer that writes nothing is fenced by nothing else.
-    async fn be_sure(&self, id: &GroupId, shelf: &Arc<Shelf>) -> Result<(), ErrorCode> {
-        let before = shelf.fence.version();
+    async fn be_sure(&self, id: &GroupId, committed: &Arc<Committed>) -> Result<(), ErrorCode> {
+        let before = committed.fence.version();
         let stands = self.registry.group_version(id).await.map_err(|error| code_of(&error))?;
         // In between our own rebalances may have moved it.
-        if !shelf.is_unsure() && stands >= before && stands <= shelf.fence.version() {
+        if !committed.is_unsure() && stands >= before && stands <= committed.fence.version() {
             return Ok(());
         }
         // Or one of them is under way, written and not yet answered: it has ended when the group is free.
         let group = self.enter(id).await?;
-        let is_same = Arc::ptr_eq(&group.shelf, shelf);
-        if is_same && stands >= before && stands <= shelf.fence.version() {
+        let is_same = Arc::ptr_eq(&group.committed, committed);
+        if is_same && stands >= before && stands <= committed.fence.version() {
             return Ok(());
         }
-        shelf.doubt();
+        committed.doubt();
         Err(ErrorCode::NOT_COORDINATOR)
     }
 
@@ -194,7 +196,7 @@ impl Groups {
             .collect();
         let doomed = places.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
         let doomed: BTreeSet<Place> = doomed.map(|(place, _)| place.clone()).collect();
-        self.forget(id, &group.shelf, doomed).await?;
+        self.forget(id, &group.committed, doomed).await?;
         Ok(outcomes)
     }
 
@@ -207,7 +209,7 @@ impl Groups {
     }
 
     /// The same, if what it has committed in the end, when nothing more is on its way, is as `wanted` says.
-    pub(super) async fn remove(&self, id: &GroupId, wanted: fn(&Shelf) -> bool) -> Result<(), ErrorCode> {
+    pub(crate) async fn remove(&self, id: &GroupId, wanted: fn(&Committed) -> bool) -> Result<(), ErrorCode> {
         let mut group = self.enter(id).await?;
         if !group.nodes.exist() {
             return Err(ErrorCode::GROUP_ID_NOT_FOUND);
@@ -215,36 +217,36 @@ impl Groups {
         if !group.machine.is_empty() {
             return Err(ErrorCode::NON_EMPTY_GROUP);
         }
-        let shelf = Arc::clone(&group.shelf);
-        let settled = tokio::time::timeout(SETTLE_PATIENCE, shelf.settled());
+        let committed = Arc::clone(&group.committed);
+        let settled = tokio::time::timeout(SETTLE_PATIENCE, committed.settled());
         settled.await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
-        if !wanted(&shelf) {
+        if !wanted(&committed) {
             return Err(ErrorCode::NON_EMPTY_GROUP);
         }
         let deleted = self.registry.delete_group(&mut group.nodes).await;
-        shelf.doubt();
+        committed.doubt();
         group.forget();
         deleted.map_err(|error| code_of(&error))
     }
 
     /// Removes offsets, and waits until they are gone.
-    pub(super) async fn forget(
+    pub(crate) async fn forget(
         &self,
         id: &GroupId,
-        shelf: &Arc<Shelf>,
+        committed: &Arc<Committed>,
         doomed: BTreeSet<Place>,
     ) -> Result<(), ErrorCode> {
         if doomed.is_empty() {
             return Ok(());
         }
         let changes = doomed.into_iter().map(|place| (place, None)).collect();
-        let answer = self.committer.submit(id, shelf, changes)?;
+        let answer = self.committer.submit(id, committed, changes)?;
         answer.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
     }
 
     /// Offsets that nobody has needed for `offsets.retention.minutes`: those of an empty group, and in a stable one those of
     /// topics that no member subscribes to.
-    pub(super) fn expired(&self, group: &Entered, now: Timestamp) -> BTreeSet<Place> {
+    pub(crate) fn expired(&self, group: &Entered, now: Timestamp) -> BTreeSet<Place> {
         let minutes = (self.configs)().number("offsets.retention.minutes");
         let oldest = now.raw().saturating_sub(minutes.saturating_mul(60_000));
         let is_due = if group.machine.is_empty() {
@@ -253,7 +255,7 @@ impl Groups {
             group.machine.phase() == Phase::Stable.name()
         };
         let Some(read) = group.machine.topics_read().filter(|_| is_due) else { return BTreeSet::new() };
-        let offsets = group.shelf.offsets().into_iter();
+        let offsets = group.committed.offsets().into_iter();
         let old =
             offsets.filter(|((topic, _), record)| !read.contains(topic) && record.timestamp.raw() <= oldest);
         old.map(|(place, _)| place).collect()
@@ -266,24 +268,24 @@ impl Groups {
 }
 
 /// What is not said already.
-fn fresh(shelf: &Shelf, offsets: Offsets) -> Offsets {
+fn fresh(committed: &Committed, offsets: Offsets) -> Offsets {
     let is_fresh = |place: &Place, record: &OffsetRecord| {
-        shelf.get(place).is_none_or(|kept| {
+        committed.get(place).is_none_or(|kept| {
             !kept.says_the_same(record) || record.timestamp.raw() - kept.timestamp.raw() > REFRESH_AFTER_MS
         })
     };
     // While something is on its way, the last word may not be the one that stands.
-    let quiet = shelf.is_quiet();
+    let quiet = committed.is_quiet();
     offsets.into_iter().filter(|(place, record)| !quiet || is_fresh(place, record)).collect()
 }
 
 /// Whether the topic is there, and the one that was meant.
-pub(super) fn is_current(view: &View, place: &Place, record: &OffsetRecord) -> bool {
+pub(crate) fn is_current(view: &View, place: &Place, record: &OffsetRecord) -> bool {
     view.topics.get(&place.0).is_some_and(|topic| record.is_of(topic.id))
 }
 
 /// Topics that offsets stand for and that the view doesn't have so.
-pub(super) fn strange(view: &View, offsets: &Offsets) -> BTreeSet<TopicName> {
+pub(crate) fn strange(view: &View, offsets: &Offsets) -> BTreeSet<TopicName> {
     let strange = offsets.iter().filter(|(place, record)| !is_current(view, place, record));
     strange.map(|(place, _)| place.0.clone()).collect()
 }

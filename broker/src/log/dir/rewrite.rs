@@ -2,7 +2,7 @@
 //! written to the disk; then the system tells the error once and takes the pages for written. The journal has kept what
 //! was acknowledged, and isn't released before a checkpoint has synced it.
 //!
-//! Called by `settling`.
+//! Called by `checkpointing`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

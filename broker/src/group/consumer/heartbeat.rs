@@ -1,77 +1,29 @@
 //! What a member's heartbeat (KIP-848) does to its group: who it is, what it says, what it is told; joining, coming back
-//! under a static name, leaving. The other half of the machine in `consumer_state`; source: KIP-848, and what Kafka's own
+//! under a static name, leaving. The other half of the machine in `state`; source: KIP-848, and what Kafka's own
 //! coordinator answers in each state.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use loggos_protocol::ids::{MemberId, Timestamp, TopicName};
+use loggos_protocol::ids::MemberId;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
-use super::assignor::{Assignor, Held, Spot};
-use super::consumer_member::{AWAY, ConsumerMember, JOINING, LEAVING, Profile, Progress};
-use super::consumer_state::{ConsumerState, matching};
-use super::member::Waiting;
-use super::state::{Action, Reply};
-
-/// A ConsumerGroupHeartbeat request.
-#[derive(Clone, Debug)]
-pub struct Beat {
-    /// The member's id.
-    pub member: MemberId,
-    /// The epoch that it believes in, or that it joins or leaves with.
-    pub epoch: i32,
-    /// Its static name.
-    pub instance: Option<String>,
-    /// Its rack, where it says so.
-    pub rack: Option<String>,
-    /// How long it may take to give partitions up, where it says so.
-    pub rebalance_timeout: Option<Duration>,
-    /// Topics by name, where it says so.
-    pub names: Option<BTreeSet<TopicName>>,
-    /// Topics by pattern, where it says so; empty to take the pattern back.
-    pub regex: Option<String>,
-    /// The assignor that it would like, where it says so.
-    pub assignor: Option<String>,
-    /// What it has, where it says so.
-    pub owned: Option<Held>,
-    /// What the client calls itself.
-    pub client_id: String,
-    /// The address that it comes from.
-    pub client_host: String,
-    /// When it comes.
-    pub at: Timestamp,
-}
-
-impl Beat {
-    /// Whether it says everything that there is to say, and wants to be told everything.
-    fn is_full(&self) -> bool {
-        self.epoch == JOINING
-            || (self.rebalance_timeout.is_some()
-                && self.owned.is_some()
-                && (self.names.is_some() || self.regex.is_some()))
-    }
-}
-
-/// The answer to a heartbeat.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Beaten {
-    /// Who it is for.
-    pub member: MemberId,
-    /// The epoch that it is in now.
-    pub epoch: i32,
-    /// How long until it should come again.
-    pub interval: Duration,
-    /// What it is to have, if that changed or was asked for.
-    pub assignment: Option<Held>,
-}
-
-/// A refusal with a sentence.
-pub type Refusal = (ErrorCode, String);
+use super::member::{ConsumerMember, Profile, Progress};
+use super::state::{ConsumerState, matching};
+use crate::group::assignor::{Assignor, Held, TopicIdPartition};
+use crate::group::event::{
+    AWAY, Action, ConsumerHeartbeat, HeartbeatReply, JOINING, LEAVING, Refusal, Reply, Waiting, unknown,
+};
 
 impl ConsumerState {
     /// Takes a heartbeat, and answers it, now or with other newcomers.
-    pub(super) fn beat(&mut self, now: Instant, beat: Beat, waiting: Waiting, replies: &mut Vec<Action>) {
+    pub(crate) fn beat(
+        &mut self,
+        now: Instant,
+        beat: ConsumerHeartbeat,
+        waiting: Waiting,
+        replies: &mut Vec<Action>,
+    ) {
         let outcome = if beat.epoch == LEAVING || beat.epoch == AWAY {
             self.leave(now, &beat)
         } else {
@@ -81,11 +33,39 @@ impl ConsumerState {
                 Err(refusal) => Err(refusal),
             }
         };
-        replies.push(Action::Reply(waiting, Reply::Beaten(outcome)));
+        replies.push(Action::Reply(waiting, Reply::ConsumerHeartbeat(outcome)));
+    }
+
+    /// Has a newcomer wait for others.
+    fn gather(&mut self, now: Instant, id: MemberId, waiting: Waiting, replies: &mut Vec<Action>) {
+        // Nothing is to be known of it before it is told anything.
+        self.dirty.remove(&id);
+        if let Some(earlier) = self.newcomers.add(now, id, waiting) {
+            let refusal = (ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, "The member has asked again.".to_owned());
+            replies.push(Action::Reply(earlier, Reply::ConsumerHeartbeat(Err(refusal))));
+        }
+    }
+
+    /// Answers the newcomers when their time has come.
+    pub(crate) fn welcome(&mut self, now: Instant, replies: &mut Vec<Action>) {
+        let Some(newcomers) = self.newcomers.take_due(now) else { return };
+        let there = newcomers.keys().filter(|id| self.members.contains_key(*id));
+        self.dirty.extend(there.cloned());
+        self.advance();
+        for (id, waiting) in newcomers {
+            let is_there = self.members.contains_key(&id);
+            let outcome = if is_there {
+                Ok(self.answer(now, &id, Some(&Held::new()), true))
+            } else {
+                // It has left meanwhile.
+                Err(unknown(&id))
+            };
+            replies.push(Action::Reply(waiting, Reply::ConsumerHeartbeat(outcome)));
+        }
     }
 
     /// Notes what a member says: who it is, and whether it is a newcomer that is to be given something.
-    fn hear(&mut self, now: Instant, beat: &Beat) -> Result<(MemberId, bool), Refusal> {
+    fn hear(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<(MemberId, bool), Refusal> {
         let assignor = match &beat.assignor {
             Some(name) => Some(Assignor::named(name).ok_or_else(|| {
                 (ErrorCode::UNSUPPORTED_ASSIGNOR, format!("There is no assignor '{name}': uniform, range."))
@@ -97,7 +77,7 @@ impl ConsumerState {
         }
         let was_there = self.members.contains_key(&beat.member);
         let id = self.identify(now, beat)?;
-        let reads_else = self.tell(now, &id, beat, assignor);
+        let reads_else = self.update_profile(&id, beat, assignor);
         // A static member that comes back with what it had goes on at once.
         let holds_nothing = self.members.get(&id).is_some_and(|member| member.assigned.is_empty());
         let is_new = self.newcomers.contains(&id) || (!was_there && reads_else && holds_nothing);
@@ -108,19 +88,19 @@ impl ConsumerState {
     }
 
     /// Moves a member on, and says what it is to know; everything if it `wants_all`.
-    pub(super) fn answer(
+    pub(crate) fn answer(
         &mut self,
         now: Instant,
         id: &MemberId,
         owned: Option<&Held>,
         wants_all: bool,
-    ) -> Beaten {
+    ) -> HeartbeatReply {
         let before = self.members.get(id).map(|member| member.assigned.clone()).unwrap_or_default();
         self.reconcile(now, id, owned);
         let member = self.members.get_mut(id).expect("who is answered is a member");
         member.touch(now);
         let told = wants_all || member.assigned != before;
-        Beaten {
+        HeartbeatReply {
             member: id.clone(),
             epoch: member.epoch,
             interval: self.limits.interval,
@@ -129,7 +109,7 @@ impl ConsumerState {
     }
 
     /// The member that a heartbeat is of, made if it joins; an impostor is refused.
-    fn identify(&mut self, now: Instant, beat: &Beat) -> Result<MemberId, Refusal> {
+    fn identify(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<MemberId, Refusal> {
         let joins = beat.epoch == JOINING;
         if let Some(instance) = &beat.instance {
             match self.statics.get(instance).cloned() {
@@ -166,7 +146,7 @@ impl ConsumerState {
         if joins {
             // Whoever comes anew under its old id has let everything go.
             if member.epoch != JOINING && member.epoch != AWAY {
-                let held: Vec<Spot> = member.holds().copied().collect();
+                let held: Vec<TopicIdPartition> = member.holds().copied().collect();
                 (member.assigned, member.revoking) = (Held::new(), Held::new());
                 (member.epoch, member.progress) = (JOINING, Progress::Stable);
                 member.revoke_deadline = None;
@@ -187,7 +167,7 @@ impl ConsumerState {
         Err((ErrorCode::FENCED_MEMBER_EPOCH, message))
     }
 
-    fn profile(&self, beat: &Beat) -> Profile {
+    fn profile(&self, beat: &ConsumerHeartbeat) -> Profile {
         Profile {
             instance: beat.instance.clone(),
             rack: beat.rack.clone(),
@@ -204,7 +184,7 @@ impl ConsumerState {
     }
 
     /// A static member comes back under another id, with all that it had.
-    pub(super) fn replace(&mut self, now: Instant, old: &MemberId, new: &MemberId) {
+    pub(crate) fn replace(&mut self, now: Instant, old: &MemberId, new: &MemberId) {
         let Some(mut member) = self.members.get(old).cloned() else { return };
         let target = self.target.get(old).cloned().unwrap_or_default();
         self.take_out(old);
@@ -217,7 +197,12 @@ impl ConsumerState {
     }
 
     /// Notes what a member says; whether it reads something else than before.
-    fn tell(&mut self, _now: Instant, id: &MemberId, beat: &Beat, assignor: Option<Assignor>) -> bool {
+    fn update_profile(
+        &mut self,
+        id: &MemberId,
+        beat: &ConsumerHeartbeat,
+        assignor: Option<Assignor>,
+    ) -> bool {
         let Some(member) = self.members.get_mut(id) else { return false };
         let before = member.profile.clone();
         let profile = &mut member.profile;
@@ -251,7 +236,7 @@ impl ConsumerState {
         reads_else || new
     }
 
-    fn leave(&mut self, now: Instant, beat: &Beat) -> Result<Beaten, Refusal> {
+    fn leave(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<HeartbeatReply, Refusal> {
         let id = match &beat.instance {
             Some(instance) => match self.statics.get(instance) {
                 None => return Err(unknown(&beat.member)),
@@ -275,7 +260,7 @@ impl ConsumerState {
             self.take_out(&id);
             self.advance();
         }
-        Ok(Beaten { member: id, epoch: beat.epoch, interval: self.limits.interval, assignment: None })
+        Ok(HeartbeatReply { member: id, epoch: beat.epoch, interval: self.limits.interval, assignment: None })
     }
 
     /// Compiles a pattern that hasn't been met before.
@@ -287,8 +272,4 @@ impl ConsumerState {
         }
         Ok(())
     }
-}
-
-pub(super) fn unknown(member: &MemberId) -> Refusal {
-    (ErrorCode::UNKNOWN_MEMBER_ID, format!("Member {member} is not in the group."))
 }

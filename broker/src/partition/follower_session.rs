@@ -16,7 +16,6 @@ use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 
 use super::Partition;
 use super::divergence::Asked;
-use super::follower::wire_id;
 
 /// How long a leader may hold a fetch that has nothing to give. What it has come to lead meanwhile is asked for with the
 /// next one: after a loss nothing of that is acknowledged before.
@@ -76,7 +75,7 @@ struct Rest {
 }
 
 /// A follower's side of a session.
-pub(super) struct Copying {
+pub(super) struct FollowerSession {
     me: BrokerId,
     life: BrokerEpoch,
     leader: BrokerId,
@@ -91,7 +90,7 @@ pub(super) struct Copying {
     left: Vec<Key>,
 }
 
-impl Copying {
+impl FollowerSession {
     pub(super) fn new(me: BrokerId, leader: BrokerId) -> Self {
         Self {
             me,
@@ -169,7 +168,7 @@ impl Copying {
         }
         self.due = held;
         let state =
-            ReplicaState::default().with_replica_id(wire_id(self.me)).with_replica_epoch(self.life.raw());
+            ReplicaState::default().with_replica_id(self.me.raw().into()).with_replica_epoch(self.life.raw());
         let request = FetchRequest::default()
             .with_replica_state(state)
             .with_max_wait_ms(i32::try_from(wait.as_millis()).unwrap_or(i32::MAX).max(1))

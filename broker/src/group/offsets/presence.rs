@@ -20,7 +20,7 @@ impl Presence {
     }
 
     /// Whether it is there, and still is when the end of its connection would have come.
-    pub(super) async fn is_lasting(&mut self) -> bool {
+    pub(crate) async fn is_lasting(&mut self) -> bool {
         tokio::time::timeout(LAST_WORD, self.0.wait_for(|gone| *gone)).await.is_err()
     }
 }

@@ -11,13 +11,13 @@ use loggos_client::registry::Place;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, GroupId, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 
-use super::offsets::{is_current, strange};
-use super::shelf::Shelf;
-use super::state::Event;
 use super::table::{Cell, Entered, Group, Groups};
 use crate::clock;
+use crate::group::event::Event;
+use crate::group::offsets::committed::Committed;
+use crate::group::offsets::requests::{is_current, strange};
 use crate::metadata::View;
-use crate::refused::LineBudget;
+use crate::refusal_log::LineBudget;
 
 /// How often groups are looked at, at least, for members that are silent and rebalances that are over. What is due before
 /// the next turn is seen to when it is: the heartbeats of a lost member's heir often come just then, and one that comes a
@@ -147,8 +147,8 @@ impl Groups {
 
     /// Removes the offsets of topics that are no more. A view may be older than a topic: the registry is asked.
     async fn purge(&self, id: &GroupId, group: &Entered, view: &View) -> bool {
-        let offsets = group.shelf.offsets();
-        let shelf = Arc::clone(&group.shelf);
+        let offsets = group.committed.offsets();
+        let committed = Arc::clone(&group.committed);
         let mut doomed: BTreeSet<Place> = BTreeSet::new();
         for topic in strange(view, &offsets) {
             let known = view.topics.contains_key(&topic);
@@ -162,7 +162,7 @@ impl Groups {
         if !doomed.is_empty() {
             tracing::info!(group = %id, offsets = doomed.len(), "offsets of deleted topics are removed");
         }
-        self.forget(id, &shelf, doomed).await.is_ok()
+        self.forget(id, &committed, doomed).await.is_ok()
     }
 
     /// Removes what nobody has needed for long.
@@ -172,20 +172,20 @@ impl Groups {
             for (id, _) in self.all() {
                 let Ok(group) = self.enter(&id).await else { continue };
                 let doomed = self.expired(&group, clock::now());
-                let shelf = Arc::clone(&group.shelf);
-                let all = doomed.len() == shelf.len();
+                let committed = Arc::clone(&group.committed);
+                let all = doomed.len() == committed.len();
                 let is_empty = group.head.empty_since.is_some() && group.nodes.exist();
                 drop(group);
                 if !doomed.is_empty() {
                     tracing::info!(group = %id, offsets = doomed.len(), "old offsets are removed");
                     metrics::counter!("loggos_group_offsets_expired_total").increment(doomed.len() as u64);
-                    if self.forget(&id, &shelf, doomed).await.is_err() {
+                    if self.forget(&id, &committed, doomed).await.is_err() {
                         continue;
                     }
                 }
                 // Its first commit may be on its way.
-                let is_void = |shelf: &Shelf| shelf.len() == 0;
-                if is_empty && all && is_void(&shelf) && self.remove(&id, is_void).await.is_ok() {
+                let is_void = |committed: &Committed| committed.len() == 0;
+                if is_empty && all && is_void(&committed) && self.remove(&id, is_void).await.is_ok() {
                     tracing::info!(group = %id, "a group without members and offsets is removed");
                 }
             }

@@ -9,9 +9,10 @@ use loggos_protocol::kafka::consumer_protocol::{self, Partitions};
 use loggos_protocol::registry::group::{ConsumerRecord, OffsetRecord};
 use loggos_protocol::registry::record::Record;
 
-use super::machine::{Machine, Setting};
+use super::machine::Machine;
+use super::offsets::committed::Offsets;
 use super::record::{CONSUMER, HeadRecord, Kind, MemberRecord};
-use super::shelf::Offsets;
+use super::setting::Setting;
 
 /// What is shown as its strategy.
 const STRATEGY: &str = "registry";

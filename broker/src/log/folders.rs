@@ -9,14 +9,14 @@ use loggos_protocol::ids::{PartitionId, TopicId};
 use loggos_storage::disk::{Disk, OpenMode, is_unreadable};
 use serde::{Deserialize, Serialize};
 
-use crate::log::LogId;
-use crate::log::entry::Replica;
-use crate::log::segment::{INDEX_SUFFIX, LOG_SUFFIX};
+use super::LogId;
+use super::entry::Replica;
+use super::segment::{INDEX_SUFFIX, LOG_SUFFIX};
 
 /// The name of the file that says whose a folder is.
 const REPLICA_FILE: &str = "replica.json";
 /// The end of the name of a folder that is being deleted.
-pub(in crate::log) const DELETED_SUFFIX: &str = ".deleted";
+pub(super) const DELETED_SUFFIX: &str = ".deleted";
 /// The end of the name that a folder of somebody else's gets where it stood in a replica's place.
 const ASIDE_SUFFIX: &str = ".aside";
 /// The longest name that file systems take, in bytes. A topic of the longest name leaves nothing of it.
@@ -24,7 +24,7 @@ const NAME_MAX: usize = 255;
 
 /// What `replica.json` says.
 #[derive(Serialize, Deserialize)]
-pub(in crate::log) struct ReplicaFile {
+pub(super) struct ReplicaFile {
     pub topic: String,
     pub topic_id: String,
     pub partition: PartitionId,
@@ -33,7 +33,7 @@ pub(in crate::log) struct ReplicaFile {
 
 impl ReplicaFile {
     /// Reads that of a folder; `None` where there is none that can be read.
-    pub(in crate::log) fn read(disk: &dyn Disk, folder: &Path) -> io::Result<Option<Self>> {
+    pub(super) fn read(disk: &dyn Disk, folder: &Path) -> io::Result<Option<Self>> {
         let path = folder.join(REPLICA_FILE);
         match disk.exists(&path) {
             Ok(true) => {}
@@ -50,19 +50,19 @@ impl ReplicaFile {
     }
 
     /// Whose folder it is.
-    pub(in crate::log) fn replica(&self) -> Option<Replica> {
+    pub(super) fn replica(&self) -> Option<Replica> {
         let topic_id = TopicId::parse(&self.topic_id)?;
         Some(Replica { topic_id, partition: self.partition, incarnation: self.incarnation })
     }
 }
 
 /// The folder of a partition's replica.
-pub(in crate::log) fn folder(dir: &Path, topic: &str, partition: PartitionId) -> PathBuf {
+pub(super) fn folder(dir: &Path, topic: &str, partition: PartitionId) -> PathBuf {
     dir.join(format!("{topic}-{partition}"))
 }
 
 /// Makes a replica's folder, with the file that says whose it is.
-pub(in crate::log) fn make(disk: &dyn Disk, dir: &Path, id: &LogId) -> io::Result<PathBuf> {
+pub(super) fn make(disk: &dyn Disk, dir: &Path, id: &LogId) -> io::Result<PathBuf> {
     let path = folder(dir, id.topic.as_str(), id.partition);
     if disk.exists(&path)? {
         // Two topics were asked for at once whose names this file system takes for one.
@@ -84,7 +84,7 @@ pub(in crate::log) fn make(disk: &dyn Disk, dir: &Path, id: &LogId) -> io::Resul
 /// Moves a folder aside and removes it: a crash between the two leaves a name that says so. What can't be removed yet is
 /// given back, to be tried again: the folder's own name is free all the same. (On NFS files that are still read keep
 /// their folder from going.)
-pub(in crate::log) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<Option<PathBuf>> {
+pub(super) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<Option<PathBuf>> {
     if !disk.exists(path)? {
         return Ok(None);
     }
@@ -98,7 +98,7 @@ pub(in crate::log) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<Option<
 ///
 /// # Errors
 /// `AlreadyExists` where a replica that is `in_use` lies there: on file systems that take `Orders` for `orders`.
-pub(in crate::log) fn clear(
+pub(super) fn clear(
     disk: &dyn Disk,
     path: &Path,
     in_use: impl Fn(&Replica) -> bool,

@@ -1,0 +1,11 @@
+//! The classic protocol, in which one member assigns. Pure.
+//!
+//! | file | job |
+//! |---|---|
+//! | `state` | the group: heartbeats, leaving, time-outs |
+//! | `rebalance` | JoinGroup and SyncGroup |
+//! | `member` | one member |
+
+pub mod member;
+mod rebalance;
+pub mod state;

@@ -1,0 +1,15 @@
+//! Committed offsets.
+//!
+//! | file | job |
+//! |---|---|
+//! | `committed` | the offsets of one group |
+//! | `requests` | commit, fetch, deletion, expiry |
+//! | `round` | commits of many groups, gathered for one write |
+//! | `committer` | the task that writes a round at a time |
+//! | `presence` | whether a client still waits for its answer |
+
+pub(super) mod committed;
+pub(super) mod committer;
+pub(super) mod presence;
+pub(super) mod requests;
+mod round;
