@@ -125,6 +125,7 @@ async fn start(options: BrokerOptions) -> Result<BrokerHandle, BrokerError> {
         registry: registry.clone(),
         admin: admin.clone(),
         table: Arc::clone(&table),
+        backpressure: dir.backpressure(),
         groups,
         tells_reached: options.advertise.is_none() && address.ip().is_unspecified(),
     });

@@ -63,7 +63,7 @@ use loggos_protocol::kafka::{
 use crate::config::Configs;
 use crate::controller::{Admin, AdminError, Defaults, Entity};
 use crate::group::ownership::table::Groups;
-use crate::log::LogSlice;
+use crate::log::{Backpressure, LogSlice};
 use crate::metadata::Metadata;
 use crate::partition::{Partition, Table};
 
@@ -126,6 +126,8 @@ pub struct Context {
     pub admin: Admin,
     /// Its partitions.
     pub table: Arc<Table>,
+    /// Holds producers back while the disk is behind.
+    pub backpressure: Backpressure,
     /// The consumer groups that it runs.
     pub groups: Arc<Groups>,
     /// Whether clients are told the address by which they reached us, instead of the one that we registered.
@@ -348,11 +350,6 @@ fn begin_group(context: Arc<Context>, sessions: &Sessions, origin: Origin, reque
         }
         other => Answer::Now(Outcome::Close(format!("{other:?} is not served"))),
     }
-}
-
-/// Whether a request of this key is begun only when the journal has room.
-pub fn appends(key: ApiKey) -> bool {
-    key == ApiKey::Produce
 }
 
 /// An error as administrators' answers carry it.

@@ -40,6 +40,20 @@ pub(super) struct Commit {
     wants_checkpoint: AtomicBool,
 }
 
+/// Holds producers back while the journal's queue is full: a flag that its writer sets.
+pub struct Backpressure(pub(super) Arc<Commit>);
+
+impl Backpressure {
+    /// Returns when the journal takes more appends.
+    pub async fn wait(&self) {
+        if !self.0.journal.has_room() {
+            let (wake, woken) = futures::channel::oneshot::channel::<()>();
+            self.0.journal.when_room(Box::new(move || drop(wake)));
+            let _ = woken.await;
+        }
+    }
+}
+
 impl Commit {
     pub(super) fn new(journal: Journal, mode: JournalMode, inline: bool) -> Result<Self, LogError> {
         let syncer = if inline {
@@ -145,14 +159,6 @@ impl Commit {
             self.watch(log);
         }
         any
-    }
-
-    pub(super) fn has_room(&self) -> bool {
-        self.journal.has_room()
-    }
-
-    pub(super) fn when_room(&self, wake: Box<dyn FnOnce() + Send>) {
-        self.journal.when_room(wake);
     }
 
     /// The disk failed: nothing is written any more.

@@ -48,17 +48,18 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use loggos_protocol::batch::{Batch, BatchHeader};
+use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Sequence, Timestamp, TopicId, TopicName};
 use loggos_storage::journal;
 use parking_lot::{Mutex, RwLock};
 
-pub use commit::JournalMode;
+pub use commit::{Backpressure, JournalMode};
 pub use dir::{LogDir, LogDirOptions};
 pub use epochs::Epochs;
 pub use error::LogError;
 pub use policy::LogConfig;
 pub use producer_sequence::SequenceError;
+pub(crate) use producer_sequence::precedes;
 pub use reader::LogSlice;
 pub use scrub::Scrubbed;
 pub use times::TimedOffset;
@@ -250,11 +251,6 @@ impl Log {
         self.writer.lock().epochs.latest()
     }
 
-    /// The sequence that the producer of `header` is to send next; `None` if none of its batches are known here.
-    pub fn next_sequence(&self, header: &BatchHeader) -> Option<Sequence> {
-        self.writer.lock().producers.next(header)
-    }
-
     /// Whether it takes no appends any more.
     pub fn is_closed(&self) -> bool {
         self.core.closed.load(Ordering::Acquire)
@@ -274,6 +270,20 @@ impl Log {
     /// `Sequence`, `NotNext`, `Full`, `Closed`, and what takes the directory offline.
     pub fn append_as_leader(
         &self,
+        batch: Batch,
+        epoch: LeaderEpoch,
+        now: Timestamp,
+    ) -> Result<Appended, LogError> {
+        self.append_after(None, batch, epoch, now)
+    }
+
+    /// The same, provided that the log has the producer's batch that begins at `predecessor`.
+    ///
+    /// # Errors
+    /// As [`Log::append_as_leader`]; [`SequenceError::Overtaking`] when it hasn't.
+    pub fn append_after(
+        &self,
+        predecessor: Option<Sequence>,
         mut batch: Batch,
         epoch: LeaderEpoch,
         now: Timestamp,
@@ -281,6 +291,9 @@ impl Log {
         let config = self.config();
         let mut writer = self.writer.lock();
         self.core.check()?;
+        if let Some(missing) = predecessor.filter(|first| !writer.producers.has(&batch.header, *first)) {
+            return Err(SequenceError::Overtaking { missing }.into());
+        }
         if let Verdict::Duplicate(known) = writer.producers.check(&batch.header)? {
             let end = known.last_offset.next();
             return Ok(Appended { base_offset: known.base_offset, end, duplicate: true });
@@ -340,6 +353,12 @@ impl Log {
         now: Timestamp,
     ) -> Result<(), LogError> {
         let header = &batch.header;
+        assert!(
+            header.base_offset >= self.log_end(),
+            "{}: offset {} is written twice",
+            self.id(),
+            header.base_offset
+        );
         // A leader of an older version sends headers without the greatest time as they came. Records that nobody can unpack
         // have none.
         let time = batch.greatest_time().unwrap_or(Timestamp::NONE);

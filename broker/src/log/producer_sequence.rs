@@ -59,6 +59,12 @@ pub enum SequenceError {
         /// What came.
         found: Sequence,
     },
+    /// A batch before it was refused, and its retry hasn't arrived yet.
+    #[error("the batch of sequence {missing} is still to come")]
+    Overtaking {
+        /// The first sequence of that batch.
+        missing: Sequence,
+    },
     /// A newer life of the producer has been here.
     #[error("epoch {found} of producer {producer} is older than {current}")]
     Fenced {
@@ -69,6 +75,12 @@ pub enum SequenceError {
         /// The epoch that came.
         found: ProducerEpoch,
     },
+}
+
+/// Whether `later` comes behind `first`; sequences begin at 0 again behind the largest.
+pub(crate) fn precedes(first: Sequence, later: Sequence) -> bool {
+    let ahead = later.raw().wrapping_sub(first.raw()) & i32::MAX;
+    ahead != 0 && ahead < i32::MAX / 2
 }
 
 /// All producers of one partition.
@@ -91,6 +103,11 @@ impl Producers {
         let state = self.0.get(&header.producer_id)?;
         let last = state.batches.back().filter(|_| header.producer_epoch == state.epoch);
         Some(last.map_or(Sequence::new(0), |batch| batch.last.plus(1)))
+    }
+
+    /// Whether the log has the record of this sequence, of the producer and epoch of `header`.
+    pub fn has(&self, header: &BatchHeader, sequence: Sequence) -> bool {
+        self.next(header).is_some_and(|next| precedes(sequence, next))
     }
 
     /// Says what is to be done with a batch that a client sent.

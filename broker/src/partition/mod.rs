@@ -125,6 +125,7 @@ impl Progress {
             let given = change(&mut replication);
             let reached = replication.progress();
             let before = self.high_watermark.swap(reached.high_watermark.raw(), Ordering::AcqRel);
+            assert!(before <= reached.high_watermark.raw(), "the high watermark fell without a truncation");
             (given, reached, before != reached.high_watermark.raw())
         };
         let flushed = Offset::new(self.flushed.load(Ordering::Acquire));
@@ -298,35 +299,30 @@ impl Partition {
     ///
     /// # Errors
     /// Kafka's code of what is wrong.
-    pub fn append(&self, batch: Batch, acks: Acks, now: Timestamp) -> Result<Ticket, ErrorCode> {
-        let header = batch.header;
-        let mut refusals = self.refusals.lock();
-        let moment = clock::moment();
-        let taken = match refusals.before(&header, || self.log.next_sequence(&header), moment) {
-            Some(code) => Err(code),
-            None => self.take(batch, acks, now),
-        };
-        match &taken {
-            Ok(_) => refusals.taken(&header),
-            Err(code) => refusals.refused(&header, *code, moment),
-        }
-        taken
-    }
-
-    fn take(&self, mut batch: Batch, acks: Acks, now: Timestamp) -> Result<Ticket, ErrorCode> {
-        let config = self.config();
-        let turn = self.turn.read();
-        let epoch = self.check_leader(LeaderEpoch::NONE)?;
-        if acks == Acks::All && !self.has_enough_in_sync() {
-            return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
-        }
+    pub fn append(&self, mut batch: Batch, acks: Acks, now: Timestamp) -> Result<Ticket, ErrorCode> {
+        let (header, config, moment) = (batch.header, self.config(), clock::moment());
         let append_time = if config.append_time { now } else { Timestamp::NONE };
         if config.append_time {
             batch.restamp_append_time(now);
         }
-        let appended = self.log.append_as_leader(batch, epoch, now).map_err(|error| code_of(&error))?;
-        let end = self.log.log_end();
-        self.progress.change(|replication| replication.appended(end, clock::moment()));
+        let mut refusals = self.refusals.lock();
+        let predecessor = refusals.predecessor(&header, moment);
+        let mut refuse = |code| {
+            refusals.refused(&header, code, moment);
+            code
+        };
+        let turn = self.turn.read();
+        let epoch = self.check_leader(LeaderEpoch::NONE).map_err(&mut refuse)?;
+        if acks == Acks::All && !self.has_enough_in_sync() {
+            return Err(refuse(ErrorCode::NOT_ENOUGH_REPLICAS));
+        }
+        let written = self.log.append_after(predecessor.map(|refused| refused.first), batch, epoch, now);
+        let appended = written.map_err(|error| match (&error, predecessor) {
+            (LogError::Sequence(SequenceError::Overtaking { .. }), Some(refused)) => refused.code,
+            _ => refuse(code_of(&error)),
+        })?;
+        refusals.taken(&header);
+        self.progress.change(|replication| replication.appended(appended.end, clock::moment()));
         drop(turn);
         self.progress.waiters.appended();
         let answer = self.wait(acks, appended.end, config.exposes_appended);
@@ -450,7 +446,9 @@ pub fn code_of(error: &LogError) -> ErrorCode {
         LogError::Full { .. } | LogError::Io { .. } | LogError::Journal(_) => ErrorCode::KAFKA_STORAGE_ERROR,
         LogError::Corrupt { .. } => ErrorCode::CORRUPT_MESSAGE,
         LogError::OutOfRange { .. } => ErrorCode::OFFSET_OUT_OF_RANGE,
-        LogError::Sequence(SequenceError::OutOfOrder { .. }) => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+        LogError::Sequence(SequenceError::OutOfOrder { .. } | SequenceError::Overtaking { .. }) => {
+            ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
+        }
         LogError::Sequence(SequenceError::Fenced { .. }) => ErrorCode::INVALID_PRODUCER_EPOCH,
         LogError::Gap { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,
         LogError::NotNext { .. } => ErrorCode::INVALID_RECORD,

@@ -16,6 +16,7 @@ use loggos_protocol::ids::{ProducerEpoch, ProducerId, Sequence};
 use loggos_protocol::kafka::ErrorCode;
 
 use super::lease::Moment;
+use crate::log::precedes;
 
 /// How long a refused batch is waited for, in milliseconds: producers send it again after a tenth of a second, or after
 /// a second at most. Who has given it up hears of the gap then.
@@ -23,65 +24,64 @@ const WAITED_FOR_MS: i64 = 10_000;
 /// Producers of one partition whose refused batches are waited for at once; the others hear of the gap.
 const PRODUCERS_LIMIT: usize = 1_000;
 
-/// A producer's first batch that was refused and hasn't come again.
+/// Refused batches that are remembered of one producer: more than it may have under way.
+const BATCHES_LIMIT: usize = 8;
+
+/// A batch that was refused and whose retry is expected.
 #[derive(Clone, Copy, Debug)]
-struct Refused {
+pub(super) struct Refused {
     epoch: ProducerEpoch,
-    first: Sequence,
-    code: ErrorCode,
+    pub first: Sequence,
+    pub code: ErrorCode,
     at: Moment,
 }
 
-/// What was refused in one partition.
+impl Refused {
+    fn is_expected(&self, now: Moment) -> bool {
+        now.since(self.at) <= WAITED_FOR_MS
+    }
+}
+
+/// The refused batches of one partition.
 #[derive(Debug, Default)]
-pub(super) struct Refusals(BTreeMap<ProducerId, Refused>);
+pub(super) struct Refusals(BTreeMap<ProducerId, Vec<Refused>>);
 
 impl Refusals {
-    /// What a batch is to be told that was sent behind one that was refused and hasn't come again; `next` says which
-    /// sequence the log waits for, if it knows the producer. To be asked of each batch, before it is taken or refused.
-    pub fn before(
-        &mut self,
-        batch: &BatchHeader,
-        next: impl FnOnce() -> Option<Sequence>,
-        now: Moment,
-    ) -> Option<ErrorCode> {
-        let refused = *self.0.get(&batch.producer_id).filter(|_| batch.has_producer())?;
-        if refused.epoch != batch.producer_epoch {
-            return None;
-        }
-        // While another broker led, the refused one may have come: then it must not hide what is refused from now on.
-        let is_over = now.since(refused.at) > WAITED_FOR_MS
-            || next().is_some_and(|next| is_behind(refused.first, next));
-        if is_over {
-            self.0.remove(&batch.producer_id);
-            return None;
-        }
-        is_behind(refused.first, batch.base_sequence).then_some(refused.code)
+    /// The nearest refused batch before this one. It may be in the log all the same, by way of another leader.
+    pub fn predecessor(&self, batch: &BatchHeader, now: Moment) -> Option<Refused> {
+        let expected = self.0.get(&batch.producer_id)?.iter().filter(|known| known.is_expected(now));
+        let before = expected.filter(|known| {
+            known.epoch == batch.producer_epoch && precedes(known.first, batch.base_sequence)
+        });
+        before.reduce(|one, other| if precedes(one.first, other.first) { other } else { one }).copied()
     }
 
-    /// A batch was refused with `code`.
+    /// Notes that a batch was refused with `code`, for a reason of its own.
     pub fn refused(&mut self, batch: &BatchHeader, code: ErrorCode, now: Moment) {
         if !batch.has_producer() || !passes(code) {
             return;
         }
         if self.0.len() >= PRODUCERS_LIMIT {
-            self.0.retain(|_, known| now.since(known.at) <= WAITED_FOR_MS);
-        }
-        let (epoch, first) = (batch.producer_epoch, batch.base_sequence);
-        let is_later = |known: &Refused| known.epoch == epoch && is_behind(known.first, first);
-        if self.0.get(&batch.producer_id).is_some_and(is_later) {
-            // It was refused for the sake of the first one, which alone is waited for.
-            return;
+            self.0.retain(|_, known| known.iter().any(|known| known.is_expected(now)));
         }
         if self.0.len() < PRODUCERS_LIMIT || self.0.contains_key(&batch.producer_id) {
-            self.0.insert(batch.producer_id, Refused { epoch, first, code, at: now });
+            let (epoch, first) = (batch.producer_epoch, batch.base_sequence);
+            let known = self.0.entry(batch.producer_id).or_default();
+            known.retain(|known| known.epoch == epoch && known.first != first);
+            if known.len() == BATCHES_LIMIT {
+                known.remove(0);
+            }
+            known.push(Refused { epoch, first, code, at: now });
         }
     }
 
-    /// A batch was taken: if it was waited for, what comes behind it may be taken too.
+    /// Notes that a batch is in the log, and so all before it.
     pub fn taken(&mut self, batch: &BatchHeader) {
-        let Some(known) = self.0.get(&batch.producer_id) else { return };
-        if known.epoch != batch.producer_epoch || !is_behind(batch.base_sequence, known.first) {
+        let Some(known) = self.0.get_mut(&batch.producer_id) else { return };
+        known.retain(|known| {
+            known.epoch == batch.producer_epoch && precedes(batch.base_sequence, known.first)
+        });
+        if known.is_empty() {
             self.0.remove(&batch.producer_id);
         }
     }
@@ -93,12 +93,6 @@ fn passes(code: ErrorCode) -> bool {
         code,
         ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::KAFKA_STORAGE_ERROR
     )
-}
-
-/// Whether `later` comes behind `first`; sequences begin at 0 again behind the largest.
-fn is_behind(first: Sequence, later: Sequence) -> bool {
-    let ahead = later.raw().wrapping_sub(first.raw()) & i32::MAX;
-    ahead != 0 && ahead < i32::MAX / 2
 }
 
 #[cfg(test)]
@@ -122,7 +116,7 @@ mod tests {
     }
 
     fn before(refusals: &mut Refusals, batch: BatchHeader, now: Moment) -> Option<ErrorCode> {
-        refusals.before(&batch, || None, now)
+        refusals.predecessor(&batch, now).map(|refused| refused.code)
     }
 
     #[test]
@@ -139,23 +133,20 @@ mod tests {
         assert_eq!(before(&mut refusals, batch(0, 10), at(1)), None);
         refusals.taken(&batch(0, 5));
         assert_eq!(before(&mut refusals, batch(0, 20), at(1)), Some(REASON), "it is still to come");
-        let next = |sequence| move || Some(Sequence::new(sequence));
-        assert_eq!(refusals.before(&batch(0, 20), next(10), at(1)), Some(REASON));
-        assert_eq!(refusals.before(&batch(0, 20), next(20), at(1)), None, "another leader has taken it");
         refusals.taken(&batch(0, 10));
         assert_eq!(before(&mut refusals, batch(0, 20), at(1)), None);
     }
 
     #[test]
     fn what_another_leader_has_taken_hides_no_later_refusal() {
-        let next = |sequence| move || Some(Sequence::new(sequence));
         let mut refusals = Refusals::default();
         refusals.refused(&batch(0, 10), REASON, at(0));
         // Another broker led, took it and what followed; then this one leads again, with its disk full.
-        assert_eq!(refusals.before(&batch(0, 30), next(30), at(1)), None);
+        let first = |refused: Refused| refused.first.raw();
+        assert_eq!(refusals.predecessor(&batch(0, 30), at(1)).map(first), Some(10), "the log has that one");
         refusals.refused(&batch(0, 30), ErrorCode::KAFKA_STORAGE_ERROR, at(1));
         assert_eq!(
-            refusals.before(&batch(0, 40), next(30), at(1)),
+            before(&mut refusals, batch(0, 40), at(1)),
             Some(ErrorCode::KAFKA_STORAGE_ERROR),
             "not out of order"
         );

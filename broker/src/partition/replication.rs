@@ -191,20 +191,20 @@ impl Replication {
         // A view from before our change, come late, says nothing about it.
         self.pending.take_if(|pending| role.version > pending.version);
         self.role = role;
-        self.settle();
+        self.advance_high_watermark();
         true
     }
 
     /// What the topic asks for.
     pub fn set_policy(&mut self, policy: Policy) {
         self.policy = policy;
-        self.settle();
+        self.advance_high_watermark();
     }
 
     /// Our own log has flushed up to `end`.
     pub fn flushed(&mut self, end: Offset) {
         self.own_flushed = self.own_flushed.max(end);
-        self.settle();
+        self.advance_high_watermark();
     }
 
     /// Our own log ends at `end`.
@@ -216,7 +216,7 @@ impl Replication {
             }
         }
         self.own_end = self.own_end.max(end);
-        self.settle();
+        self.advance_high_watermark();
     }
 
     /// Our own log was cut.
@@ -228,7 +228,7 @@ impl Replication {
 
     /// A follower whose log agrees with ours asks for what comes next.
     pub fn fetched(&mut self, by: Fetched, now: Moment) {
-        if !self.leads() || !self.role.replicas.contains(&by.broker) {
+        if !self.leads() || by.broker == self.me || !self.role.replicas.contains(&by.broker) {
             return;
         }
         let fresh =
@@ -244,7 +244,7 @@ impl Replication {
         if by.end >= self.own_end {
             known.caught_up = now;
         }
-        self.settle();
+        self.advance_high_watermark();
     }
 
     /// The replicas in sync that there should be, if they are others than there are: without those that are dead or
@@ -280,6 +280,7 @@ impl Replication {
         if isr == self.role.isr {
             return None;
         }
+        assert_eq!(isr.contains(&self.me), self.is_in_sync(), "a leader changes its own place in the ISR");
         let change = IsrChange { isr, joining, version: self.role.version };
         self.pending = Some(change.clone());
         Some(change)
@@ -293,8 +294,7 @@ impl Replication {
     /// As a follower we are told by the leader of our epoch how far its high watermark is.
     pub fn leader_says(&mut self, high_watermark: Offset) {
         if !self.leads() {
-            let own = if self.policy.exposes_appended { self.own_end } else { self.own_flushed };
-            self.high_watermark = self.high_watermark.max(high_watermark.min(own));
+            self.high_watermark = self.high_watermark.max(high_watermark.min(self.exposable()));
         }
     }
 
@@ -311,17 +311,28 @@ impl Replication {
         holders.into_iter().map(|(_, broker)| broker).collect()
     }
 
-    fn settle(&mut self) {
+    /// How far our own log may be shown. A flush can be reported before its append is.
+    fn exposable(&self) -> Offset {
+        if self.policy.exposes_appended { self.own_end } else { self.own_flushed.min(self.own_end) }
+    }
+
+    fn advance_high_watermark(&mut self) {
         if self.leads() {
-            let own = if self.policy.exposes_appended { self.own_end } else { self.own_flushed };
-            let own = own.min(self.own_end);
             let joining = self.pending.iter().flat_map(|pending| &pending.isr);
             let others = self.role.isr.iter().chain(joining).filter(|broker| **broker != self.me);
             let least = others
                 .map(|broker| self.followers.get(broker).map_or(Offset::ZERO, |known| known.flushed))
-                .fold(own, Offset::min);
+                .fold(self.exposable(), Offset::min);
             self.high_watermark = self.high_watermark.max(least);
         }
+        assert!(
+            self.high_watermark <= self.own_end.max(Offset::ZERO),
+            "the high watermark lies beyond the log end"
+        );
+        assert!(
+            self.leads() || (self.pending.is_none() && self.followers.is_empty()),
+            "a follower keeps a leader's state"
+        );
     }
 }
 

@@ -188,8 +188,8 @@ async fn begin(
 ) -> bool {
     // A place for the answer first: nothing is begun that could not be answered.
     let Ok(place) = begun.reserve().await else { return false };
-    if api::appends(request.header.key()) && !context.table.dir().has_room() {
-        context.table.dir().room().await;
+    if request.header.key() == ApiKey::Produce {
+        context.backpressure.wait().await;
     }
     let asked = Some((request.header.key(), bytes, Instant::now()));
     place.send(Begun { answer: api::begin(context, sessions, request), held: Some(held), asked });

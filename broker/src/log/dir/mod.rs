@@ -27,7 +27,7 @@ use loggos_storage::journal::{Journal, JournalOptions, Lsn, Replayed, Space};
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use super::checkpoint::{self, Checkpoint};
-use super::commit::{Commit, JournalMode};
+use super::commit::{Backpressure, Commit, JournalMode};
 use super::entry::{self, Change, Replica};
 use super::folders;
 use super::lookup::is_damage;
@@ -185,22 +185,9 @@ impl LogDir {
         &self.inner.path
     }
 
-    /// Whether the journal takes more appends now.
-    pub fn has_room(&self) -> bool {
-        self.inner.commit.has_room()
-    }
-
-    /// Is done when the journal takes more appends.
-    pub fn room(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (sender, receiver) = futures::channel::oneshot::channel();
-        let wake = move || {
-            // Who no longer waits needs no room.
-            let _ = sender.send(());
-        };
-        self.inner.commit.when_room(Box::new(wake));
-        async move {
-            let _ = receiver.await;
-        }
+    /// The journal's backpressure, for the connections of producers.
+    pub fn backpressure(&self) -> Backpressure {
+        Backpressure(Arc::clone(&self.inner.commit))
     }
 
     /// Why nothing can be written any more, if so.
@@ -417,7 +404,7 @@ impl Drop for LogDir {
 mod tests {
     use super::*;
     use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
-    use loggos_protocol::ids::{LeaderEpoch, Offset};
+    use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
     use loggos_storage::disk::FsDisk;
     use loggos_storage::disk_sim::{Faults, SimDisk};
 
@@ -489,6 +476,25 @@ mod tests {
         ends.sort();
         assert_eq!(ends, [("a-0".to_owned(), 1), ("b-0".to_owned(), 2), ("c-0".to_owned(), 3)]);
         assert!(dir.logs().iter().all(|log| !log.dir.ends_with("a-0.copy")));
+    }
+
+    #[test]
+    fn a_batch_waits_for_its_predecessor_only_while_the_log_lacks_it() {
+        let (_disk, _dir, log) = with_a_log();
+        let append = |predecessor: Option<i32>, first| {
+            let mut batch = records(10);
+            batch.restamp_producer(ProducerId::new(7), ProducerEpoch::new(0), Sequence::new(first));
+            let done = log.append_after(
+                predecessor.map(Sequence::new),
+                batch,
+                LeaderEpoch::new(0),
+                Timestamp::new(1),
+            );
+            done.map(|appended| appended.end.raw())
+                .map_err(|error| error.to_string().contains("still to come"))
+        };
+        assert_eq!([append(Some(0), 10), append(None, 0)], [Err(true), Ok(10)]);
+        assert_eq!([append(Some(10), 20), append(Some(0), 10)], [Err(true), Ok(20)]);
     }
 
     #[test]
