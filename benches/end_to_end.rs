@@ -208,7 +208,7 @@ fn million(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Res
     Ok(())
 }
 
-/// What many partitions cost: to make them, to start with them, to keep them.
+/// The cost of many partitions: to create them, to start with them, to keep them.
 fn ten_thousand_partitions(
     broker: &mut Broker,
     _options: &Options,

@@ -31,7 +31,7 @@ struct Options {
     /// Events of each kind
     #[arg(long, default_value_t = 30)]
     runs: usize,
-    /// What happens
+    /// Scenarios to run
     #[arg(long, value_delimiter = ',', default_value = "calm,killed,paused,stopped",
           value_parser = ["calm", "killed", "paused", "stopped"])]
     events: Vec<String>,
@@ -52,7 +52,7 @@ struct Options {
     bench: bool,
 }
 
-/// What is known of one partition.
+/// The observations of one partition.
 #[derive(Clone, Copy, Default)]
 struct Known {
     /// When it was acknowledged last.
@@ -196,7 +196,7 @@ impl Run<'_> {
         self.seen.note(&known, &leaders, id);
         tell(event, id, (at, began), &known, &leaders);
         match event {
-            // Who has stood still asks for a longer session for five minutes: each pause is of a fresh process.
+            // A broker that was paused asks for a longer session for five minutes: pause a fresh process each time.
             "paused" => {
                 self.cluster.resume(victim).map_err(failed)?;
                 self.cluster.stop(victim).map_err(failed)?;

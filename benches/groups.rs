@@ -46,7 +46,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Parser)]
 struct Options {
-    /// What is measured
+    /// Systems to measure
     #[arg(default_values = ["commits", "registry", "settle", "death"],
           value_parser = ["commits", "registry", "settle", "death"])]
     what: Vec<String>,
@@ -73,7 +73,7 @@ struct Options {
     bench: bool,
 }
 
-/// Who runs the groups.
+/// The system that runs the groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Loggos,
@@ -102,7 +102,7 @@ impl Kind {
             ("group.consumer.min.heartbeat.interval.ms", "100"),
             ("group.consumer.max.session.timeout.ms", "60000"),
         ];
-        // What Kafka bounds such settings by, Loggos has no names for.
+        // Loggos lacks the configs with which Kafka bounds these settings.
         let (ours, theirs) = (&settings[..2], &settings[..]);
         let start = |kind, settings, coordinator: Option<&str>| {
             Broker::start_with(kind, &options.peers, Extra { settings, coordinator })
@@ -356,7 +356,7 @@ async fn traffic(bootstrap: &str, stop: &AtomicBool) -> Result<(), Failure> {
     let mut partition = 0;
     while !stop.load(Ordering::Acquire) {
         let to = Some(PartitionId::new(partition));
-        // What became of it is seen by whoever reads.
+        // The consumers observe the outcome.
         drop(producer.queue(&TopicName::from(TOPIC), to, Message::of("something")).await?);
         partition = 1 - partition;
         tokio::time::sleep(Duration::from_millis(2)).await;

@@ -60,7 +60,7 @@ impl Who {
         }
     }
 
-    /// What the topic is called in the target.
+    /// The topic's name in the target.
     const fn topic(self) -> &'static str {
         match self {
             Self::Loggos => TOPIC,

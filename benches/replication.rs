@@ -1,6 +1,6 @@
-//! What replication costs beside Apache Kafka: three processes each, three replicas of each partition, acks=all, the
-//! same machine, the same client. Prints a Markdown table of medians with their ranges: records a second, and the CPU
-//! time of all three processes for each record.
+//! The cost of replication beside Apache Kafka: three processes each, three replicas of each partition,
+//! acks=all, the same machine, the same client. Prints a Markdown table of medians with their ranges: records
+//! a second, and the CPU time of all three processes for each record.
 //!
 //! `cargo bench -p loggos-benches --bench replication -- --runs 3 loggos loggos-unflushed kafka kafka-flushed`
 

@@ -16,7 +16,7 @@ use loggos_benches::table::{Figures, side_by_side};
 
 #[derive(Parser)]
 struct Options {
-    /// What is measured; both by default
+    /// Measurements to run; both by default
     #[arg(value_parser = ["partitions", "moves"])]
     measures: Vec<String>,
     /// Partitions in all, with three replicas each

@@ -22,7 +22,7 @@ pub struct Span {
     pub counts: Duration,
 }
 
-/// What runs against the ensemble.
+/// A workload for the ensemble.
 #[derive(Clone, Copy)]
 struct Load {
     work: Work,
@@ -63,7 +63,7 @@ pub async fn all(
     time: Span,
     figures: &mut Figures,
 ) -> Result<(), Failure> {
-    // Whatever a JVM compiles first, it does so under load: these figures are thrown away.
+    // Warm up the JVM's compiler under load: these figures are discarded.
     let long = Span { warm: time.warm, counts: time.warm * 2 };
     for (work, measures) in [
         (Work::Set, &[Measure::Set, Measure::SetLarge, Measure::Mixed][..]),
@@ -85,7 +85,7 @@ pub async fn all(
     ] {
         for (connections, depth) in depths.iter().copied().filter(|_| options.wants(measure)) {
             let name = format!("{} {bytes} B, {connections} × {depth} in flight", work.name());
-            // What a lone client sees depends on whether its server leads.
+            // A single client's latency depends on whether its server leads.
             let places: &[_] =
                 if connections > 1 { &[(0, "")] } else { &[(0, ", at the leader"), (1, ", elsewhere")] };
             for (place, where_it_is) in places {
@@ -147,7 +147,7 @@ async fn run(
     Ok(())
 }
 
-/// What one connection does.
+/// Drives one connection.
 struct Driver {
     client: Client,
     folder: String,

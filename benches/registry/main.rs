@@ -32,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(300);
 
 #[derive(Parser)]
 struct Options {
-    /// What is measured
+    /// Systems to measure
     #[arg(value_enum, default_values_t = [Kind::Loggos, Kind::ZooKeeper])]
     kinds: Vec<Kind>,
     /// Only these measures; may be repeated
@@ -76,7 +76,7 @@ struct Options {
     bench: bool,
 }
 
-/// What can be measured by itself.
+/// A measurement that can run alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Measure {
     Set,

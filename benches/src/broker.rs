@@ -16,7 +16,7 @@ use crate::in_workspace;
 /// A JVM on a busy machine needs its time.
 pub(crate) const START_DEADLINE: Duration = Duration::from_secs(90);
 
-/// What is measured.
+/// The system under test.
 #[derive(Clone, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
     /// Loggos on its defaults: flushed before acknowledged.
@@ -41,7 +41,7 @@ impl Kind {
     }
 }
 
-/// What a broker is given beyond its defaults.
+/// A broker's settings beyond its defaults.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Extra<'a> {
     /// Settings by Kafka's names.

@@ -25,7 +25,7 @@ const PATIENCE: Duration = Duration::from_secs(180);
 /// One question about the cluster.
 const ASK: Duration = Duration::from_secs(5);
 const METADATA_VERSION: i16 = 12;
-/// What Loggos' servers log, where it isn't warnings alone: `info` tells each step of a fail-over.
+/// The variable with the servers' log filter (default: warnings); `info` shows each step of a failover.
 const LOG_FILTER: &str = "LOGGOS_BENCH_LOG";
 
 /// A running cluster; server `n` is broker `n + 1`.

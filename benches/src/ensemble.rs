@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::broker::{START_DEADLINE, free_port, loggos_binary};
 use crate::{in_workspace, kernel};
 
-/// What is measured.
+/// The system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[value(rename_all = "lower")]
 pub enum Kind {
@@ -143,7 +143,7 @@ impl Ensemble {
         said.filter_map(|count| count.parse::<usize>().ok()).sum()
     }
 
-    /// What a server says behind `label`, if it runs and serves clients.
+    /// The value after `label` in a server's status, if it runs and serves clients.
     fn says(&self, server: usize, label: &str) -> Option<String> {
         let Server { child: Some(_), ports, .. } = &self.servers[server] else { return None };
         let said = ask(ports.client, "srvr");

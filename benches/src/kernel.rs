@@ -1,4 +1,4 @@
-//! What the kernel says about a process: CPU time and resident memory. Read from `/proc`.
+//! A process's CPU time and resident memory. Read from `/proc`.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! What every end-to-end measurement needs: a broker or a cluster (Loggos or Apache Kafka) or an ensemble (Loggos or
-//! ZooKeeper) under test in processes of their own, their CPU time and memory from the kernel's accounting, and one
-//! client that treats both alike.
+//! The harness of end-to-end benchmarks: a broker or a cluster (Loggos or Apache Kafka) or an ensemble
+//! (Loggos or ZooKeeper) under test in processes of their own, their CPU time and memory from the kernel's
+//! accounting, and one client that treats both alike.
 
 pub mod broker;
 pub mod cluster;

@@ -19,7 +19,7 @@ pub const PATIENCE: Duration = Duration::from_secs(120);
 /// Latencies are kept in microseconds, up to this many.
 const LATENCY_LIMIT_US: u64 = 120_000_000;
 
-/// What is sent.
+/// The shape of the produced load.
 #[derive(Clone, Debug)]
 pub struct Shape {
     /// The topic.

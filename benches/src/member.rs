@@ -142,7 +142,7 @@ pub async fn commits(
     Ok(all)
 }
 
-/// What members know of one another, so that it is seen when all have settled.
+/// State shared by the members, which shows when all have settled.
 #[derive(Debug)]
 struct Board {
     members: usize,
@@ -376,7 +376,7 @@ impl Member {
     }
 }
 
-/// What a member says in the classic protocol: it reads one topic, and knows nothing else.
+/// A subscription of the classic protocol: one topic and nothing else.
 fn subscription(topic: &str) -> Bytes {
     let mut bytes = BytesMut::new();
     bytes.put_i16(0);

@@ -48,7 +48,7 @@ impl Figures {
         self.0.iter().map(|(name, runs)| serde_json::json!([name, runs.0])).collect()
     }
 
-    /// What [`Figures::to_json`] kept; anything else is no figures.
+    /// Parses the output of [`Figures::to_json`]; anything else gives no figures.
     pub fn from_json(kept: &serde_json::Value) -> Self {
         let row = |row: &serde_json::Value| {
             let figures = row.get(1)?.as_array()?.iter().filter_map(serde_json::Value::as_f64).collect();
@@ -85,8 +85,8 @@ fn digits(figure: f64) -> String {
     }
 }
 
-/// Measures each of `kinds` so many times, in turn, and prints their figures side by side. What fails is told, and the
-/// others go on.
+/// Measures each of `kinds` so many times, in turn, and prints their figures side by side. A failure is
+/// reported, and the others go on.
 #[expect(
     clippy::print_stdout,
     clippy::print_stderr,

@@ -23,7 +23,7 @@ pub fn write_lines(dir: &Path, files: u64, lines: u64) -> io::Result<u64> {
             if written == lines {
                 break;
             }
-            // What isn't UTF-8 is no text.
+            // Skip files that aren't UTF-8.
             let Ok(text) = fs::read_to_string(path) else { continue };
             let fitting = text.lines().filter(|line| !line.trim().is_empty() && line.len() < LINE_LIMIT);
             for line in fitting.take((lines - written) as usize) {

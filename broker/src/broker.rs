@@ -19,7 +19,7 @@ use crate::controller::{Admin, Controller};
 use crate::error::BrokerError;
 use crate::group::ownership::table::Groups;
 use crate::health;
-use crate::identity::{Home, Identity};
+use crate::identity::{Identity, IdentityFiles};
 use crate::joining::{self, Joined, Start};
 use crate::lag;
 use crate::log::{JournalMode, LogDir, LogDirOptions, LogError};
@@ -174,17 +174,17 @@ impl BrokerHandle {
     }
 
     async fn end(self) {
-        // Whoever is next begins at once.
+        // The next controller can take over at once.
         self.controlling.abort();
         let handed_over = tokio::time::timeout(HAND_OVER_DEADLINE, self.hand_over()).await;
         if handed_over.is_err() {
-            tracing::warn!("not everything was handed over in time");
+            tracing::warn!("leadership handover timed out; shutting down, the controller elects the rest");
         }
         self.stop.send_replace(true);
         let _ = tokio::time::timeout(STOP_DEADLINE, self.serving).await;
         for task in self.tasks.into_iter().chain([self.controlling]) {
             task.abort();
-            // What it held of the session goes with it.
+            // Ending the task drops its handle on the session.
             let _ = task.await;
         }
         if let Err(error) = self.registry.resign().await {
@@ -198,7 +198,7 @@ impl BrokerHandle {
         let (dir, identity) = (self.dir, self.identity);
         let closed = tokio::task::spawn_blocking(move || close(&dir, &identity)).await;
         if closed.is_err() {
-            tracing::error!("the logs could not be closed");
+            tracing::error!("closing the logs failed; the next start recovers them from the journal");
         }
     }
 }
@@ -213,32 +213,32 @@ impl BrokerHandle {
         let given = match self.admin.retire().await {
             Ok(given) => given,
             Err(error) => {
-                tracing::warn!(%error, "the partitions led here are not handed over");
+                tracing::warn!(%error, "leadership handover failed; the controller elects new leaders after this shutdown");
                 return;
             }
         };
         let farewell = tokio::time::sleep(FAREWELL);
         self.table.learn(&given);
-        tracing::info!(partitions = given.len(), "others lead what this broker led");
+        tracing::info!(partitions = given.len(), "handed over partition leadership");
         let counts = |partition: &PartitionView| partition.isr.contains(&self.id) && partition.isr.len() > 1;
         let is_let_go =
             |view: &View| !view.topics.values().any(|topic| topic.partitions.values().any(counts));
         if self.metadata.wait_for(LET_GO_DEADLINE, is_let_go).await.is_none() {
-            tracing::warn!("leaders elsewhere still count on this broker");
+            tracing::warn!("timed out waiting to leave the ISR of other leaders; shutting down anyway");
         }
         farewell.await;
     }
 }
 
-/// Flushes everything, and lets the directory say so: copies that are made from now on are as good as it.
+/// Flushes everything and marks a clean shutdown: later copies of the directory are complete.
 fn close(dir: &LogDir, identity: &Identity) {
     dir.close();
     if dir.failure().is_some() {
         return;
     }
-    // The logs' directory is the one that knows who we are.
-    if let Err(error) = Home::new(dir.path()).complete(identity) {
-        tracing::warn!(%error, "copies of this data directory will not be taken for complete");
+    // The identity file is in the log directory.
+    if let Err(error) = IdentityFiles::new(dir.path()).complete(identity) {
+        tracing::warn!(%error, "can't record the clean shutdown; copies of this data directory will count as incomplete");
     }
 }
 
@@ -267,7 +267,7 @@ async fn open_logs(path: PathBuf, options: LogDirOptions) -> Result<LogDir, Brok
     let began = Instant::now();
     let open = move || {
         if LogDir::is_blank(&FsDisk, &path) {
-            Home::new(&path).forget_lives()?;
+            IdentityFiles::new(&path).forget_lives()?;
         }
         LogDir::open(Arc::new(FsDisk), &path, options, clock::now).map_err(BrokerError::from)
     };
@@ -312,9 +312,9 @@ async fn follow(metadata: Metadata, table: Arc<Table>) {
 
 fn retry_or_report(error: &LogError) {
     if error.takes_offline() {
-        tracing::error!(%error, "partitions can't be made or deleted");
+        tracing::error!(%error, "can't create or delete partitions: the log directory is offline; check the disk and restart");
     } else {
-        tracing::warn!(%error, "partitions can't be made or deleted yet");
+        tracing::warn!(%error, "can't create or delete partitions; retrying");
     }
 }
 
@@ -330,13 +330,13 @@ async fn settle(metadata: &Metadata, table: &Table, me: BrokerId, epoch: BrokerE
                 .all(|partition| partition.leader != me || !partition.is_older_than(epoch))
     };
     let Some(view) = metadata.wait_for(SETTLE_DEADLINE, is_settled).await else {
-        tracing::warn!("partitions have no leaders yet; serving those that have");
+        tracing::warn!("timed out waiting for leader elections; serving the partitions that have a leader");
         return;
     };
     let mut applied = table.applied();
     let applied = applied.wait_for(|version| *version >= view.version);
     if tokio::time::timeout(SETTLE_DEADLINE, applied).await.is_err() {
-        tracing::warn!("partitions are still being opened; serving those that are");
+        tracing::warn!("timed out opening partitions; serving those that are open");
     }
     let leased = tokio::time::timeout(SETTLE_DEADLINE, async {
         while !table.lease().holds(clock::moment()) {
@@ -344,7 +344,7 @@ async fn settle(metadata: &Metadata, table: &Table, me: BrokerId, epoch: BrokerE
         }
     });
     if leased.await.is_err() {
-        tracing::warn!("the ensemble doesn't answer; nothing is led until it does");
+        tracing::warn!("the coordinator doesn't answer; this broker leads no partition until it does");
     }
 }
 
@@ -354,7 +354,7 @@ async fn expire(table: Arc<Table>) {
         tokio::time::sleep(table.configs().duration("log.retention.check.interval.ms")).await;
         let mine = Arc::clone(&table);
         if tokio::task::spawn_blocking(move || mine.expire()).await.is_err() {
-            tracing::error!("retention was interrupted");
+            tracing::error!("the retention check was interrupted; retrying at the next interval");
         }
     }
 }

@@ -13,17 +13,17 @@ use tokio::time::Instant;
 
 use crate::error::BrokerError;
 
-/// How long it is asked, and waited for, at a time.
+/// The time-out of one probe, and of one wait.
 const LOOK: Duration = Duration::from_secs(2);
 /// Longer than any session lasts without its broker: a minute at most, and what a ZooKeeper rounds up.
-const PATIENCE: Duration = Duration::from_secs(75);
+const MAX_WAIT: Duration = Duration::from_secs(75);
 /// How long the broker that a directory was refused for may be away, to be restarted for instance, before that directory
 /// takes its number.
 const PRECEDENCE: Duration = Duration::from_secs(60);
 /// Between two looks whether it is back.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How often it is said what is waited for.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+/// How often the wait is logged.
+const LOG_EVERY: Duration = Duration::from_secs(10);
 /// Brokers, among the resources that have configs.
 const BROKER: i8 = 4;
 
@@ -35,9 +35,9 @@ pub async fn wait_out(registry: &Registry, me: BrokerId, first: &BrokerNumber) -
     let (mut number, mut since, mut told) = (first.clone(), Instant::now(), None::<Instant>);
     while let Some(holder) = number.holder.clone() {
         let address = holder.address.clone().unwrap_or_else(|| "an address that it doesn't say".to_owned());
-        if told.is_none_or(|at| at.elapsed() >= TELL_EVERY) {
+        if told.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
             told = Some(Instant::now());
-            tracing::info!(broker = %me, %address, "this number is registered already; waiting for that session to end");
+            tracing::info!(broker = %me, %address, "this broker id is registered already; waiting for that session to end");
         }
         let answers = tokio::select! {
             gone = registry.wait_vacant(me, LOOK) => match gone {
@@ -54,7 +54,7 @@ pub async fn wait_out(registry: &Registry, me: BrokerId, first: &BrokerNumber) -
         }
         let found = if answers {
             format!("answers at {address}")
-        } else if since.elapsed() >= PATIENCE {
+        } else if since.elapsed() >= MAX_WAIT {
             format!("its session goes on, though nobody answers at {address}")
         } else {
             continue;
@@ -103,7 +103,7 @@ pub async fn give_precedence(registry: &Registry, me: BrokerId) -> Result<(), Br
         }
         if !std::mem::replace(&mut told, true) {
             let seconds = PRECEDENCE.as_secs();
-            tracing::warn!(broker = %me, seconds, "this directory was refused because another broker had this number: that one may come back first");
+            tracing::warn!(broker = %me, seconds, "the last start was refused for a duplicate broker id; waiting in case the other broker returns");
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -17,7 +17,7 @@ pub enum BrokerError {
     Listen {
         /// Where.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// A broker config that can't be.
@@ -37,9 +37,9 @@ pub enum BrokerError {
     OtherCluster {
         /// The directory.
         path: PathBuf,
-        /// Whose the data is.
+        /// The cluster id of the data directory.
         theirs: String,
-        /// Whose the coordinator is.
+        /// The cluster id in the registry.
         ours: String,
     },
     /// The directory's own file can't be used.
@@ -47,7 +47,7 @@ pub enum BrokerError {
     Identity {
         /// The file.
         path: PathBuf,
-        /// What is the matter.
+        /// The cause.
         reason: String,
     },
     /// Another broker has this number.
@@ -58,7 +58,7 @@ pub enum BrokerError {
     Taken {
         /// The number.
         id: BrokerId,
-        /// What is known of the other one.
+        /// A description of the other broker.
         found: String,
     },
     /// A task of the start ended before it should.

@@ -1,5 +1,5 @@
-//! How partitions are, as numbers for `/metrics` and as sentences for people: above all which of them have no leader, so
-//! that somebody hears of it. Called by `broker`.
+//! Partition health, as metrics and as messages for operators: above all, the partitions without a leader.
+//! Called by `broker`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,10 +23,10 @@ const TOPICS_MAX: usize = 1000;
 /// The name under which they do.
 const OTHERS: &str = "(others)";
 
-/// What is wrong in the cluster, in sentences. Of the broker that was started last in this process.
+/// The cluster's problems, in sentences. Of the broker that was started last in this process.
 static TROUBLES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// What is wrong with this broker's cluster, though it serves.
+/// The problems of this broker's cluster that don't keep it from serving.
 pub fn troubles() -> Vec<String> {
     TROUBLES.lock().clone()
 }
@@ -118,7 +118,7 @@ impl Appended {
     fn since(&mut self, now: BTreeMap<(TopicId, TopicPartition), Offset>) -> BTreeMap<TopicName, u64> {
         let mut came = BTreeMap::new();
         for (place, end) in &now {
-            // What there was before this broker led it, others have counted.
+            // Earlier leaders have counted the records from before this broker led.
             let Some(before) = self.0.get(place) else { continue };
             let more = u64::try_from(end.raw() - before.raw()).unwrap_or(0);
             *came.entry(place.1.topic.clone()).or_default() += more;

@@ -1,5 +1,5 @@
-//! The file in the data directory that says who this broker is, and which of its lives the directory holds. What it says
-//! counts only from a registration on: until then it lies beside under another name, and nobody believes it.
+//! The file in the data directory that says who this broker is, and which of its lives the directory holds.
+//! It is valid only after a registration: until then it has a temporary name and isn't trusted.
 //!
 //! ```text
 //! broker.json        {"broker_id":1,"cluster_id":"…","lives":["…"],"complete":"…","file":{"inode":7,"born":…}}
@@ -25,7 +25,7 @@ const FILE: &str = "broker.json";
 const NEXT: &str = "broker.json.next";
 const REFUSED: &str = "refused.json";
 
-/// Who a broker is.
+/// A broker's identity.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Identity {
     /// Its number.
@@ -40,7 +40,7 @@ pub struct Identity {
     file: Option<Mark>,
 }
 
-/// What tells a file from its copies, also where its disk has moved to another machine.
+/// Distinguishes a file from its copies, even after its disk has moved to another machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Mark {
     inode: u64,
@@ -63,36 +63,36 @@ impl Mark {
     }
 }
 
-/// Whom a directory was refused for.
+/// The record of a start that was refused for a duplicate broker id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refused {
     /// The number that another broker had.
     pub broker_id: BrokerId,
 }
 
-/// What a data directory says of its broker.
+/// The identity files of a data directory.
 pub struct Found {
-    /// Who was registered with it last.
+    /// The identity registered last.
     pub known: Option<Identity>,
-    /// Who was about to be.
+    /// The identity that was about to be registered.
     pub next: Option<Identity>,
-    /// Whom it was refused for.
+    /// The last refusal for a duplicate id.
     pub refused: Option<Refused>,
 }
 
-/// The data directory, as far as it knows who it is.
+/// Access to a data directory's identity files.
 #[derive(Clone, Debug)]
-pub struct Home {
+pub struct IdentityFiles {
     dir: PathBuf,
 }
 
-impl Home {
+impl IdentityFiles {
     /// Of this directory.
     pub fn new(dir: &Path) -> Self {
         Self { dir: dir.to_owned() }
     }
 
-    /// The file that says who it is.
+    /// The path of the identity file.
     pub fn file(&self) -> PathBuf {
         self.dir.join(FILE)
     }
@@ -115,7 +115,7 @@ impl Home {
         let is_copy = found.file.is_some_and(|file| !file.is_same(mark));
         if is_copy && is_whole_cluster && found.lives.is_begun() {
             tracing::warn!(
-                "this data directory is a copy of a server that had not stopped: it is served as it is, without what came after the copy"
+                "this data directory was copied from a running server; serving it without the writes made after the copy"
             );
         }
         let lives = if is_copy && !is_whole_cluster { found.lives.copied() } else { found.lives };
@@ -154,7 +154,7 @@ impl Home {
         written().map_err(|error| BrokerError::Identity { path, reason: error.to_string() })
     }
 
-    /// What was prepared is registered: from now on the directory is that broker's.
+    /// Commits the prepared identity once it is registered: the directory is now that broker's.
     ///
     /// # Errors
     /// `Identity`.
@@ -222,13 +222,13 @@ mod tests {
     }
 
     fn known(dir: &Path) -> Option<Identity> {
-        Home::new(dir).look(false).expect("readable").known
+        IdentityFiles::new(dir).look(false).expect("readable").known
     }
 
     #[test]
     fn what_is_not_registered_says_nothing() {
         let dir = tempfile::tempdir().expect("a folder");
-        let home = Home::new(dir.path());
+        let home = IdentityFiles::new(dir.path());
         home.prepare(&identity(&["a"])).expect("written");
         assert!(known(dir.path()).is_none());
         assert!(home.look(false).expect("readable").next.expect("prepared").lives.hold("a"));
@@ -245,7 +245,7 @@ mod tests {
             assert!(done.expect("cp").success());
             known(copy.path()).expect("it has the file").lives
         };
-        let (home, identity) = (Home::new(dir.path()), identity(&["a"]));
+        let (home, identity) = (IdentityFiles::new(dir.path()), identity(&["a"]));
         home.prepare(&identity).and_then(|()| home.settle()).expect("registered");
         assert!(!copied().hold("a") && known(dir.path()).expect("registered").lives.hold("a"));
         home.complete(&identity).expect("stopped");

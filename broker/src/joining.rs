@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::duplicate_id;
 use crate::error::BrokerError;
-use crate::identity::{Found, Home, Identity, Refused};
+use crate::identity::{Found, Identity, IdentityFiles, Refused};
 use crate::last_life::LastLife;
 use crate::lives::Lives;
 use crate::metadata::Metadata;
@@ -27,17 +27,17 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A broker that is known to its ensemble.
 pub struct Joined {
-    /// What it says of itself.
+    /// Its registration.
     pub registration: Registration,
     /// The life that begins.
     pub epoch: BrokerEpoch,
     /// The session in which it lasts.
     pub session: i64,
-    /// What it knows of the others.
+    /// Its view of the cluster.
     pub metadata: Metadata,
 }
 
-/// What a start knows before it asks anybody.
+/// The local facts that a start begins with.
 pub struct Start<'a> {
     /// The options.
     pub options: &'a BrokerOptions,
@@ -54,7 +54,7 @@ pub async fn join(start: &Start<'_>, registry: &Registry) -> Result<Joined, Brok
     loop {
         match once(start, registry, &mut given).await {
             Err(BrokerError::Registry(error)) if error.retriable() && Instant::now() < deadline => {
-                tracing::warn!(%error, "this broker has not joined yet; trying again");
+                tracing::warn!(%error, "this broker can't join the cluster yet; retrying");
                 attempts += 1;
                 let timeout = lease::stretched(start.options.session_timeout, attempts);
                 registry.session().ask_for(timeout);
@@ -75,7 +75,7 @@ async fn once(
     let options = start.options;
     let fresh = TopicId::new(uuid::Uuid::new_v4()).to_string();
     let cluster_id = registry.ensure_roots(&fresh).await?;
-    let home = Home::new(&options.data_dir);
+    let home = IdentityFiles::new(&options.data_dir);
     let is_alone = options.beside.as_ref().is_some_and(|beside| beside.address == options.coordinator)
         && registry.session().children(path::BROKER_LIVES).await?.len() <= 1;
     let mut found = home.look(is_alone)?;
@@ -89,7 +89,7 @@ async fn once(
     };
     let name = uuid::Uuid::new_v4().simple().to_string();
     let (lives, is_guest) = lives(&found, id, (start.has_logs, *given == Some(id)), name);
-    // Who has never had this number comes after who has it.
+    // A directory that never had this id yields to the broker that has it.
     if is_guest && found.refused.is_some_and(|refused| refused.broker_id == id) {
         duplicate_id::give_precedence(registry, id).await?;
     }
@@ -135,7 +135,7 @@ fn number(
                 "it belongs to broker {}, and --broker-id says {asked}; leave the option out, or give another --data-dir",
                 known.broker_id
             );
-            Err(BrokerError::Identity { path: Home::new(&options.data_dir).file(), reason })
+            Err(BrokerError::Identity { path: IdentityFiles::new(&options.data_dir).file(), reason })
         }
         _ => Ok(Some(known.broker_id)),
     }

@@ -1,4 +1,4 @@
-//! How far consumer groups are behind, as numbers: of each group that this broker runs, by topic. Called by `broker`.
+//! Consumer lag metrics, by topic, for each group that this broker runs. Called by `broker`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub async fn keep(groups: Arc<Groups>, table: Arc<Table>) {
         while lags.len() > SERIES_MAX {
             lags.pop_last();
         }
-        // Who is gone, or another broker's now, is behind by nothing here.
+        // Groups that are gone, or moved to another broker, report zero lag here.
         shown.retain(|key, _| !lags.contains_key(key));
         for ((group, topic), lag) in shown.keys().map(|key| (key, &0)).chain(&lags) {
             let labels = [("group", group.to_string()), ("topic", topic.to_string())];
@@ -45,7 +45,7 @@ pub async fn keep(groups: Arc<Groups>, table: Arc<Table>) {
     }
 }
 
-/// The sum for each topic of whose partitions all ends are known here: a part of it would say that all is well.
+/// The sum for each topic whose end offsets are all known here: a partial sum would hide lag.
 fn by_topic<'a>(
     committed: impl Iterator<Item = (&'a TopicName, PartitionId, Offset)>,
     end: impl Fn(&TopicName, PartitionId) -> Option<Offset>,

@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 
 /// The file in the data directory.
 const FILE: &str = "session.json";
-/// Where Linux says which start of the machine this is.
+/// The kernel's boot id.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// What the file holds.
+/// The file's content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Note {
     /// The session in the ensemble.
@@ -51,7 +51,7 @@ impl LastLife {
         let path = dir.join(FILE);
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
         let file =
-            file.inspect_err(|error| tracing::warn!(%error, path = %path.display(), "not used")).ok()?;
+            file.inspect_err(|error| tracing::warn!(%error, path = %path.display(), "can't use the session file; a restart after a crash will wait for the old session to expire")).ok()?;
         match file.try_lock() {
             Ok(()) => Some(Self { file, boot }),
             Err(TryLockError::WouldBlock) => None,

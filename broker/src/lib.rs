@@ -10,17 +10,17 @@
 //! | [`api`] | one handler per API key |
 //! | `server` | sockets, frames in, answers out in order |
 //! | [`config`] | Kafka's configs, as far as they are known |
-//! | `repair` | rot, found and mended |
+//! | `repair` | finds and repairs corrupt batches |
 //! | `joining` | how this broker joins its cluster |
-//! | `identity` | what its data directory says of who it is |
+//! | `identity` | the identity file in the data directory |
 //! | [`lives`] | which of a broker's lives a data directory holds |
 //! | `duplicate_id` | another broker that is registered under the same number |
 //! | `replaced_directory` | a number on another data directory than before |
 //! | `last_life` | which session a restart after a kill may end |
 //! | `registration` | presence in the ensemble, and the lease that it gives |
-//! | `health` | how partitions are, in numbers and sentences |
-//! | `lag` | how far groups are behind, in numbers |
-//! | `refusal_log` | why clients were refused, in the log, and no more often than is good |
+//! | `health` | partition health: metrics and messages |
+//! | `lag` | consumer lag metrics |
+//! | `refusal_log` | rate-limited logging of refused clients |
 //! | `options` | what a broker is started with |
 //! | [`broker`] | the wiring: [`Broker::start`] |
 

@@ -1,7 +1,7 @@
-//! What a data directory can prove: the lives of a broker of which it holds everything. A life is named by a random word
-//! when it begins; the registry remembers the last one of each broker, and only a directory that knows this name has what
-//! that broker had in sync. Pure. Called by `identity` and `registration`; the simulation in `tests/replication_sim` runs
-//! the same code.
+//! The lives (registrations) of a broker whose data a directory holds completely. A life is named by a random
+//! word when it begins; the registry remembers the last one of each broker, and only a directory that knows
+//! this name has what that broker had in sync. Pure. Called by `identity` and `registration`; the simulation
+//! in `tests/replication_sim` runs the same code.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +34,7 @@ impl Lives {
         Self { names: unnamed(), complete: None }
     }
 
-    /// What is left of them in a copy of the directory: it may have been made while the last ones went on.
+    /// The lives that a copy of the directory holds: it may have been made during the last ones.
     pub fn copied(mut self) -> Self {
         let complete = self.names.iter().rposition(|name| Some(name) == self.complete.as_ref());
         self.names.truncate(complete.map_or(0, |at| at + 1));

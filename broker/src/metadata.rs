@@ -1,5 +1,5 @@
-//! This broker's view of the cluster, read from the registry and kept current by its watches (decision D7): nobody
-//! pushes metadata to anybody.
+//! This broker's view of the cluster, read from the registry and kept current by its watches: nobody pushes
+//! metadata to anybody.
 //!
 //! A view is immutable; a change makes a new one that shares what stayed the same. Called by the api, `partition`
 //! and `controller`.
@@ -63,7 +63,7 @@ pub struct PartitionView {
     pub adding: Vec<BrokerId>,
     /// Those that it takes away in the end.
     pub removing: Vec<BrokerId>,
-    /// Who leads, or `NONE`.
+    /// The leader, or `NONE`.
     pub leader: BrokerId,
     /// In which epoch.
     pub leader_epoch: LeaderEpoch,
@@ -73,7 +73,7 @@ pub struct PartitionView {
     pub awaited: BTreeMap<BrokerId, String>,
     /// The version of its state's node; `None` before it has one.
     pub state_version: Option<i32>,
-    /// What wrote its state.
+    /// The transaction that wrote its state.
     pub state_written: Zxid,
     /// The controller that elected its leader.
     pub controller_epoch: i32,
@@ -88,7 +88,7 @@ pub struct View {
     pub session: Option<i64>,
     /// The cluster's id.
     pub cluster_id: String,
-    /// Who the controller is.
+    /// The controller.
     pub controller: Option<BrokerId>,
     /// The live brokers.
     pub brokers: BTreeMap<BrokerId, BrokerView>,
@@ -141,8 +141,8 @@ impl PartitionView {
         self.replicas.iter().copied().filter(|replica| !self.removing.contains(replica)).collect()
     }
 
-    /// Whether a broker began the life of `epoch` after this state was written: it may have lost what it gave out in
-    /// this leader epoch, and must not lead in it (decision D10).
+    /// Whether a broker began the life of `epoch` after this state was written: it may have lost what it gave
+    /// out in this leader epoch, and must not lead in it (docs/decisions/0005).
     pub fn is_older_than(&self, epoch: BrokerEpoch) -> bool {
         self.state_written.raw() < epoch.raw()
     }
@@ -331,7 +331,7 @@ impl Trouble {
         if std::mem::replace(&mut self.is_told, true) {
             tracing::debug!(%error, "the registry still can't be read");
         } else {
-            tracing::warn!(%error, "the registry can't be read; trying again until it can");
+            tracing::warn!(%error, "can't read metadata from the registry; retrying");
         }
     }
 }
@@ -394,7 +394,7 @@ impl Follower {
                     let (changes, elapsed_ms) = (subjects.len(), began.elapsed().as_millis() as u64);
                     if view.brokers.keys().ne(&known) {
                         let live = view.brokers.keys();
-                        tracing::info!(live = ?live.map(|id| id.raw()).collect::<Vec<_>>(), elapsed_ms, "other brokers live");
+                        tracing::info!(live = ?live.map(|id| id.raw()).collect::<Vec<_>>(), elapsed_ms, "the set of live brokers changed");
                     }
                     tracing::debug!(changes, elapsed_ms, version = view.version, "the view is renewed");
                     self.publish.send_replace(Arc::new(view));

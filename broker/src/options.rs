@@ -1,4 +1,4 @@
-//! What a broker is started with.
+//! A broker's start-up options.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -7,20 +7,20 @@ use std::time::Duration;
 
 use loggos_protocol::ids::BrokerId;
 
-/// What a broker is started with.
+/// A broker's start-up options.
 #[derive(Clone, Debug)]
 pub struct BrokerOptions {
     /// Where its logs are kept.
     pub data_dir: PathBuf,
     /// Where clients connect; port 0 takes a free one.
     pub listen: SocketAddr,
-    /// What clients are told to connect to; `None` for where we listen, or, on all addresses, for the one by which each
-    /// client reached us.
+    /// The address advertised to clients; `None` for where we listen, or, on all addresses, for the one by
+    /// which each client reached us.
     pub advertise: Option<(String, u16)>,
     /// By which name or address other machines reach this one: what is told of us elsewhere where we listen on all
     /// addresses.
     pub host: Option<String>,
-    /// What other brokers are told to connect to; `None` for what clients are told.
+    /// The address advertised to other brokers; `None` for the clients' address.
     pub replication_advertise: Option<(String, u16)>,
     /// The ensemble, as `host:port,…[/chroot]`.
     pub coordinator: String,
@@ -55,11 +55,11 @@ impl Default for BrokerOptions {
 }
 
 impl BrokerOptions {
-    /// What the others are told of where clients reach this broker, which listens on `bound`.
+    /// The client address to register for a broker that listens on `bound`.
     pub fn registered(&self, bound: SocketAddr) -> (String, u16) {
         let host = || match &self.host {
             Some(host) if bound.ip().is_unspecified() => host.clone(),
-            // At least who is on this machine gets here.
+            // At least local clients can reach this address.
             _ if bound.ip().is_unspecified() => Ipv4Addr::LOCALHOST.to_string(),
             _ => bound.ip().to_string(),
         };

@@ -1,6 +1,5 @@
-//! What clients are refused for stands in the log at the default level: one line with the client, the reason and what
-//! would help. Who comes again and again is told of once a minute, with the number of times that were left out.
-//! Called by `server` and the api.
+//! Logs refused clients at the default level: one line with the client, the reason and the remedy. Repeats
+//! are logged once a minute, with the number of suppressed lines. Called by `server` and the api.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -31,9 +30,9 @@ pub enum Kind {
     Size,
     /// It asks in a version that isn't served.
     Version,
-    /// What it sent can't be decoded, or isn't served.
+    /// Its request can't be decoded, or isn't served.
     Request,
-    /// There are as many as may be.
+    /// The connection limit is reached.
     Limit,
     /// Its request was answered with this error code; the connection stays.
     Answer(i16),
@@ -58,9 +57,9 @@ impl Kind {
 /// A reason, and what would help.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reason {
-    /// What kind it is.
+    /// The kind of refusal.
     pub kind: Kind,
-    /// What happened, and what to do about it.
+    /// The cause and the remedy.
     pub text: String,
 }
 
@@ -90,9 +89,9 @@ impl LineBudget {
     }
 }
 
-/// What was said, and what wasn't.
+/// The logged and the suppressed refusals.
 #[derive(Debug, Default)]
-struct Book {
+struct RateLimiter {
     told: BTreeMap<(Kind, IpAddr), Told>,
     lines: LineBudget,
     /// Of addresses for which there was no room.
@@ -105,10 +104,10 @@ struct Told {
     left_out: u64,
 }
 
-/// What was left out, of whom; of many addresses under `None`.
+/// A count of suppressed lines by kind and client; `None` stands for many addresses.
 type LeftOut = (Option<(Kind, IpAddr)>, u64);
 
-impl Book {
+impl RateLimiter {
     /// How many like it were left out before, if it is to be said now.
     fn note(&mut self, now: Instant, kind: Kind, from: IpAddr) -> Option<u64> {
         if let Some(known) = self.told.get_mut(&(kind, from)) {
@@ -124,7 +123,7 @@ impl Book {
         Some(before.map_or(0, |before| before.left_out))
     }
 
-    /// What was left out and would not be told otherwise; those that are quiet again are forgotten.
+    /// Takes the suppressed counts that no later line would report, and forgets quiet clients.
     fn sweep(&mut self, now: Instant) -> Vec<LeftOut> {
         let mut due = Vec::new();
         self.told.retain(|key, told| {
@@ -143,8 +142,8 @@ impl Book {
     }
 }
 
-static BOOK: Mutex<Book> =
-    Mutex::new(Book { told: BTreeMap::new(), lines: LineBudget { began: None, spent: 0 }, others: 0 });
+static LIMITER: Mutex<RateLimiter> =
+    Mutex::new(RateLimiter { told: BTreeMap::new(), lines: LineBudget { began: None, spent: 0 }, others: 0 });
 
 /// Says why a client is refused, unless that was said a moment ago. `name` is what it calls itself.
 pub fn tell(client: SocketAddr, name: Option<&str>, reason: &Reason) {
@@ -153,7 +152,7 @@ pub fn tell(client: SocketAddr, name: Option<&str>, reason: &Reason) {
         _ => "loggos_connections_refused_total",
     };
     metrics::counter!(family, "reason" => reason.kind.name()).increment(1);
-    let Some(left_out) = BOOK.lock().note(Instant::now(), reason.kind, client.ip()) else { return };
+    let Some(left_out) = LIMITER.lock().note(Instant::now(), reason.kind, client.ip()) else { return };
     let name = name.map(|name| name.chars().take(NAME_MAX).collect::<String>());
     let client_id = name.as_ref().map(tracing::field::debug);
     let left_out = (left_out > 0).then_some(left_out);
@@ -164,13 +163,13 @@ pub fn tell(client: SocketAddr, name: Option<&str>, reason: &Reason) {
 pub async fn keep_count() {
     loop {
         tokio::time::sleep(QUIET).await;
-        let due = BOOK.lock().sweep(Instant::now());
+        let due = LIMITER.lock().sweep(Instant::now());
         for (whom, left_out) in due {
             match whom {
                 Some((kind, client)) => {
                     tracing::warn!(%client, left_out, "refused a client again and again: {}", kind.name());
                 }
-                None => tracing::warn!(left_out, "refused more clients than are named here"),
+                None => tracing::warn!(left_out, "refused more clients; their log lines were suppressed"),
             }
         }
     }
@@ -186,33 +185,33 @@ mod tests {
 
     #[test]
     fn one_line_a_minute_for_each_kind_and_address_with_what_was_left_out() {
-        let (mut book, start) = (Book::default(), Instant::now());
+        let (mut limiter, start) = (RateLimiter::default(), Instant::now());
         let after = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(book.note(start, Kind::Tls, address(1)), Some(0));
-        assert_eq!(book.note(after(1), Kind::Tls, address(1)), None);
-        assert_eq!(book.note(after(59), Kind::Tls, address(1)), None);
-        assert_eq!(book.note(after(59), Kind::Sasl, address(1)), Some(0), "another reason");
-        assert_eq!(book.note(after(59), Kind::Tls, address(2)), Some(0), "another address");
-        assert_eq!(book.note(after(60), Kind::Tls, address(1)), Some(2));
-        assert_eq!(book.note(after(61), Kind::Tls, address(1)), None);
-        assert_eq!(book.sweep(after(62)), [], "it will be told with the next one");
-        assert_eq!(book.sweep(after(200)), [(Some((Kind::Tls, address(1))), 1)]);
-        assert!(book.told.is_empty());
+        assert_eq!(limiter.note(start, Kind::Tls, address(1)), Some(0));
+        assert_eq!(limiter.note(after(1), Kind::Tls, address(1)), None);
+        assert_eq!(limiter.note(after(59), Kind::Tls, address(1)), None);
+        assert_eq!(limiter.note(after(59), Kind::Sasl, address(1)), Some(0), "another reason");
+        assert_eq!(limiter.note(after(59), Kind::Tls, address(2)), Some(0), "another address");
+        assert_eq!(limiter.note(after(60), Kind::Tls, address(1)), Some(2));
+        assert_eq!(limiter.note(after(61), Kind::Tls, address(1)), None);
+        assert_eq!(limiter.sweep(after(62)), [], "it will be told with the next one");
+        assert_eq!(limiter.sweep(after(200)), [(Some((Kind::Tls, address(1))), 1)]);
+        assert!(limiter.told.is_empty());
     }
 
     #[test]
     fn a_crowd_costs_a_page_and_no_more_memory_than_that() {
-        let (mut book, start) = (Book::default(), Instant::now());
+        let (mut limiter, start) = (RateLimiter::default(), Instant::now());
         let crowd = 5000;
-        let said = (0..crowd).filter(|n| book.note(start, Kind::Protocol, address(*n)).is_some()).count();
+        let said = (0..crowd).filter(|n| limiter.note(start, Kind::Protocol, address(*n)).is_some()).count();
         assert_eq!(said, LINES_MAX);
-        assert_eq!(book.sweep(start), [(None, u64::from(crowd) - LINES_MAX as u64)]);
+        assert_eq!(limiter.sweep(start), [(None, u64::from(crowd) - LINES_MAX as u64)]);
         for minute in 1..100 {
             let now = start + QUIET * minute;
             for n in 0..100 {
-                book.note(now, Kind::Protocol, address(minute * 100 + n));
+                limiter.note(now, Kind::Protocol, address(minute * 100 + n));
             }
-            assert!(book.told.len() <= ADDRESSES_MAX);
+            assert!(limiter.told.len() <= ADDRESSES_MAX);
         }
     }
 }

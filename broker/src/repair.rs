@@ -1,6 +1,6 @@
-//! Rot, found and mended: a scrubber reads what is flushed again, steadily and slowly; a replica with a damaged batch
-//! leaves the replicas in sync, cuts its log before the batch, and refills from its leader. Where it's the only replica
-//! in sync there is nobody to refill from, and that is said.
+//! Finds and repairs corruption: a scrubber reads what is flushed again, steadily and slowly; a replica with
+//! a damaged batch leaves the replicas in sync, cuts its log before the batch, and refills from its leader.
+//! Where it's the only replica in sync there is nobody to refill from, and that is said.
 //!
 //! Run as tasks by `broker`.
 
@@ -11,7 +11,7 @@ use crate::controller::Admin;
 use crate::log::{LogError, Scrubbed};
 use crate::partition::{Partition, Table};
 
-/// What is read at once.
+/// Bytes read at once.
 const PIECE_BYTES: usize = 1 << 20;
 /// How long the scrubber rests between two passes, and where it's switched off.
 const REST: Duration = Duration::from_secs(10);
@@ -53,14 +53,14 @@ async fn scrub_one(table: &Table, partition: Arc<Partition>) {
             }
             Ok(Err(error)) => {
                 let (topic, partition) = (partition.topic(), partition.id());
-                return tracing::warn!(%topic, %partition, %error, "a log can't be scrubbed");
+                return tracing::warn!(%topic, %partition, %error, "can't scrub a log; retrying in the next pass");
             }
             Err(_) => return,
         }
     }
 }
 
-/// Mends what is damaged, as far as others have it, and tries again to make the logs whose folders could not be made.
+/// Repairs damaged logs from other replicas, and retries the logs whose folders could not be created.
 pub async fn run(admin: Admin, table: Arc<Table>) {
     let (mut tried, mut report_at) = (Instant::now(), Instant::now());
     loop {
@@ -94,10 +94,10 @@ async fn repair_one(
         match admin.leave(&[named]).await {
             Ok(0) if reports && partition.role().isr.len() < 2 => tracing::error!(
                 topic = %partition.topic(), partition = %partition.id(), %offset,
-                "a batch is damaged, and no other replica is in sync to mend it from"
+                "a batch is corrupt, and no other replica is in sync to repair it from; it stays unreadable"
             ),
             Ok(_) => {}
-            Err(error) => tracing::warn!(%error, "a damaged replica is still in sync"),
+            Err(error) => tracing::warn!(%error, "can't remove a corrupt replica from the ISR; retrying"),
         }
         return;
     }
@@ -107,12 +107,12 @@ async fn repair_one(
             metrics::counter!("loggos_broker_mended").increment(1);
             tracing::warn!(
                 topic = %partition.topic(), partition = %partition.id(), %offset,
-                "cut before a damaged batch; the leader gives it anew"
+                "truncated the log before a corrupt batch; fetching it again from the leader"
             );
             table.look_again();
         }
         // Its leader changes; the next look sees.
         Ok(Ok(false)) | Err(_) => {}
-        Ok(Err(error)) => tracing::error!(%error, "a damaged batch can't be cut"),
+        Ok(Err(error)) => tracing::error!(%error, "can't truncate the log before a corrupt batch; retrying"),
     }
 }

@@ -1,4 +1,4 @@
-//! A broker's number on another data directory than before: an empty one, an old copy, another one's. What the number has
+//! A broker id on another data directory than before: an empty one, an old copy, another broker's. The id's data that is
 //! in sync is in the old directory. So before the new one is registered and could be elected it leaves the replicas in
 //! sync; where it was the last of them the old directory is awaited, and nobody leads without it.
 //!
@@ -63,7 +63,7 @@ async fn states(
         stored.state.isr.contains(&last.0).then_some((*id, stored))
     });
     let Some(first) = concerned.next() else { return Ok(Vec::new()) };
-    // Looked at after the states: who isn't registered now has led in none of them since.
+    // Read after the states: a broker that isn't registered now has led in none of them since.
     let live = registry.brokers().await?;
     let states = std::iter::once(first).chain(concerned).filter_map(|(partition, stored)| {
         let state = election::disown(&stored.state, last, |broker| live.contains_key(&broker))?;
@@ -118,6 +118,9 @@ fn tell(me: BrokerId, left: usize, awaited: &BTreeMap<TopicName, Vec<PartitionId
         );
     }
     if awaited.len() > TOLD_MAX {
-        tracing::error!(topics = awaited.len() - TOLD_MAX, "the same is true of other topics");
+        tracing::error!(
+            topics = awaited.len() - TOLD_MAX,
+            "more topics have no leader until the previous data directory is back"
+        );
     }
 }

@@ -41,7 +41,7 @@ fn open(disk: &SimDisk) -> Option<LogDir> {
     LogDir::open(disk, Path::new(DIR), options(), || NOW).ok()
 }
 
-/// What may be in one log, and what must be.
+/// The allowed and the required content of one log.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Expected {
     topic: u8,
@@ -50,7 +50,7 @@ struct Expected {
     start: i64,
     /// Records that were acknowledged: the log holds at least those.
     acked: i64,
-    /// What the log may also be, when a change was under way at the crash.
+    /// The other valid state, when a change was under way at the crash.
     or: Option<Box<Expected>>,
     /// Whether it may be gone, or not have come.
     optional: bool,

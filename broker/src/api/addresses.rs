@@ -1,8 +1,8 @@
 //! Where clients are told that brokers are: one place for every answer that names a broker's address.
 //!
-//! That is what the brokers registered. Where this one listens on all interfaces and was given no address to tell,
-//! a client is told the address by which it reached us: that one it can reach. Called by `metadata`,
-//! `find_coordinator`, `describe_cluster` and `leader_hints`.
+//! By default these are the registered addresses. Where this one listens on all interfaces and was given no
+//! address to tell, a client is told the address by which it reached us: that one it can reach. Called by
+//! `metadata`, `find_coordinator`, `describe_cluster` and `leader_hints`.
 
 use std::net::SocketAddr;
 
@@ -16,9 +16,9 @@ use crate::metadata::BrokerView;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reached(pub Option<SocketAddr>);
 
-/// What a client is told of a broker.
+/// A broker's address as advertised to a client.
 #[derive(Clone)]
-pub(super) struct Told {
+pub(super) struct Advertised {
     pub id: messages::BrokerId,
     pub host: StrBytes,
     pub port: i32,
@@ -33,11 +33,11 @@ impl Context {
         Some((reached.ip().to_canonical().to_string(), reached.port()))
     }
 
-    /// What this client is told of a broker.
-    pub(super) fn tell(&self, client: Reached, id: BrokerId, broker: &BrokerView) -> Told {
+    /// The address of a broker to advertise to this client.
+    pub(super) fn tell(&self, client: Reached, id: BrokerId, broker: &BrokerView) -> Advertised {
         let own = if id == self.me { self.told_to(client) } else { None };
         let (host, port) = own.unwrap_or_else(|| (broker.host.clone(), broker.port));
-        Told {
+        Advertised {
             id: names::broker(id),
             host: StrBytes::from_string(host),
             port: port.into(),

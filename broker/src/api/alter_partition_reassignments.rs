@@ -37,7 +37,7 @@ pub(super) async fn handle(
         let done = |id: &PartitionId| answers.get(id).is_some_and(Result::is_ok);
         let moved: Vec<(PartitionId, Target)> = targets.into_iter().filter(|(id, _)| done(id)).collect();
         if !moved.is_empty() {
-            // Whoever asks this broker next is to see what was asked for.
+            // The next request to this broker must see the reassignment.
             let shows = |view: &View| shows(view, &name, &moved);
             context.settled(deadline.saturating_duration_since(Instant::now()), shows).await;
         }
@@ -62,7 +62,7 @@ pub(super) async fn handle(
 
 type Answers = BTreeMap<PartitionId, Result<(), AdminError>>;
 
-/// What is asked for, and what is refused at once.
+/// Splits the request into valid targets and immediate errors.
 fn targets(
     view: &View,
     topic: &ReassignableTopic,

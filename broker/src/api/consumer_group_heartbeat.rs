@@ -48,7 +48,7 @@ fn sentence(code: ErrorCode) -> String {
     text.to_owned()
 }
 
-/// What no heartbeat may leave out or say.
+/// Validates the required and forbidden fields of a heartbeat.
 fn check(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), &'static str> {
     let text_is_empty = |text: &Option<loggos_protocol::kafka::StrBytes>| {
         text.as_ref().is_some_and(|text| text.trim().is_empty())

@@ -11,7 +11,7 @@ use loggos_protocol::kafka::messages::{CreateTopicsRequest, CreateTopicsResponse
 
 use super::{Context, names, patience};
 use crate::config::{Configs, TOPIC_KEYS};
-use crate::controller::{AdminError, Placement, Wish};
+use crate::controller::{AdminError, Placement, TopicSpec};
 
 /// The first version that tells the new topic's configs.
 const CONFIGS: i16 = 5;
@@ -82,11 +82,11 @@ async fn create(
         let message = format!("Null value not supported for topic configs: {}", lacking.join(","));
         return Err(AdminError::new(ErrorCode::INVALID_CONFIG, message));
     }
-    let wish = Wish { name: names::topic(&topic.name), placement, configs };
-    let checked = context.admin.check_topic(&wish, context.defaults())?;
+    let spec = TopicSpec { name: names::topic(&topic.name), placement, configs };
+    let checked = context.admin.check_topic(&spec, context.defaults())?;
     if !validate_only {
         context.admin.create_topic(&checked).await?;
-        tracing::info!(topic = %checked.name, partitions = checked.replicas.len(), "topic made");
+        tracing::info!(topic = %checked.name, partitions = checked.replicas.len(), "topic created");
     }
     Ok(checked)
 }

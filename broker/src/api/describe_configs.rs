@@ -43,7 +43,7 @@ pub(super) fn handle(
             .with_resource_name(resource.resource_name.clone());
         match describe(context, client, resource) {
             Ok(told) => {
-                let wanted = |told: &Told| match &resource.configuration_keys {
+                let wanted = |told: &ConfigEntry| match &resource.configuration_keys {
                     Some(names) if !names.is_empty() => names.iter().any(|name| name.as_str() == told.name),
                     _ => true,
                 };
@@ -58,8 +58,8 @@ pub(super) fn handle(
     DescribeConfigsResponse::default().with_results(results.collect())
 }
 
-/// One config as it is told.
-struct Told {
+/// One config entry of the response.
+struct ConfigEntry {
     name: &'static str,
     key: &'static Key,
     value: Option<String>,
@@ -71,7 +71,7 @@ fn describe(
     context: &Context,
     client: Reached,
     resource: &DescribeConfigsResource,
-) -> Result<Vec<Told>, AdminError> {
+) -> Result<Vec<ConfigEntry>, AdminError> {
     let name = resource.resource_name.as_str();
     let brokers = context.table.configs();
     let refused = |message: String| Err(AdminError::new(ErrorCode::INVALID_REQUEST, message));
@@ -85,7 +85,7 @@ fn describe(
         BROKER if name.is_empty() => {
             let said = |key| {
                 let said = brokers.broker(key).into_iter().filter(|said| said.source == Source::AllBrokers);
-                Told::of_broker(key, said.collect())
+                ConfigEntry::of_broker(key, said.collect())
             };
             let told = BROKER_KEYS.iter().chain(KEPT_KEYS).map(said);
             Ok(told.filter(|told| !told.synonyms.is_empty()).collect())
@@ -97,7 +97,7 @@ fn describe(
         BROKER => {
             let mut brokers = BrokerConfigs::clone(&brokers);
             brokers.start.extend(place(context, client));
-            let told = |key| Told::of_broker(key, brokers.broker(key));
+            let told = |key| ConfigEntry::of_broker(key, brokers.broker(key));
             let known = PLACE_KEYS.iter().chain(KEPT_KEYS).map(told).filter(|told| !told.synonyms.is_empty());
             Ok(BROKER_KEYS.iter().map(told).chain(known).collect())
         }
@@ -105,7 +105,11 @@ fn describe(
         GROUP => {
             let told = GROUP_CONFIGS.iter().filter_map(|(name, broker)| {
                 let key = broker_key(broker)?;
-                Some(Told { name, read_only: true, ..Told::of_broker(key, brokers.broker(key)) })
+                Some(ConfigEntry {
+                    name,
+                    read_only: true,
+                    ..ConfigEntry::of_broker(key, brokers.broker(key))
+                })
             });
             Ok(told.collect())
         }
@@ -113,7 +117,7 @@ fn describe(
     }
 }
 
-/// What is said of resources that have no configs here.
+/// The error message for resource types that have no configs here.
 pub(super) fn without_configs(resource_type: i8) -> String {
     match resource_type {
         BROKER_LOGGER => "What a broker logs is said by its option --log.".to_owned(),
@@ -124,11 +128,11 @@ pub(super) fn without_configs(resource_type: i8) -> String {
     }
 }
 
-fn of_topic(own: &Configs, brokers: &BrokerConfigs) -> Vec<Told> {
+fn of_topic(own: &Configs, brokers: &BrokerConfigs) -> Vec<ConfigEntry> {
     let flush_messages = TopicConfig::new(own, brokers).log.flush_messages.to_string();
     let told = TOPIC_KEYS.iter().map(|key| {
         let said = brokers.topic(own, key);
-        // A time to flush alone changes what the count is: what is obeyed is what is told.
+        // Setting `flush.ms` alone changes the count: report the effective value.
         let is_count = key.name == "flush.messages";
         let value =
             if is_count { Some(flush_messages.clone()) } else { said.first().map(Candidate::converted) };
@@ -136,12 +140,12 @@ fn of_topic(own: &Configs, brokers: &BrokerConfigs) -> Vec<Told> {
         let first = key.broker.first().map(|(name, _)| *name);
         let is_lesser = |said: &Candidate| said.source != Source::Topic && said.name != first;
         let synonyms = said.into_iter().skip_while(is_lesser).filter(|said| said.name.is_some()).collect();
-        Told { name: key.name, key, value, read_only: false, synonyms }
+        ConfigEntry { name: key.name, key, value, read_only: false, synonyms }
     });
     told.collect()
 }
 
-/// Who and where this broker is.
+/// The read-only configs with this broker's id and addresses.
 fn place(context: &Context, client: Reached) -> Configs {
     let view = context.metadata.view();
     let mut place = Configs::new();
@@ -162,7 +166,7 @@ fn place(context: &Context, client: Reached) -> Configs {
     place
 }
 
-impl Told {
+impl ConfigEntry {
     fn of_broker(key: &'static Key, synonyms: Vec<Candidate>) -> Self {
         let value = synonyms.first().map(Candidate::converted);
         Self { name: key.name, key, value, read_only: key.set != Set::Always, synonyms }

@@ -24,12 +24,12 @@ const TOPIC_IDS: i16 = 13;
 const RACKS: i16 = 11;
 /// The epoch of a request that ends its session, or has none.
 const FINAL_EPOCH: i32 = -1;
-/// What a consumer calls itself that compares replicas, and so reads from each of them (kafka-replica-verification).
+/// The replica id of a consumer that reads every replica to compare them (kafka-replica-verification).
 const DEBUGGER: i32 = -2;
 /// The longest that a fetch waits, whatever it says.
-const PATIENCE: Duration = Duration::from_secs(120);
+const MAX_WAIT: Duration = Duration::from_secs(120);
 
-/// What a fetch has found in one partition.
+/// The result of a fetch for one partition.
 type Found = FetchedPartition<LogSlice>;
 
 pub(super) fn begin(context: Arc<Context>, sessions: Arc<Sessions>, request: Request) -> Answer {
@@ -80,7 +80,7 @@ async fn handle(
         tells_marks: session.follows && context.has_rack(),
         is_full,
     };
-    let wait = Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0)).min(PATIENCE);
+    let wait = Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0)).min(MAX_WAIT);
     let mut found = collect(context, &mut session, &limits, arrived + wait).await;
     if let Err(outcome) = check(&session, &mut found).await {
         return outcome;
@@ -97,7 +97,7 @@ async fn handle(
     answer(header, FetchAnswer { error, session_id, topics: group(found), endpoints })
 }
 
-/// What bounds an answer.
+/// The limits of a response.
 struct Limits {
     max_bytes: usize,
     min_bytes: usize,
@@ -178,7 +178,7 @@ fn look_up(context: &Context, session: &mut Session, wanted: Wanted) {
     session.set(wanted, partition);
 }
 
-/// Who asks.
+/// The sender.
 fn asker_of(header: &RequestHeader, body: &FetchRequest, has_rack: bool) -> Asker {
     let (id, life) = if header.version >= 15 {
         (body.replica_state.replica_id.0, body.replica_state.replica_epoch)
@@ -214,7 +214,7 @@ async fn collect(
         session.take_moved();
     }
     if !limits.is_full {
-        // What is said only when it's news.
+        // An incremental response omits unchanged partitions.
         found.retain(|key, one| {
             let told = session.members.get(key).and_then(|member| member.told);
             let says = one.records.is_some() || one.diverging.is_some() || one.preferred.is_some();
@@ -229,7 +229,7 @@ async fn collect(
     found
 }
 
-/// What moves without records.
+/// The offsets that can change without new records.
 const fn marks(one: &Found) -> (Offset, Offset) {
     (one.high_watermark, one.log_start)
 }
@@ -268,8 +268,8 @@ fn look(
             }
             _ => false,
         };
-        // A consumer's answer has one batch at least, however large. A follower has one of each partition: which has
-        // more and larger ones than others must not keep these from being in sync.
+        // A consumer's answer has one batch at least, however large. A follower gets one of each partition,
+        // so that busy partitions can't keep the others out of sync.
         let at_least_one = *bytes == 0 || is_follower && left > 0;
         let room = if throttled && !context.table.may_give() { (0, false) } else { (left, at_least_one) };
         let mut one = read(context, member, room, limits.asker);

@@ -23,7 +23,7 @@ use crate::partition::waiters::FetchWatch;
 /// Sessions of one connection: clients have one.
 const SESSIONS_MAX: usize = 4;
 
-/// How often a follower's word for where it stands is taken again.
+/// How often a follower's last fetch offsets are applied again.
 const REPEAT: Duration = Duration::from_secs(2);
 
 /// A partition that a fetch wants.
@@ -56,7 +56,7 @@ pub(super) struct Member {
     token: u32,
 }
 
-/// What identifies a member: the topic by whatever the client calls it.
+/// A member's key, with the topic by name or by id as the client gave it.
 pub(super) type MemberKey = (TopicName, TopicId, PartitionId);
 
 /// One session, or a fetch without one.
@@ -141,7 +141,7 @@ impl Session {
         }
     }
 
-    /// What is wanted of partitions that weren't here.
+    /// The requested partitions that had no replica here.
     pub(super) fn absent(&self) -> Vec<Wanted> {
         let members = self.absent.iter().filter_map(|key| self.members.get(key));
         members.map(|member| member.wanted.clone()).collect()
@@ -162,8 +162,8 @@ impl Session {
         self.begins = Bound::Included(first);
     }
 
-    /// Notes who was the first with something to give. Who comes after it is looked at first the next time: an answer has
-    /// room for so much, and a member that always has more would leave none to the others.
+    /// Records the first member that had data. The next read starts after it: a response is limited in size,
+    /// and a member that always has more would leave none to the others.
     pub(super) fn served_first(&mut self, first: MemberKey) {
         self.begins = Bound::Excluded(first);
     }

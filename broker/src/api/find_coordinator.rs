@@ -1,5 +1,5 @@
-//! FindCoordinator: which broker answers for a group. Brokers keep no state of consumers (decision D9), so any can;
-//! all name the same one, so that a group's members meet.
+//! FindCoordinator: which broker answers for a group. Brokers keep no state of consumers , so any can; all
+//! name the same one, so that a group's members meet.
 
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;

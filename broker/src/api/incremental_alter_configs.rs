@@ -97,7 +97,7 @@ pub(super) fn check_names<'a>(configs: impl Iterator<Item = (&'a str, bool)>) ->
     Err(refused(format!("Null value not supported for : {}", lacking.join(", "))))
 }
 
-/// What has the configs that a request names.
+/// The topic or broker that a request names.
 pub(super) fn entity(context: &Context, resource_type: i8, name: &str) -> Result<Entity, AdminError> {
     let view = context.metadata.view();
     match resource_type {

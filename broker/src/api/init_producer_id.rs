@@ -26,7 +26,7 @@ pub(super) async fn handle(context: Arc<Context>, request: InitProducerIdRequest
             .with_producer_epoch(0)
             .with_ongoing_txn_producer_id(messages::ProducerId(-1)),
         Err(error) => {
-            tracing::warn!(%error, "no producer id");
+            tracing::warn!(%error, "can't allocate a producer id; the producer is told to retry");
             refused(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
         }
     }

@@ -1,26 +1,26 @@
-//! Who leads a partition instead of this broker, and where it is: told with a refusal, so that clients go there
-//! without asking (KIP-951). Called by `produce` and `fetch`.
+//! A partition's current leader and its address: sent with a refusal, so that clients go there without asking
+//! (KIP-951). Called by `produce` and `fetch`.
 
 use std::collections::BTreeSet;
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch};
 
-use super::addresses::Told;
+use super::addresses::Advertised;
 use super::{Context, Reached};
 use crate::partition::Partition;
 
-/// Who leads instead of `me`, as far as it knows: its role is newer than its view at times.
+/// The leader, if it isn't `me`. Read from the partition's role, which can be newer than the view.
 pub(super) fn successor(partition: &Partition, me: BrokerId) -> Option<(BrokerId, LeaderEpoch)> {
     let (leader, epoch) = partition.leader();
     (leader != BrokerId::NONE && leader != me).then_some((leader, epoch))
 }
 
-/// Those of `leader_hints` that live, each once, in the order of their ids; `endpoint` says it in the answer's own words.
+/// The live ones of these leaders, each once, sorted by id; `endpoint` builds the response's own type.
 pub(super) fn endpoints<E>(
     context: &Context,
     client: Reached,
     successors: impl Iterator<Item = BrokerId>,
-    endpoint: impl Fn(Told) -> E,
+    endpoint: impl Fn(Advertised) -> E,
 ) -> Vec<E> {
     let named: BTreeSet<BrokerId> = successors.collect();
     if named.is_empty() {

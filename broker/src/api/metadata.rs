@@ -12,7 +12,7 @@ use loggos_protocol::kafka::messages::{MetadataRequest, MetadataResponse};
 
 use super::{Context, Origin, Reached, names, operations};
 use crate::config::Configs;
-use crate::controller::{Placement, Wish};
+use crate::controller::{Placement, TopicSpec};
 use crate::metadata::{PartitionView, TopicView, View};
 
 /// How long a request waits for a topic that it has made.
@@ -32,7 +32,7 @@ pub(super) async fn handle(
         Some(asked) => {
             for topic in asked {
                 let id = TopicId::new(topic.topic_id);
-                // Who asks by identity may send an empty name with it, as Java's client does.
+                // A request by topic id may carry an empty name, as Java's client does.
                 let by_name = topic.name.as_ref().filter(|_| id == TopicId::NONE).map(names::topic);
                 if let Some(name) = &by_name
                     && !view.topics.contains_key(name)
@@ -82,17 +82,17 @@ pub(super) async fn handle(
         ))
 }
 
-/// Makes a topic on the defaults. Who asks again finds it.
+/// Auto-creates a topic with the defaults. The client's next request finds it.
 async fn make(context: &Context, origin: &Origin, name: &TopicName) {
     let placement = Placement::Automatic { partitions: -1, factor: -1 };
-    let wish = Wish { name: name.clone(), placement, configs: Configs::new() };
-    let made = match context.admin.check_topic(&wish, context.defaults()) {
+    let spec = TopicSpec { name: name.clone(), placement, configs: Configs::new() };
+    let made = match context.admin.check_topic(&spec, context.defaults()) {
         Ok(topic) => context.admin.create_topic(&topic).await,
         Err(error) => Err(error),
     };
     match made {
         Ok(()) => {
-            tracing::info!(topic = %name, "made because it was asked for");
+            tracing::info!(topic = %name, "auto-created topic");
             context.settled(CREATION_DEADLINE, |view| view.topics.contains_key(name)).await;
         }
         Err(error) if error.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}

@@ -112,9 +112,9 @@ pub const SERVED: &[ApiKey] = &[
 ];
 
 /// No request of an administrator waits longer than this, whatever it says.
-const PATIENCE: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_secs(60);
 
-/// What handlers work with.
+/// The state shared by all handlers.
 pub struct Context {
     /// This broker.
     pub me: BrokerId,
@@ -135,7 +135,7 @@ pub struct Context {
 }
 
 impl Context {
-    /// What a request for a topic may leave open.
+    /// The defaults for new topics.
     fn defaults(&self) -> Defaults {
         let configs = self.table.configs();
         Defaults {
@@ -200,15 +200,15 @@ impl Context {
 /// An answer on its way.
 pub type Later = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
-/// What a handler's first half gives.
+/// The result of a handler's first half.
 pub enum Answer {
-    /// All there is to say.
+    /// Complete already.
     Now(Outcome),
     /// To be awaited.
     Later(Later),
 }
 
-/// What becomes of a request.
+/// The final outcome of a request.
 #[derive(Debug)]
 pub enum Outcome {
     /// An answer: its pieces in order.
@@ -265,7 +265,7 @@ where
 
 /// How long an administrator's request may take.
 fn patience(timeout_ms: i32) -> Duration {
-    Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(PATIENCE)
+    Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(MAX_WAIT)
 }
 
 /// Begins a request; called in the order in which a connection's requests came.

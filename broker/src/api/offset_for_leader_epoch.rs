@@ -1,4 +1,4 @@
-//! OffsetForLeaderEpoch: where an epoch ends, so that who has read further finds out what was cut (KIP-101, KIP-320).
+//! OffsetForLeaderEpoch: where an epoch ends, so that a client can detect truncation (KIP-101, KIP-320).
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;

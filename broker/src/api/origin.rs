@@ -43,7 +43,7 @@ impl Origin {
     }
 }
 
-/// What helps against an error; `None` for those that clients handle by themselves.
+/// The remedy for an error; `None` for those that clients handle by themselves.
 const fn remedy(code: ErrorCode) -> Option<&'static str> {
     Some(match code {
         ErrorCode::MESSAGE_TOO_LARGE => "send smaller batches, or raise the topic's max.message.bytes",

@@ -25,7 +25,7 @@ const TOPIC_IDS: i16 = 13;
 /// The first version that can say who leads instead.
 const LEADER_HINTS: i16 = 10;
 /// The longest that an answer waits, whatever the request says.
-const PATIENCE: Duration = Duration::from_secs(120);
+const MAX_WAIT: Duration = Duration::from_secs(120);
 
 /// A partition's append: a ticket, or why there is none.
 struct Appended {
@@ -95,7 +95,7 @@ pub(super) fn begin(
         });
     }
     let deadline =
-        Instant::now() + Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)).min(PATIENCE);
+        Instant::now() + Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)).min(MAX_WAIT);
     let context = Arc::clone(context);
     Answer::later(async move {
         let mut responses = Vec::with_capacity(topics.len());
@@ -157,7 +157,7 @@ fn append(
     Appended { index: data.index, result, message: None, partition: found.ok() }
 }
 
-/// Where the successors are that an answer names.
+/// The endpoints of the leaders that a response hints at.
 fn endpoints(context: &Context, client: Reached, topics: &[TopicProduceResponse]) -> Vec<NodeEndpoint> {
     let partitions = topics.iter().flat_map(|topic| &topic.partition_responses);
     let successors = partitions.map(|partition| BrokerId::new(partition.current_leader.leader_id.0));
@@ -170,7 +170,7 @@ fn endpoints(context: &Context, client: Reached, topics: &[TopicProduceResponse]
     })
 }
 
-/// Waits for what a ticket still waits for.
+/// Awaits the flush or replication that a ticket needs.
 async fn settle(
     appended: Appended,
     deadline: Instant,

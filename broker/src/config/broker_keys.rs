@@ -1,10 +1,10 @@
-//! What a broker can be given, by name. Called by `keys`.
+//! The broker configs, by name. Called by `keys`.
 
 use super::keys::{Key, Set};
 use super::topic_keys::{COMPRESSION, EXPOSE, POLICY, TIMESTAMP};
 use super::value::{ANY, Kind, at_least, between};
 
-/// What a broker can be given.
+/// All broker configs.
 pub const BROKER_KEYS: &[Key] = &[
     Key::new(
         "auto.create.topics.enable",

@@ -1,11 +1,11 @@
-//! What becomes of a topic's or a broker's configs when some are set, deleted, appended to, taken from (KIP-339), or all
-//! replaced. Pure; called by the api and by `controller`. Codes and sentences are Kafka's.
+//! Alters a topic's or a broker's configs: set, delete, append, subtract (KIP-339), or replace all. Pure;
+//! called by the api and by `controller`. Codes and sentences are Kafka's.
 
 use super::Configs;
 use super::keys::{FORGOTTEN, Key, Set, broker_key, topic_key};
 use super::value::words;
 
-/// Whose configs.
+/// The kind of resource that has the configs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Of {
     /// A topic's.
@@ -19,7 +19,7 @@ pub enum Of {
 pub enum Change<'a> {
     /// To this value.
     Set(&'a str),
-    /// Back to what holds where nobody says anything.
+    /// Back to the default.
     Delete,
     /// These words come to its list.
     Append(&'a str),
@@ -27,12 +27,12 @@ pub enum Change<'a> {
     Subtract(&'a str),
 }
 
-/// Why something can't be.
+/// Why a change is invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The config is wrong.
     Config(String),
-    /// The request is: as which Kafka counts a wrong config of a broker.
+    /// The request is wrong: Kafka reports an invalid broker config this way.
     Request(String),
 }
 

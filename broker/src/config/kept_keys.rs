@@ -1,6 +1,6 @@
-//! What a broker takes because tools, charts and old `server.properties` say it, and what changes nothing here: each
-//! sizes a part of Kafka that Loggos doesn't have. What would be missed (who may connect, what is encrypted) is not
-//! among them, and refused. Called by `keys`.
+//! Broker configs that are accepted without effect, because tools, charts and old `server.properties` set
+//! them: each sizes a part of Kafka that Loggos doesn't have. Configs that are unsafe to ignore (access
+//! control, encryption) are refused. Called by `keys`.
 
 use super::keys::Key;
 use super::value::{ANY, Kind, at_least};
@@ -22,7 +22,7 @@ const fn kept(name: &'static str, kind: Kind, why: &'static str) -> Key {
     Key::unset(name, kind, why)
 }
 
-/// What is kept and reported when it is said.
+/// Configs that are only stored and reported.
 pub const KEPT_KEYS: &[Key] = &[
     kept("background.threads", Kind::Int(at_least(1)), THREADS),
     kept("controlled.shutdown.enable", Kind::Boolean, STOP),

@@ -1,12 +1,12 @@
 //! Kafka's config names that Loggos knows, each with what it takes, its default, and, for a topic's, the broker-wide
-//! names that give the default. What is honoured, what is only kept and reported, stands in docs/configuration.md.
+//! names that give the default. docs/configuration.md says which are honoured and which are only stored and reported.
 //!
 //! | file | what it has |
 //! |---|---|
-//! | `topic_keys` | what a topic can be given |
-//! | `broker_keys` | what a broker can be given |
-//! | `kept_keys` | what a broker takes for the sake of tools, without effect |
-//! | `place_keys` | what says who and where a broker is, for tools to read |
+//! | `topic_keys` | topic configs |
+//! | `broker_keys` | broker configs |
+//! | `kept_keys` | broker configs accepted for the sake of tools, without effect |
+//! | `place_keys` | a broker's id and addresses, for tools to read |
 
 use super::broker_keys::BROKER_KEYS;
 use super::kept_keys::KEPT_KEYS;
@@ -19,16 +19,16 @@ use super::value::{Kind, words};
 pub struct Key {
     /// Its name.
     pub name: &'static str,
-    /// What it takes.
+    /// Its type.
     pub kind: Kind,
-    /// What holds where nobody says anything; `None` where that is said under another name.
+    /// Its default; `None` where another config supplies it.
     pub default: Option<&'static str>,
     /// For a topic's: the broker-wide names that come before the default, the first one winning, each with the
     /// factor that turns its unit into this one's.
     pub broker: &'static [(&'static str, i64)],
     /// For a broker's: when it can be set.
     pub set: Set,
-    /// What it means, in a sentence.
+    /// Its meaning, in a sentence.
     pub doc: &'static str,
 }
 
@@ -67,8 +67,8 @@ impl Key {
         self.kind.read(self.name, value)
     }
 
-    /// A value that was stored: others than Loggos write to the registry, and lists might have gaps once. What can't be
-    /// read counts as not said.
+    /// A value that was stored: others than Loggos write to the registry, and lists might have gaps once. An
+    /// unparsable value counts as unset.
     pub fn recall(&self, value: &str) -> Option<String> {
         let read = |value: &str| self.read(value).ok();
         read(value).or_else(|| {

@@ -38,7 +38,7 @@ pub use value::Kind;
 /// Configs by their names, each value as it is kept.
 pub type Configs = BTreeMap<String, String>;
 
-/// What stands for "never" where a time is less than nothing.
+/// The duration that stands for "never" when a time is negative.
 const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// Where a value comes from; the numbers are Kafka's `ConfigSource`.
@@ -52,7 +52,7 @@ pub enum Source {
     AllBrokers,
     /// This process was started with it.
     Start,
-    /// Nobody says otherwise.
+    /// The built-in default.
     Default,
 }
 
@@ -78,11 +78,11 @@ pub struct Candidate {
     pub name: Option<&'static str>,
     /// The value, in the unit of that name.
     pub value: String,
-    /// What turns it into the asked config's unit.
+    /// The factor that converts it to the requested config's unit.
     factor: i64,
 }
 
-/// What this process was started with, and what the registry says of brokers.
+/// A broker's static configs and the dynamic ones from the registry.
 #[derive(Clone, Debug, Default)]
 pub struct BrokerConfigs {
     /// `--set`.
@@ -107,7 +107,7 @@ impl BrokerConfigs {
             }
             let value = key.read(&value).map_err(|problem| refused(&problem))?;
             if KEPT_KEYS.iter().any(|kept| kept.name == name) {
-                tracing::info!(config = %name, "has no effect here: {}", key.doc);
+                tracing::info!(config = %name, "config is accepted but has no effect: {}", key.doc);
             }
             Ok((name, value))
         };
@@ -151,8 +151,8 @@ impl BrokerConfigs {
             .chain(std::iter::once_with(default).filter(move |_| has_none))
     }
 
-    /// What is said under these names, the nearest place first. Values that can't be read count as not said: others
-    /// than Loggos write to the registry too.
+    /// The values set under these names, the most specific source first. Unparsable values count as unset:
+    /// other programs write to the registry too.
     fn said<'a>(
         &'a self,
         names: impl Iterator<Item = (&'static Key, i64)> + Clone + 'a,
@@ -189,7 +189,7 @@ impl BrokerConfigs {
         self.broker(key).into_iter().next().map(|found| found.value).unwrap_or_default()
     }
 
-    /// A broker config's time; less than nothing is for ever.
+    /// A broker config's duration; a negative one means for ever.
     pub fn duration(&self, name: &str) -> Duration {
         u64::try_from(self.number(name)).map_or(FOR_EVER, Duration::from_millis)
     }
@@ -209,7 +209,7 @@ impl Candidate {
 /// A topic's configs, as the broker obeys them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicConfig {
-    /// What its logs honour.
+    /// The configs of its logs.
     pub log: LogConfig,
     /// `max.message.bytes`.
     pub max_message_bytes: usize,
@@ -243,7 +243,7 @@ impl TopicConfig {
         let number = |name: &str| text(name).parse::<i64>().unwrap_or_default();
         let positive = |name: &str| number(name).max(0).unsigned_abs();
         let optional = |name: &str| Some(number(name)).filter(|number| *number >= 0);
-        // Who asks for a time alone means that time, and not "at once".
+        // Setting `flush.ms` alone means that interval, and not "at once".
         let by_time_alone =
             first("flush.ms").0 != Source::Default && first("flush.messages").0 == Source::Default;
         let has_policy = |policy: &str| text("cleanup.policy").split(',').any(|word| word.trim() == policy);

@@ -1,4 +1,4 @@
-//! What says who and where a broker is. Tools read it; it's given by options of the command line. Called by `keys`.
+//! The configs with a broker's id and addresses. Tools read them; command-line options set them. Called by `keys`.
 
 use super::keys::{Key, Set};
 use super::value::{ANY, Kind, at_least};
@@ -13,7 +13,7 @@ const fn place(name: &'static str, kind: Kind, option: &'static str, doc: &'stat
 const ID: &str = "This broker's number.";
 const LISTS: Kind = Kind::List(&[]);
 
-/// What is told where it is known.
+/// Each is reported if its value is known.
 pub const PLACE_KEYS: &[Key] = &[
     place("advertised.listeners", LISTS, "--advertise", "Where clients are told to connect."),
     place("broker.id", Kind::Int(at_least(0)), "--broker-id", ID),

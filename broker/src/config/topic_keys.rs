@@ -1,4 +1,4 @@
-//! What a topic can be given, by name. Called by `keys`.
+//! The topic configs, by name. Called by `keys`.
 
 use super::keys::Key;
 use super::value::{ANY, Kind, at_least, between};
@@ -22,7 +22,7 @@ const fn topic(
     Key { broker, ..Key::new(name, kind, default, doc) }
 }
 
-/// What a topic can be given.
+/// All topic configs.
 pub const TOPIC_KEYS: &[Key] = &[
     topic(
         "cleanup.policy",

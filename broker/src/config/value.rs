@@ -1,8 +1,8 @@
-//! Values as Kafka's `ConfigDef` takes them, and as it shows them afterwards: blanks around them and between words,
-//! letter case of yes and no, a plus before a number. What is kept is the one way in which it is shown, so that
-//! nobody who reads it later needs to know of the others. Called by `keys`; refusals are Kafka's own words.
+//! Values as Kafka's `ConfigDef` takes them, and as it shows them afterwards: blanks around them and between
+//! words, letter case of yes and no, a plus before a number. Values are stored in canonical form, so that
+//! later readers parse that form only. Called by `keys`; refusals are Kafka's own words.
 
-/// What a value looks like.
+/// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {
     /// `true` or `false`, in any letter case.

@@ -33,7 +33,7 @@ pub struct Controller {
     me: BrokerId,
     registry: Registry,
     metadata: Metadata,
-    /// What this process was started with.
+    /// The static configs of this process.
     start: Configs,
 }
 
@@ -53,7 +53,7 @@ impl Controller {
                     self.lead(&fence, &mut views).await;
                 }
                 Ok(None) => {
-                    // Somebody is; until they aren't.
+                    // Another broker is the controller: wait until it is gone.
                     let gone = views.wait_for(|view| view.controller.is_none()).await.is_err();
                     if gone {
                         return;
@@ -97,7 +97,7 @@ impl Controller {
                     return;
                 }
                 Err(Interrupted::Registry(error)) => {
-                    tracing::warn!(%error, "the controller's work is put off")
+                    tracing::warn!(%error, "a registry request of the controller failed; retrying")
                 }
             }
             tokio::select! {
@@ -133,7 +133,7 @@ impl Controller {
         }
         for name in &view.deletions {
             match self.registry.delete_topic(name, fence).await {
-                // Who was asked for it is at it too; if that one stops, the next look finds what is left.
+                // The broker that took the request is deleting too; if it stops, the next pass finishes.
                 Ok(()) | Err(RegistryError::Conflict) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -169,7 +169,7 @@ impl Controller {
             let (states, checks): (Vec<NewState>, Vec<Vec<Op>>) =
                 chunk.into_iter().map(|one| (one.state, one.checks)).unzip();
             match self.registry.set_states_apart(&states, &checks, &[fence.check()]).await {
-                // What a leader has changed meanwhile is looked at again with the view that shows it.
+                // A state that a leader changed meanwhile is reconsidered with the next view.
                 Ok(_) => Ok(()),
                 Err(RegistryError::Refused { .. }) => Err(Interrupted::Deposed),
                 Err(error) => Err(error.into()),
@@ -212,7 +212,7 @@ impl Controller {
 enum Interrupted {
     /// Somebody else is the controller.
     Deposed,
-    /// The registry can't now.
+    /// A registry request failed.
     Registry(RegistryError),
 }
 
@@ -237,7 +237,7 @@ pub(super) fn new_state(
 /// A state that is due.
 struct Due {
     state: NewState,
-    /// What must hold besides.
+    /// Further preconditions of the write.
     checks: Vec<Op>,
 }
 
@@ -314,7 +314,7 @@ mod tests {
         }
     }
 
-    /// What a leader writes of its first two partitions, if nobody else has.
+    /// The first states that a leader writes for its first two partitions.
     fn states_of(name: &TopicName, topic_id: TopicId) -> Vec<NewState> {
         let me = BrokerId::new(1);
         let state = PartitionState::new(me, LeaderEpoch::new(0), 1, vec![me]);

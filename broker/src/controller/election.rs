@@ -1,4 +1,4 @@
-//! Who leads a partition after a broker has gone, come back or come anew. Pure. Called by `controller`.
+//! Elects a partition's leader after a broker has left, returned or restarted. Pure. Called by `controller`.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use loggos_protocol::registry::record::PartitionState;
 
 use crate::metadata::PartitionView;
 
-/// What a partition's state should become.
+/// A partition's new state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Elected {
-    /// Who leads, or `NONE`.
+    /// The leader, or `NONE`.
     pub leader: BrokerId,
     /// In which epoch.
     pub leader_epoch: LeaderEpoch,
@@ -21,9 +21,9 @@ pub struct Elected {
 /// Decides; `None` when all is as it should be.
 ///
 /// A replica in sync leads, the preferred one first. With none alive the partition has no leader and its last
-/// replicas in sync are remembered, unless `unclean` allows any live replica to lead at the price of records. A
-/// leader that `has_restarted` gets a new epoch, for it may have lost offsets that it gave out and never flushed
-/// (decision D10).
+/// replicas in sync are remembered, unless `unclean` allows any live replica to lead at the price of records.
+/// A leader that `has_restarted` gets a new epoch, for it may have lost offsets that it gave out and never
+/// flushed (docs/decisions/0005).
 pub fn elect(
     partition: &PartitionView,
     is_alive: impl Fn(BrokerId) -> bool,
@@ -37,7 +37,7 @@ pub fn elect(
         return None;
     }
     let best = partition.replicas.iter().copied().find(|replica| alive_in_sync.contains(replica));
-    // Who is awaited with another data directory has nothing, or old records: anybody else has more.
+    // A replica on a replaced data directory is empty or stale: prefer any other.
     let any = || {
         let alive = || partition.replicas.iter().copied().filter(|replica| is_alive(*replica));
         alive().find(|replica| !partition.awaited.contains_key(replica)).or_else(|| alive().next())
@@ -152,8 +152,8 @@ pub fn leave(
     let keeps = partition.leader != broker;
     let next = if keeps { Some(partition.leader) } else { partition.replicas.iter().copied().find(may_lead) };
     let leader = next.unwrap_or(BrokerId::NONE);
-    // A new epoch in any case: a state that somebody else than the leader wrote must not look as if a leader that has
-    // restarted meanwhile had been elected in its new life (decision D10).
+    // Always a new epoch: a state that the leader didn't write must not look like the election of a leader
+    // that has restarted meanwhile (docs/decisions/0005).
     Some(Elected { leader, leader_epoch: partition.leader_epoch.next(), isr })
 }
 
@@ -179,7 +179,7 @@ pub fn keep_only(
     let next =
         if keeps { Some(partition.leader) } else { kept.iter().copied().find(|broker| may_lead(broker)) };
     let leader = next.unwrap_or(BrokerId::NONE);
-    // A new epoch in any case: who is no longer a replica must not be counted by anybody (Kafka does the same).
+    // Always a new epoch, as in Kafka: a removed replica must no longer be counted.
     Ok(Some(Elected { leader, leader_epoch: partition.leader_epoch.next(), isr }))
 }
 

@@ -1,11 +1,11 @@
-//! What is decided for the whole cluster: topics are made and deleted, leaders elected. Any broker takes an
-//! administrator's request and writes it to the registry; one broker at a time, the controller, looks after the
-//! rest. It speaks to the others through the registry alone (decisions D7 and D8).
+//! Cluster-wide decisions: topic creation and deletion, leader election. Any broker takes an administrator's
+//! request and writes it to the registry; one broker at a time, the controller, looks after the rest. It
+//! speaks to the others through the registry alone.
 //!
 //! | file | what it knows |
 //! |---|---|
 //! | `mod` | [`Admin`]: requests on topics, configs, producer ids |
-//! | `moves` | requests on who leads and who keeps what |
+//! | `moves` | requested elections, reassignments, controlled shutdown |
 //! | `active` | the controller's loop |
 //! | `placement`, `election`, `reassignment`, `balance` | which brokers keep and lead what (pure) |
 
@@ -41,7 +41,7 @@ const ATTEMPTS: usize = 10;
 /// Pause before a change is tried again whose attempt was lost with its connection.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long such a change is waited for to show in this broker's view.
-const VIEW_PATIENCE: Duration = Duration::from_secs(2);
+const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most partitions that one request may ask for.
 const PARTITIONS_MAX: i32 = 100_000;
 
@@ -99,7 +99,7 @@ pub enum Placement {
 
 /// A topic that is asked for.
 #[derive(Clone, Debug)]
-pub struct Wish {
+pub struct TopicSpec {
     /// Its name.
     pub name: TopicName,
     /// Where.
@@ -133,18 +133,18 @@ impl Admin {
         Self { me, registry, metadata, producer_ids: Arc::default(), tally: Arc::default() }
     }
 
-    /// Checks a wish and settles what it leaves open, without making anything.
+    /// Validates a requested topic and fills in the defaults, without creating it.
     ///
     /// # Errors
-    /// What is wrong with it.
-    pub fn check_topic(&self, wish: &Wish, defaults: Defaults) -> Result<NewTopic, AdminError> {
+    /// The request is invalid.
+    pub fn check_topic(&self, spec: &TopicSpec, defaults: Defaults) -> Result<NewTopic, AdminError> {
         let view = self.metadata.view();
-        let name = wish.name.as_str();
+        let name = spec.name.as_str();
         if let Some(problem) = wrong_name(name) {
             let message = format!("Topic name is invalid: {problem}");
             return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
         }
-        if view.topics.contains_key(&wish.name) || view.deletions.contains(&wish.name) {
+        if view.topics.contains_key(&spec.name) || view.deletions.contains(&spec.name) {
             return Err(AdminError::new(
                 ErrorCode::TOPIC_ALREADY_EXISTS,
                 format!("Topic '{name}' already exists."),
@@ -156,11 +156,11 @@ impl Admin {
             let message = format!("Topic '{name}' collides with existing topic: {other}");
             return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
         }
-        let given = wish.configs.iter().map(|(key, value)| (key.as_str(), Change::Set(value)));
+        let given = spec.configs.iter().map(|(key, value)| (key.as_str(), Change::Set(value)));
         let configs = Of::Topic.change(Configs::new(), given)?;
-        let replicas = settle(&view, self.tally.lock().at(&view), &wish.placement, defaults)?;
+        let replicas = settle(&view, self.tally.lock().at(&view), &spec.placement, defaults)?;
         let id = TopicId::new(uuid::Uuid::new_v4());
-        Ok(NewTopic { name: wish.name.clone(), id, replicas, configs })
+        Ok(NewTopic { name: spec.name.clone(), id, replicas, configs })
     }
 
     /// Makes a topic that was checked. An attempt whose outcome nobody knows is looked into, and what one that broke off
@@ -215,14 +215,14 @@ impl Admin {
                 other => return other.map_err(AdminError::from),
             }
         }
-        // Whoever is controller sees through what is marked.
+        // The controller completes a deletion once it is marked.
         Ok(())
     }
 
     /// Adds partitions, so that the topic has `total`.
     ///
     /// # Errors
-    /// What is wrong with the request; the registry's.
+    /// The request is invalid, or the registry fails.
     pub async fn create_partitions(
         &self,
         name: &TopicName,
@@ -285,7 +285,7 @@ impl Admin {
     /// anything changes.
     ///
     /// # Errors
-    /// What `change` says; the registry's.
+    /// Those of `change` and of the registry.
     pub async fn change_configs(
         &self,
         entity: &Entity,
@@ -323,7 +323,7 @@ impl Admin {
     }
 }
 
-/// What has configs.
+/// A resource that has configs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entity {
     /// A topic.
@@ -341,7 +341,7 @@ impl Entity {
         }
     }
 
-    /// What it is.
+    /// Its kind.
     pub const fn of(&self) -> Of {
         match self {
             Self::Topic(_) => Of::Topic,
@@ -357,7 +357,7 @@ impl Entity {
     }
 }
 
-/// What keeps a text from being a topic's name.
+/// The reason why a topic name is invalid, if it is.
 fn wrong_name(name: &str) -> Option<String> {
     match name {
         _ if TopicName::is_valid(name) => None,

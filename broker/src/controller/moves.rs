@@ -80,7 +80,7 @@ impl Admin {
     /// its leader, or another controller, is waited for until then.
     ///
     /// # Errors
-    /// What is wrong with the request as a whole; each partition has its own answer besides.
+    /// The request as a whole is invalid; each partition has its own answer besides.
     pub async fn reassign(
         &self,
         name: &TopicName,
@@ -101,7 +101,7 @@ impl Admin {
                 Err(RegistryError::Refused { .. } | RegistryError::Conflict) => {
                     // Our view was behind: the next one shows how it is.
                     let seen = view.version;
-                    self.metadata.wait_for(super::VIEW_PATIENCE, |view| view.version > seen).await;
+                    self.metadata.wait_for(super::VIEW_TIMEOUT, |view| view.version > seen).await;
                 }
                 // Whether it was made or not: the same again changes nothing more.
                 Err(error) if error.retriable() => {
@@ -147,7 +147,7 @@ impl Admin {
         for chunk in due.chunks(STATES_MAX) {
             match self.registry.set_states_apart(chunk, &[], &[fence.check()]).await {
                 Ok(fates) => left += fates.iter().filter(|fate| **fate == Fate::Written).count(),
-                // Another controller: nothing of it was written, and who asked looks again.
+                // The controller changed: nothing was written, and the caller retries.
                 Err(RegistryError::Refused { .. }) => {}
                 Err(error) => return Err(error.into()),
             }

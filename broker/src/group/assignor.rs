@@ -1,5 +1,5 @@
-//! Who reads what, when the broker decides (KIP-848): `uniform` shares all partitions evenly and moves as few as it
-//! can; `range` gives each member a run of each topic's partitions, the same run of each topic. Pure; called by
+//! The server-side assignors (KIP-848): `uniform` shares all partitions evenly and moves as few as it can;
+//! `range` gives each member a run of each topic's partitions, the same run of each topic. Pure; called by
 //! `state`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,11 +96,11 @@ impl Assignor {
 pub struct Subscriber {
     /// Its id.
     pub id: MemberId,
-    /// Its static name: who has one keeps its place among the others across lives.
+    /// Its instance id: a static member keeps its rank across restarts.
     pub instance: Option<String>,
     /// The topics that it reads.
     pub topics: BTreeSet<TopicId>,
-    /// What it was to have so far.
+    /// Its previous target assignment.
     pub held: Held,
 }
 
@@ -156,7 +156,7 @@ fn even(count: usize, given: &mut BTreeMap<MemberId, Held>, mut free: Held) {
     }
     let total = free.len() + given.values().map(BTreeSet::len).sum::<usize>();
     let (least, more) = (total / count, total % count);
-    // Who has most already has the larger shares, so that less moves.
+    // The members that hold the most get the larger shares, so that fewer partitions move.
     let mut order: Vec<MemberId> = given.keys().cloned().collect();
     order.sort_by_key(|id| std::cmp::Reverse(given[id].len()));
     let shares: Vec<(MemberId, usize)> =
@@ -297,7 +297,7 @@ mod tests {
             let (least, most) = (sizes.iter().min().expect("some"), sizes.iter().max().expect("some"));
             prop_assert!(most - least <= 1);
             for member in &new {
-                // Who is there before and after gives up only what is above the new share.
+                // A member that stays gives up only the excess over its new share.
                 let kept = next[&member.id].intersection(&member.held).count();
                 prop_assert!(kept == member.held.len().min(next[&member.id].len()));
             }

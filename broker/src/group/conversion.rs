@@ -212,8 +212,8 @@ impl ConsumerState {
         Some(state)
     }
 
-    /// A classic group as a consumer group. Whoever waited for a rebalance is told to join again. `None` when its
-    /// members aren't all consumers.
+    /// A classic group as a consumer group. Members that waited for a rebalance are told to rejoin. `None`
+    /// when its members aren't all consumers.
     pub(super) fn upgraded(
         state: &mut State,
         limits: ConsumerLimits,

@@ -10,7 +10,7 @@ use super::classic::state::{Phase, State};
 use super::consumer::member::{ConsumerMember, Progress};
 use super::machine::Machine;
 
-/// What a member hasn't done.
+/// The step that a member has missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Omission {
     Heartbeat,

@@ -38,7 +38,7 @@ pub struct MemberInfo {
     pub instance: Option<String>,
     /// When it came.
     pub since: Timestamp,
-    /// What the client calls itself.
+    /// Its `client.id`.
     pub client_id: String,
     /// The address it came from, as Kafka shows it: `/127.0.0.1`.
     pub client_host: String,
@@ -46,7 +46,7 @@ pub struct MemberInfo {
     pub session_timeout: Duration,
     /// How long a rebalance waits for the member to rejoin.
     pub rebalance_timeout: Duration,
-    /// What it can do, preferred first.
+    /// Its assignment strategies, preferred first.
     pub protocols: Vec<Protocol>,
 }
 
@@ -57,7 +57,7 @@ pub struct Join {
     pub member: Option<MemberId>,
     /// An id to give it if it has none: randomness is the shell's.
     pub fresh: MemberId,
-    /// What it says of itself.
+    /// Its registration.
     pub info: MemberInfo,
     /// `consumer` for consumers, `connect` for Connect.
     pub protocol_type: String,
@@ -70,7 +70,7 @@ pub struct Join {
 /// A SyncGroup request.
 #[derive(Clone, Debug)]
 pub struct Sync {
-    /// Who asks.
+    /// The sender.
     pub caller: Caller,
     /// The protocol type and name that the member believes in, where its version says so (KIP-559).
     pub protocol: (Option<String>, Option<String>),
@@ -98,7 +98,7 @@ pub struct Leaver {
     pub instance: Option<String>,
 }
 
-/// What happens to a group.
+/// An input of a group's machine.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A member wants in, or comes again for a rebalance.
@@ -117,7 +117,7 @@ pub enum Event {
     Tick,
 }
 
-/// What the shell must do, in order.
+/// An effect for the shell to perform, in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Keep this in the registry before anything after it.
@@ -150,9 +150,9 @@ pub enum Reply {
 pub struct Joined {
     /// The new generation.
     pub generation: Generation,
-    /// Who the reply is for.
+    /// The recipient.
     pub member: MemberId,
-    /// Who assigns.
+    /// The member that assigns.
     pub leader: MemberId,
     /// The group's protocol type.
     pub protocol_type: String,
@@ -183,9 +183,9 @@ pub struct ConsumerHeartbeat {
     pub regex: Option<String>,
     /// The assignor that it would like, where it says so.
     pub assignor: Option<String>,
-    /// What it has, where it says so.
+    /// The partitions that it owns, if it lists them.
     pub owned: Option<Held>,
-    /// What the client calls itself.
+    /// Its `client.id`.
     pub client_id: String,
     /// The address that it comes from.
     pub client_host: String,
@@ -206,13 +206,13 @@ impl ConsumerHeartbeat {
 /// The answer to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeartbeatReply {
-    /// Who it is for.
+    /// The recipient.
     pub member: MemberId,
     /// The epoch that it is in now.
     pub epoch: i32,
     /// How long until it should come again.
     pub interval: Duration,
-    /// What it is to have, if that changed or was asked for.
+    /// Its assignment, if that changed or was asked for.
     pub assignment: Option<Held>,
 }
 

@@ -66,7 +66,7 @@ impl Machine {
                 } else if state.is_dirty || !state.dirty.is_empty() {
                     actions.push(Action::Persist(consumer::record::change(state)));
                 }
-                // Nobody hears of what isn't in the registry.
+                // Replies follow the write to the registry.
                 actions.extend(replies);
             }
         }
@@ -151,7 +151,7 @@ impl Machine {
         }
     }
 
-    /// What the group is, for the registry.
+    /// The group's own record for the registry.
     pub fn head(&self) -> HeadRecord {
         match self {
             Self::Classic(state) => state.head(),
@@ -159,7 +159,7 @@ impl Machine {
         }
     }
 
-    /// Who holds what: what members were given, and what they haven't given up yet.
+    /// The owner of each partition that is assigned or not yet revoked.
     pub fn holders(&self) -> BTreeMap<Place, MemberId> {
         match self {
             Self::Classic(state) if state.protocol_type() == Some(CONSUMER) => {

@@ -14,7 +14,7 @@ use super::offsets::committed::Offsets;
 use super::record::{CONSUMER, HeadRecord, Kind, MemberRecord};
 use super::setting::Setting;
 
-/// What is shown as its strategy.
+/// The assignment strategy that tools are shown.
 const STRATEGY: &str = "registry";
 
 /// The group as tools of classic groups show it.
@@ -53,7 +53,7 @@ fn member(id: &MemberId, bytes: &[u8], held: &Partitions) -> MemberRecord {
     }
 }
 
-/// What it has committed.
+/// The group's committed offsets.
 pub(super) fn offsets(seen: &SeenGroup) -> Offsets {
     let read = seen.offsets.iter();
     read.filter_map(|(place, bytes)| Some((place.clone(), OffsetRecord::read(bytes)?))).collect()

@@ -1,4 +1,4 @@
-//! What the registry keeps of a broker-run group, so that another broker takes it over as it stands: a head in the
+//! The registry's records of a broker-run group, so that another broker takes it over as it stands: a head in the
 //! group's own node, and each member in its own, which 0.8's tools read too. Values only; `table` stores them.
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ pub enum Kind {
     Consumer,
 }
 
-/// What a group is, apart from its members.
+/// A group's record, without its members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeadRecord {
     version: i32,
@@ -39,7 +39,7 @@ pub struct HeadRecord {
     /// The strategy in force; none in an empty group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<String>,
-    /// Who assigned.
+    /// The member that assigned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<MemberId>,
     /// Since when nobody is in it, in milliseconds since 1970; its offsets expire by that.
@@ -71,7 +71,7 @@ impl Record for HeadRecord {
 /// One member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MemberRecord {
-    /// What tools of Kafka 0.8 look for.
+    /// The fields that tools of Kafka 0.8 read.
     #[serde(flatten)]
     pub consumer: ConsumerRecord,
     /// Its id.
@@ -79,7 +79,7 @@ pub struct MemberRecord {
     /// Its static name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
-    /// What the client calls itself.
+    /// Its `client.id`.
     pub client_id: String,
     /// Where it came from.
     pub client_host: String,
@@ -90,7 +90,7 @@ pub struct MemberRecord {
     /// Strategies and subscriptions of the classic protocol, as base64.
     #[serde(default)]
     pub protocols: Vec<(String, Text)>,
-    /// What it was given by the classic protocol, as base64.
+    /// Its assignment in the classic protocol, as base64.
     #[serde(default, with = "text_bytes")]
     pub assignment: Bytes,
     /// How far it has come in a consumer group.
@@ -105,7 +105,7 @@ impl Record for MemberRecord {
 /// Partitions by their topics' identities.
 pub(super) type Kept = BTreeMap<String, Vec<PartitionId>>;
 
-/// What a member of a consumer group is, beside what all members are.
+/// The fields that only members of a consumer group have.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ConsumerPart {
     /// The epoch that it is in.
@@ -121,13 +121,13 @@ pub struct ConsumerPart {
     pub(super) regex: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) assignor: Option<String>,
-    /// What it holds.
+    /// Its assigned partitions.
     #[serde(default)]
     pub(super) assigned: Kept,
-    /// What it is giving up.
+    /// The partitions that it is revoking.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) revoking: Kept,
-    /// What it is to hold in the group's epoch.
+    /// Its target assignment in the group's epoch.
     #[serde(default)]
     pub(super) target: Kept,
 }
@@ -140,7 +140,7 @@ pub struct Text(#[serde(with = "text_bytes")] pub Bytes);
 /// A change of a group that is to be in the registry before what follows it is done.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
-    /// What the group is now.
+    /// The group's new record.
     pub head: HeadRecord,
     /// Members that changed; `None` for those that have gone.
     pub members: BTreeMap<MemberId, Option<MemberRecord>>,

@@ -39,7 +39,7 @@ pub struct Migration {
     pub downgrade: bool,
 }
 
-/// What the broker's configs and topics are.
+/// The broker's configs and topics, as the machines take them.
 #[derive(Clone, Debug)]
 pub struct Setting {
     /// Bounds of the classic protocol.
@@ -52,7 +52,7 @@ pub struct Setting {
     pub topics: Arc<Topics>,
 }
 
-/// What a machine is to obey.
+/// Builds the machines' setting from the configs.
 pub(super) fn setting_of(configs: &BrokerConfigs, topics: Arc<Topics>) -> Setting {
     let count = |name: &str| usize::try_from(configs.number(name)).unwrap_or(usize::MAX);
     let policy = configs.text("group.consumer.migration.policy").to_lowercase();

@@ -25,7 +25,7 @@ impl Log {
     /// Cuts everything from `offset` on, as `truncate_to` does, and keeps it aside; gives the folder. Waits for the disk.
     ///
     /// # Errors
-    /// `Full` when there is no room for a copy, and then the rest is still in the log; what takes the directory offline.
+    /// `Full` when there is no room for a copy, and then the rest is still in the log; errors that take the directory offline.
     pub fn move_aside(&self, offset: Offset, now: Timestamp) -> Result<PathBuf, LogError> {
         let own = self.dir.file_name().unwrap_or_default();
         let all = self.dir.parent().unwrap_or(&self.dir).join(FOLDER).join(own);
@@ -72,7 +72,7 @@ fn sync_names(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
     folder.ancestors().take(4).try_for_each(|folder| disk.sync_dir(folder))
 }
 
-/// Removes the smallest cuts, if there are more than are kept: who crashes again and again has many small ones.
+/// Removes the smallest cuts beyond the limit: a crash loop leaves many small ones.
 fn forget(disk: &dyn Disk, all: &Path) -> io::Result<()> {
     let mut cuts = Vec::new();
     for entry in disk.list(all)?.into_iter().filter(|entry| entry.is_dir) {

@@ -18,7 +18,7 @@ use super::producer_sequence::ProducerState;
 pub(super) const FILE: &str = "checkpoint";
 const VERSION: u32 = 1;
 
-/// What a checkpoint holds.
+/// A checkpoint's content.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Checkpoint {
     version: u32,

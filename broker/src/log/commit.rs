@@ -17,7 +17,7 @@ pub enum JournalMode {
     /// Yes: one write for all partitions.
     #[default]
     Journal,
-    /// No: each flush is a sync of each segment. What isn't an append is journalled all the same.
+    /// No: each flush is a sync of each segment. Changes other than appends are still journalled.
     None,
 }
 
@@ -77,7 +77,7 @@ impl Commit {
     }
 
     /// Whether one was asked for since the last call.
-    pub(super) fn takes_up_wish(&self) -> bool {
+    pub(super) fn take_checkpoint_request(&self) -> bool {
         self.wants_checkpoint.swap(false, Ordering::AcqRel)
     }
 

@@ -1,6 +1,6 @@
-//! What a log says to the commit journal: appends, and everything else that changes which bytes count (rule 1 of
-//! docs/decisions/0006). Each entry names the replica by topic id, partition and incarnation, so that nothing old
-//! comes back under a reused name.
+//! A log's entries in the commit journal: appends, and everything else that changes which bytes count (rule 1
+//! of docs/decisions/0006). Each entry names the replica by topic id, partition and incarnation, so that
+//! nothing old comes back under a reused name.
 //!
 //! ```text
 //! kind u8 | topic id 16 | partition i32 | incarnation u64 | a i64 | b u64 | then, for an append: the batch
@@ -23,7 +23,7 @@ const LOG_START: u8 = 3;
 const CREATE: u8 = 4;
 const DELETE: u8 = 5;
 
-/// What happened to a replica.
+/// A change to a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     /// Bytes of one batch went to this place.
@@ -46,9 +46,9 @@ pub(super) enum Change {
     },
     /// Everything before this offset was given up.
     LogStart(Offset),
-    /// It came into being; the topic's name follows.
+    /// It was created; the topic's name follows.
     Create(String),
-    /// It ceased to be.
+    /// It was deleted.
     Delete,
 }
 
@@ -93,7 +93,7 @@ fn head(kind: u8, id: &LogId, a: i64, b: u64, more: usize) -> Vec<u8> {
     bytes
 }
 
-/// Whose change it is, without the names.
+/// The replica that a change applies to, by ids only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Replica {
     /// The topic.

@@ -1,4 +1,4 @@
-//! What a log can't do, sorted by what the caller can do about it.
+//! A log's errors, sorted by what the caller can do about them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,24 +16,24 @@ pub enum LogError {
     /// There is no space. Nothing was appended; try again when there is.
     #[error("no space left for {}", path.display())]
     Full {
-        /// What should have grown.
+        /// The file that could not grow.
         path: PathBuf,
     },
     /// The disk failed; the log directory is offline until the next start.
     #[error("can't {what} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// On what.
+        /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: Arc<io::Error>,
     },
     /// The journal failed; the log directory is offline until the next start.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// Bytes that were whole once are not any more.
+    /// Stored bytes are corrupt.
     #[error("{} is damaged at byte {position}", path.display())]
     Corrupt {
         /// The file.
@@ -44,7 +44,7 @@ pub enum LogError {
     /// The offset is before the log's start or behind its end.
     #[error("offset {offset} is outside {start} to {end}")]
     OutOfRange {
-        /// What was asked for.
+        /// The requested offset.
         offset: Offset,
         /// The first offset that there is.
         start: Offset,

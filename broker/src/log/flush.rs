@@ -17,7 +17,7 @@ use super::{Log, LogConfig, LogError, LogId, LogListener, Writer};
 /// Bytes that a log with a lazy flush policy holds back for the journal; beyond it, its segment is synced instead.
 const HELD_BYTES_MAX: usize = 4 << 20;
 
-/// What the journal's callbacks need of a log.
+/// The part of a log that the journal's callbacks need.
 pub(super) struct Core {
     pub(super) id: LogId,
     pub(super) start: AtomicI64,
@@ -88,7 +88,7 @@ impl Core {
     pub(super) fn fail(&self, error: &LogError) {
         let first = self.failed.lock().replace(error.clone()).is_none();
         if first {
-            tracing::error!(%error, log = %self.id, "a log can't be written any more");
+            tracing::error!(%error, log = %self.id, "a log failed and refuses writes; check the disk and restart the broker");
             if let Some(listener) = self.listener.get() {
                 listener.failed(error);
             }
@@ -183,7 +183,7 @@ impl Log {
                 let error = LogError::io("sync", segment.path(), error);
                 if !error.takes_offline() {
                     // The next checkpoint writes again what the full disk lost, and says then how far the log is flushed.
-                    tracing::warn!(%error, log = %self.id(), "a log can't be flushed yet");
+                    tracing::warn!(%error, log = %self.id(), "can't flush a log; retrying at the next checkpoint");
                     self.commit.want_checkpoint();
                     return;
                 }

@@ -22,7 +22,7 @@ const ASIDE_SUFFIX: &str = ".aside";
 /// The longest name that file systems take, in bytes. A topic of the longest name leaves nothing of it.
 const NAME_MAX: usize = 255;
 
-/// What `replica.json` says.
+/// The content of `replica.json`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReplicaFile {
     pub topic: String,
@@ -49,7 +49,7 @@ impl ReplicaFile {
         Ok(serde_json::from_slice(&bytes).ok())
     }
 
-    /// Whose folder it is.
+    /// The replica that owns the folder.
     pub(super) fn replica(&self) -> Option<Replica> {
         let topic_id = TopicId::parse(&self.topic_id)?;
         Some(Replica { topic_id, partition: self.partition, incarnation: self.incarnation })
@@ -81,9 +81,9 @@ pub(super) fn make(disk: &dyn Disk, dir: &Path, id: &LogId) -> io::Result<PathBu
     Ok(path)
 }
 
-/// Moves a folder aside and removes it: a crash between the two leaves a name that says so. What can't be removed yet is
-/// given back, to be tried again: the folder's own name is free all the same. (On NFS files that are still read keep
-/// their folder from going.)
+/// Moves a folder aside and removes it: a crash between the two leaves a name that says so. A path that can't
+/// be removed yet is returned for a retry: the folder's own name is free all the same. (On NFS files that are
+/// still read keep their folder from going.)
 pub(super) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<Option<PathBuf>> {
     if !disk.exists(path)? {
         return Ok(None);
@@ -93,8 +93,8 @@ pub(super) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<Option<PathBuf>
     Ok(disk.remove_dir_all(&aside).is_err().then_some(aside))
 }
 
-/// Sees to it that nothing stands in the place of a new replica's folder. What an older topic of this name left is
-/// removed; what isn't ours is moved aside.
+/// Sees to it that nothing stands in the place of a new replica's folder. Leftovers of an older topic of this
+/// name are removed; foreign files are moved aside.
 ///
 /// # Errors
 /// `AlreadyExists` where a replica that is `in_use` lies there: on file systems that take `Orders` for `orders`.
@@ -115,7 +115,7 @@ pub(super) fn clear(
             let aside = free_name(disk, path, ASIDE_SUFFIX)?;
             disk.rename(path, &aside)?;
             let (path, aside) = (path.display(), aside.display());
-            tracing::warn!(%path, %aside, "something that isn't Loggos' stood in a replica's place: moved aside");
+            tracing::warn!(%path, %aside, "foreign files occupied a replica's path; moved them aside");
             Ok(None)
         }
         Ok(_) => remove(disk, path),

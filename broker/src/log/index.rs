@@ -72,8 +72,7 @@ impl Index {
         Self { path, stored: 0, sealed: false, checked: false, tail: Vec::new() }
     }
 
-    /// What the file of a segment that is going to grow holds, if it can be believed: entries that rise and lie before
-    /// `len`.
+    /// Loads an active segment's index file, if it is valid: its entries rise and lie before `len`.
     pub(super) fn load(disk: &dyn Disk, path: &Path, len: u64) -> Option<Self> {
         let file = disk.open(path, OpenMode::default()).ok()?;
         let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];

@@ -16,7 +16,7 @@ use super::segment::Segment;
 /// How much is read at once while looking for a batch.
 const WALK_BYTES: usize = 32 << 10;
 
-/// What is known of a segment besides its file.
+/// A segment's index and timestamps.
 #[derive(Debug)]
 pub(super) struct Indexed {
     pub index: Index,
@@ -128,7 +128,7 @@ impl Segment {
                 greatest = greatest.max(self.time_of(placed)?);
                 return Ok(false);
             }
-            // What is left of it may be older than what was deleted.
+            // The batch's remaining records may be older than its deleted ones.
             let batch = self.batch_at(placed)?;
             for record in loggos_protocol::batch::records(&batch).map_err(damaged)? {
                 let record = record.map_err(damaged)?;
@@ -202,10 +202,10 @@ impl Segment {
         };
         look().or_else(|error: io::Error| {
             let path = self.index_path.display();
-            tracing::warn!(%error, %path, "an index can't be used: it is made anew from its segment");
+            tracing::warn!(%error, %path, "an index is corrupt or unreadable; rebuilding it from its segment");
             match self.rebuild(every, true) {
                 Ok(()) => look(),
-                // What lies before the damage is found without an index.
+                // Batches before the damage are found without an index.
                 Err(error) if is_damage(&error) => Ok(IndexEntry::default()),
                 Err(error) => Err(error),
             }
@@ -228,7 +228,7 @@ impl Segment {
                         Ok(0) => break,
                         Ok(read) => held += read,
                         Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                        // What is wanted may lie before what can't be read.
+                        // The wanted batch may lie before the unreadable range.
                         Err(_) if held >= HEADER_LEN => break,
                         Err(error) => return Err(error),
                     }
@@ -276,7 +276,7 @@ impl Segment {
         let cuts = self.index.lock().cuts;
         let mut fresh = Indexed::new(self.index_path.clone());
         let walked = self.index_from(0, &mut fresh, every)?;
-        // What was appended since.
+        // Index the batches appended meanwhile.
         let mut known = self.index.lock();
         if known.cuts == cuts {
             self.index_from(walked, &mut fresh, every)?;
@@ -291,7 +291,7 @@ impl Segment {
         let seals = stays_sealed && known.index.is_sealed();
         *known = fresh;
         if seals && let Err(error) = known.index.seal(self.disk(), self.len()) {
-            tracing::warn!(%error, path = %self.index_path.display(), "an index can't be stored: it is kept in memory");
+            tracing::warn!(%error, path = %self.index_path.display(), "can't write an index; keeping it in memory");
         }
         Ok(())
     }
@@ -308,14 +308,14 @@ impl Segment {
         failed.map(|()| walked)
     }
 
-    /// Looks the batches through whose headers alone an older version looked at. What can't be read of them is as old as
-    /// the file.
+    /// Scans the batches of which an older version read only the headers. Unreadable ones count as being as
+    /// old as the file.
     pub(super) fn learn_times(&self, every: u64) {
         if self.index.lock().is_timed {
             return;
         }
         if let Err(error) = self.rebuild(every, true) {
-            tracing::warn!(%error, path = %self.path().display(), "a segment's times can't be read");
+            tracing::warn!(%error, path = %self.path().display(), "can't read a segment's timestamps; using the file's modification time");
             let mut known = self.index.lock();
             let changed = known.changed;
             known.note_time(changed);

@@ -8,7 +8,7 @@
 //! | `truncation` | cuts at the end |
 //! | `retention` | expired and deleted records at the start |
 //! | `aside` | what is kept of a truncation |
-//! | `scrub` | looking for rot |
+//! | `scrub` | scanning for corruption |
 //! | `reader` | what the log gives to read: slices of files, bytes not read |
 //! | `times` | records by their time |
 //! | `segment`, `lookup`, `index` | one base offset: its batches, finding them, its sparse index |
@@ -107,7 +107,7 @@ pub trait LogListener: Send + Sync {
     fn failed(&self, error: &LogError);
 }
 
-/// What an append gave.
+/// The result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
     /// The first record's offset.
@@ -267,7 +267,7 @@ impl Log {
     /// disk. It is flushed when [`LogListener::flushed`] reaches [`Appended::end`].
     ///
     /// # Errors
-    /// `Sequence`, `NotNext`, `Full`, `Closed`, and what takes the directory offline.
+    /// `Sequence`, `NotNext`, `Full`, `Closed`, and errors that take the directory offline.
     pub fn append_as_leader(
         &self,
         batch: Batch,
@@ -322,7 +322,7 @@ impl Log {
         let mut writer = self.writer.lock();
         self.core.check()?;
         let written = batches.iter().try_for_each(|batch| self.follow(&mut writer, batch, &config, now));
-        // What went in before the disk was full too: a follower asks for nothing more before it is flushed.
+        // Flush after a partial write on a full disk too: a follower fetches no more until then.
         self.flush_if_due(&mut writer, &config, now);
         written
     }
@@ -424,7 +424,7 @@ impl Log {
         Ok(segment)
     }
 
-    /// What a checkpoint says of this log, everything before its end to be synced by the caller.
+    /// This log's checkpoint record; the caller must sync everything before its end.
     fn record(&self) -> Recorded {
         let writer = self.writer.lock();
         let segments = self.segments.read();

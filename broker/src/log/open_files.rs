@@ -1,10 +1,10 @@
 //! The files of segments, of which a bounded number is open at once: ten thousand partitions need a descriptor each
 //! only while they are written or read, and fewer where the system's limit is low.
 //!
-//! Who was used longest ago is closed first, with a second chance for who was used since it was looked at last. A file
-//! with bytes that no sync has covered is synced before it is closed, for the kernel may forget a failed writeback of
-//! a file that nobody has open; if that sync fails, no later one is believed (rule 5 of docs/decisions/0006).
-//! Called by `segment`.
+//! The least recently used file is closed first, with a second chance for one used since the last sweep. A
+//! file with bytes that no sync has covered is synced before it is closed, for the kernel may forget a failed
+//! writeback of a file that nobody has open; if that sync fails, no later one is believed (rule 5 of
+//! docs/decisions/0006). Called by `segment`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -186,10 +186,10 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Notes that something could not be written to the disk. The system tells it once, and takes what it was for written.
+    /// Notes that something could not be written to the disk. The kernel reports it once, and then marks the pages clean.
     pub(super) fn doubt(&self, error: &io::Error) {
         self.rewritten.store(true, Ordering::Release);
-        // A full disk passes; anything else doesn't.
+        // Only a full disk is transient.
         if is_full(error) { &self.lost } else { &self.broken }.store(true, Ordering::Release);
     }
 

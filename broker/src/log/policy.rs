@@ -1,4 +1,4 @@
-//! When a segment is full, which segments have had their time, and when a flush is due: the rules, apart from the
+//! When a segment is full, which segments have expired, and when a flush is due: the rules, apart from the
 //! files. Pure. Called by the log's writer and its upkeep.
 
 use std::time::Duration;
@@ -60,7 +60,7 @@ impl LogConfig {
     }
 }
 
-/// What the rules look at in a segment.
+/// The properties of a segment that the rules use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentFacts {
     /// Its first offset.
@@ -101,7 +101,7 @@ pub(super) fn must_roll(active: SegmentFacts, batch: BatchFacts, config: &LogCon
         || relative > i64::from(u32::MAX)
 }
 
-/// What the rules look at in a batch.
+/// The properties of a batch that the rules use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BatchFacts {
     /// Its bytes.
@@ -114,7 +114,7 @@ pub(super) struct BatchFacts {
     pub now: Timestamp,
 }
 
-/// How many of the oldest segments have had their time. The active one, the last, goes only when it holds something;
+/// How many of the oldest segments have expired. The active one, the last, goes only when it holds something;
 /// its place is then taken by an empty one.
 pub(super) fn expired(segments: &[SegmentFacts], upto: Offset, config: &LogConfig, now: Timestamp) -> usize {
     if !config.expires {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// Batches remembered per producer: as many as a producer may have in flight.
 const BATCHES_KEPT: usize = 5;
 
-/// What is remembered of one batch.
+/// The sequences and offsets of one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remembered {
     /// Its first record's sequence.
@@ -37,7 +37,7 @@ pub struct ProducerState {
     pub seen: Timestamp,
 }
 
-/// What is to be done with a batch.
+/// The result of a batch's sequence check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It comes next.
@@ -52,11 +52,11 @@ pub enum SequenceError {
     /// A batch before it is missing: the producer is to send that first.
     #[error("sequence {found} of producer {producer} doesn't follow {expected}")]
     OutOfOrder {
-        /// Whose batch it is.
+        /// The batch's producer.
         producer: ProducerId,
-        /// What should come.
+        /// The expected sequence.
         expected: Sequence,
-        /// What came.
+        /// The received sequence.
         found: Sequence,
     },
     /// A batch before it was refused, and its retry hasn't arrived yet.
@@ -65,10 +65,10 @@ pub enum SequenceError {
         /// The first sequence of that batch.
         missing: Sequence,
     },
-    /// A newer life of the producer has been here.
+    /// The producer has appended with a newer epoch.
     #[error("epoch {found} of producer {producer} is older than {current}")]
     Fenced {
-        /// Whose batch it is.
+        /// The batch's producer.
         producer: ProducerId,
         /// The epoch that holds.
         current: ProducerEpoch,

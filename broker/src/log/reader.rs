@@ -1,8 +1,8 @@
-//! What a log gives to read: slices of segment files, whose bytes nobody here reads. Readers never wait for the
-//! writer, but for a moment at the tail's lock.
+//! Reads from a log: they return slices of segment files, without reading the bytes. Readers never wait for
+//! the writer, but for a moment at the tail's lock.
 //!
-//! Bytes from before this start are checked once, at their first read: rot is told as corruption and not shipped
-//! (decision D4). Called by `partition`.
+//! Bytes from before this start are checked once, at their first read: corrupt data is reported and never
+//! sent. Called by `partition`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,7 +18,7 @@ use super::lookup::{Placed, is_damage};
 use super::segment::Segment;
 use super::{Log, LogError};
 
-/// Batches at the end whose places are kept in memory: who follows closely needs no index.
+/// Batches at the end whose places are kept in memory: a reader near the end needs no index.
 const TAIL_BATCHES: usize = 128;
 
 /// The places of the last batches.
@@ -136,7 +136,7 @@ impl LogSlice {
         let unreadable = disk::read_past_damage(self.file.as_ref(), &mut bytes, self.position)?;
         if let Some(first) = unreadable.first() {
             let position = self.position + first.start as u64;
-            tracing::error!(path = %self.path().display(), position, "the disk can't read a part of a segment");
+            tracing::error!(path = %self.path().display(), position, "disk read error in a segment; treating the range as corrupt");
         }
         Ok(bytes)
     }
@@ -167,7 +167,7 @@ impl LogSlice {
         self.segment.unchecked.lock().note(self.position, self.position + whole as u64);
         let Some(error) = damaged else { return Ok(()) };
         let position = self.position + whole as u64;
-        tracing::error!(%error, path = %path.display(), position, "a segment is damaged");
+        tracing::error!(%error, path = %path.display(), position, "a segment is damaged; its corrupt batches are not served");
         if whole == 0 {
             return Err(LogError::Corrupt { path, position });
         }
@@ -293,11 +293,11 @@ impl Log {
     }
 }
 
-/// What an error means that was met while a segment's headers were read.
+/// Classifies an error from reading a segment's headers.
 pub(super) fn walked(segment: &Segment, error: io::Error) -> LogError {
     if is_damage(&error) {
         let path: PathBuf = segment.path().to_owned();
-        tracing::error!(%error, path = %path.display(), "a segment is damaged");
+        tracing::error!(%error, path = %path.display(), "a segment is damaged; its corrupt batches are not served");
         return LogError::Corrupt { path, position: 0 };
     }
     LogError::io("read", segment.path(), error)

@@ -1,5 +1,5 @@
-//! What a start finds: the checkpoint, the journal behind it, and segments that may hold more or less than both
-//! (rules 6 and 7 of docs/decisions/0006). Nothing older than the checkpoint is scanned.
+//! Recovery at start, from the checkpoint, the journal behind it, and segments that may hold more or less
+//! than both (rules 6 and 7 of docs/decisions/0006). Nothing older than the checkpoint is scanned.
 //!
 //! Called by `dir` alone.
 
@@ -22,7 +22,7 @@ use super::restore::{Missing, Recovering, open_segments};
 use super::segment::{LOG_SUFFIX, file_name};
 use super::{Log, LogError, LogId};
 
-/// What a start finds of the checkpoint.
+/// The state of the checkpoint file at start.
 pub(super) enum Found {
     /// Nothing: there has been none.
     Nothing,
@@ -32,7 +32,7 @@ pub(super) enum Found {
     Whole(Checkpoint),
 }
 
-/// A start under way.
+/// A recovery in progress.
 pub(super) struct Recovery {
     files: Arc<OpenFiles>,
     path: PathBuf,
@@ -46,7 +46,7 @@ pub(super) struct Recovery {
     now: Timestamp,
 }
 
-/// What a start found.
+/// The result of recovery.
 pub(super) struct Recovered {
     pub(super) logs: BTreeMap<Replica, Arc<Log>>,
     /// Whether anything is to be made durable.
@@ -88,7 +88,7 @@ impl Recovery {
             let folder = path.join(&entry.name);
             if entry.name.ends_with(DELETED_SUFFIX) {
                 if let Err(error) = recovery.files.disk().remove_dir_all(&folder) {
-                    tracing::warn!(%error, folder = %folder.display(), "a deleted replica's folder can't be removed");
+                    tracing::warn!(%error, folder = %folder.display(), "can't remove a deleted replica's folder; retrying at the next start");
                 }
             } else if is_damaged {
                 recovery.adopt(&folder)?;
@@ -162,7 +162,7 @@ impl Recovery {
             incarnation: about.incarnation,
         };
         let segments = open_segments(&self.files, folder).map_err(failed)?;
-        // Who wrote the indexes isn't known.
+        // The version that wrote the indexes is unknown.
         segments.iter().for_each(|segment| segment.set_times(None, Timestamp::NONE, false));
         let start = segments.first().map_or(Offset::ZERO, |first| first.base);
         let mut log = Recovering {
@@ -186,18 +186,20 @@ impl Recovery {
         Ok(())
     }
 
-    /// Does again what the journal holds.
+    /// Replays a part of the journal.
     pub(super) fn replay(&mut self, replayed: Replayed) {
         match replayed {
             Replayed::Damage { path, position } => {
-                tracing::error!(path = %path.display(), position, "the journal is damaged");
+                tracing::error!(path = %path.display(), position, "the journal is corrupt; recovering from the segments, logs with a torn tail stay offline");
                 self.damaged = true;
             }
             Replayed::Group { entries, end } => {
                 self.changed = true;
                 for bytes in entries {
                     let Some((replica, change)) = entry::decode(&bytes) else {
-                        tracing::error!("the journal holds an entry of an unknown kind");
+                        tracing::error!(
+                            "skipping a journal entry of an unknown kind; treating the journal as corrupt"
+                        );
                         self.damaged = true;
                         continue;
                     };
@@ -218,13 +220,13 @@ impl Recovery {
             if let Some(gone) = self.logs.remove(&replica)
                 && let Err(error) = folders::remove(self.files.disk().as_ref(), &gone.dir)
             {
-                tracing::error!(%error, log = %gone.id, "a deleted log's folder could not be removed");
+                tracing::error!(%error, log = %gone.id, "can't remove a deleted log's folder; recovery continues without it");
             }
             return;
         }
         let now = self.now;
         let files = Arc::clone(&self.files);
-        // What isn't here was deleted later, or its folder was lost with its creation.
+        // An unknown log was deleted later, or its folder was lost with its creation.
         let Some(log) = self.logs.get_mut(&replica) else { return };
         if log.failure.is_some() {
             log.is_behind = true;
@@ -239,7 +241,7 @@ impl Recovery {
             Change::Create(_) | Change::Delete => Ok(()),
         };
         if let Err(error) = done {
-            tracing::error!(%error, log = %log.id, "a log could not be recovered");
+            tracing::error!(%error, log = %log.id, "journal replay failed for a log; skipping its remaining entries");
             (log.failure, log.is_behind) = (Some(error), true);
         }
     }

@@ -25,7 +25,7 @@ use super::{Log, LogConfig, LogError, LogId};
 /// A larger batch is not believed while a tail is scanned.
 const BATCH_BYTES_MAX: u64 = 1 << 30;
 
-/// One log on its way.
+/// One log being recovered.
 pub(super) struct Recovering {
     pub(super) id: LogId,
     pub(super) dir: PathBuf,
@@ -33,7 +33,7 @@ pub(super) struct Recovering {
     pub(super) start: Offset,
     /// The end of what is known to be flushed, and its place.
     pub(super) end: Offset,
-    /// What the journal says before this place is in here already.
+    /// Journal entries before this position are applied already.
     pub(super) since: Lsn,
     pub(super) place: (Offset, u64),
     pub(super) epochs: Epochs,
@@ -77,7 +77,7 @@ impl Recovering {
         move |error| LogError::io(what, &dir, error)
     }
 
-    /// Puts a batch where it was. What the log has already is left alone.
+    /// Puts a batch where it was. A batch that the log has already is skipped.
     pub(super) fn append(
         &mut self,
         files: &Arc<OpenFiles>,
@@ -93,7 +93,7 @@ impl Recovering {
             return Ok(());
         }
         if header.base_offset > self.end {
-            // What lies between went another way than the journal: it must be whole in the segments.
+            // The batches in between bypassed the journal: they must be intact in the segments.
             self.scan(Some(header.base_offset), now)?;
         }
         if header.base_offset != self.end {
@@ -127,7 +127,7 @@ impl Recovering {
 
     pub(super) fn truncate(&mut self, end: Offset, base: Offset, position: u64) -> Result<(), LogError> {
         self.cut_at((base, position)).map_err(self.failed("truncate"))?;
-        // What was missing has been cut since: its own removal may have reached the disk before the crash.
+        // The missing bytes were truncated since: that may have reached the disk before the crash.
         self.missing.take_if(|missing| {
             missing.segment > base || (missing.segment == base && missing.from >= position)
         });
@@ -203,7 +203,7 @@ impl Recovering {
     pub(super) fn keep_whole_tail(&mut self, now: Timestamp) -> Result<Option<(PathBuf, u64)>, LogError> {
         let failed = self.failed("cut the tail of");
         let start = self.start;
-        // Segments that were given up may be back: their names' removal is nobody's to wait for.
+        // Deleted segments may reappear, because their removal isn't synced.
         let gone = self.segments.windows(2).take_while(|pair| pair[1].base <= start).count();
         for segment in self.segments.drain(..gone) {
             segment.remove().map_err(&failed)?;
@@ -247,7 +247,7 @@ impl Recovering {
             writer.changes += 1;
         }
         if let Some(failure) = failure {
-            tracing::error!(error = %failure, log = %log.id(), "a log is damaged and stays closed");
+            tracing::error!(error = %failure, log = %log.id(), "a log is damaged and stays closed; a corrupt log is repaired if another replica is in sync");
             *log.core.failed.lock() = Some(failure);
         }
         log

@@ -14,7 +14,7 @@ impl Log {
     /// Gives up everything before `offset`. Waits for the disk.
     ///
     /// # Errors
-    /// `OutOfRange` behind the log end, and what takes the directory offline.
+    /// `OutOfRange` behind the log end, and errors that take the directory offline.
     pub fn delete_records_before(&self, offset: Offset) -> Result<Offset, LogError> {
         let mut writer = self.writer.lock();
         self.core.check()?;
@@ -52,11 +52,10 @@ impl Log {
         Ok(())
     }
 
-    /// Lets go what has had its time, up to `upto`, which consumers have been able to see; gives how many bytes that
-    /// freed.
+    /// Deletes expired segments before `upto`, the end visible to consumers; returns the bytes freed.
     ///
     /// # Errors
-    /// What takes the directory offline.
+    /// An error that takes the directory offline.
     pub fn expire(&self, upto: Offset, now: Timestamp) -> Result<u64, LogError> {
         let config = self.config();
         let before = self.size();

@@ -1,4 +1,4 @@
-//! Looking for rot: a log's flushed bytes are read again and their checksums compared, a piece at a time.
+//! Scrubbing: a log's flushed bytes are read again and their checksums compared, a piece at a time.
 //!
 //! Called by `partition`, for its scrubber.
 
@@ -7,7 +7,7 @@ use loggos_protocol::ids::Offset;
 
 use super::{Log, LogError};
 
-/// What a look at a piece of a log gave.
+/// The result of scrubbing one piece of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scrubbed {
     /// So many bytes are whole; the next piece begins at this offset.
@@ -49,7 +49,7 @@ impl Log {
                 // The last one may be cut by `max_bytes`; it comes first in the next piece.
                 Err(_) if whole > 0 => break,
                 Err(error) => {
-                    tracing::error!(%error, log = %self.id(), offset = %from, path = %slice.path().display(), "a segment is damaged");
+                    tracing::error!(%error, log = %self.id(), offset = %from, path = %slice.path().display(), "a segment is damaged; its corrupt batches are not served");
                     return Ok(Scrubbed::Damaged(from));
                 }
             }

@@ -1,5 +1,5 @@
-//! One segment: the file of the batches from one base offset on, and its index. Positions are Kafka's 2011 rule at
-//! work: a batch's position plus its length is the next batch's position (decision D3).
+//! One segment: the file of the batches from one base offset on, and its index. Positions are Kafka's 2011
+//! rule at work: a batch's position plus its length is the next batch's position.
 //!
 //! Written by the log's writer alone; read by anybody, up to the length that is announced. Finding batches in it is
 //! `lookup`'s. Called by `log`, `reader` and `recovery`.
@@ -63,7 +63,7 @@ impl Unchecked {
     /// Forgets that `from..to` was checked, or written since the start.
     pub(super) fn doubt(&mut self, from: u64, to: u64) {
         if self.end < to {
-            // What lies before was written by this process.
+            // The bytes in between were written by this process.
             self.note(self.end, to);
             self.end = to;
         }
@@ -86,7 +86,7 @@ impl Unchecked {
     }
 }
 
-/// What is appended: a batch's header, as values and as bytes, and what follows it.
+/// A batch to append: its header, parsed and encoded, and its payload.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Piece<'a> {
     pub header: &'a BatchHeader,
@@ -166,7 +166,7 @@ impl Segment {
                 // Some file systems tell with a write that an earlier one came to nothing, and tell it once.
                 self.file.doubt(&error);
             }
-            // What was written of it must not be taken for a batch later.
+            // A partial write must not be taken for a batch later.
             file.set_len(position)?;
             return Err(error);
         }
@@ -176,7 +176,7 @@ impl Segment {
         if position == 0 {
             known.begun = now;
         }
-        // In the lock: who makes the index anew sees a batch in both or in neither.
+        // Under the lock, so that an index rebuild sees a batch in both file and index, or in neither.
         self.file.appended(position + len);
         Ok(position)
     }
@@ -228,7 +228,7 @@ impl Segment {
         match sealed {
             Err(error) if !is_full(&error) => {
                 let path = self.index_path.display();
-                tracing::warn!(%error, %path, "an index can't be closed: it is made anew from its segment");
+                tracing::warn!(%error, %path, "can't seal an index; rebuilding it from its segment");
                 self.rebuild_index(INDEX_EVERY)?;
                 self.index.lock().index.seal(self.disk(), self.len())
             }
@@ -328,7 +328,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Removes its files. Whoever reads it goes on reading.
+    /// Removes its files. Readers that have them open can continue.
     pub(super) fn remove(&self) -> io::Result<()> {
         for path in [self.path(), &self.index_path] {
             match self.disk().remove_file(path) {

@@ -15,7 +15,7 @@ impl Log {
     /// the disk.
     ///
     /// # Errors
-    /// What takes the directory offline.
+    /// An error that takes the directory offline.
     pub fn truncate_to(&self, offset: Offset) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         self.core.check()?;
@@ -25,7 +25,7 @@ impl Log {
             writer.changes += 1;
             return Ok(());
         }
-        // What is held back is cut or comes again: the truncation must not overtake it in the journal.
+        // Flush held appends first: the truncation must not overtake them in the journal.
         self.flush_held(&mut writer);
         let place = self.place_of_cut(offset.max(self.log_start()))?;
         self.cut_at(&mut writer, place)
@@ -36,7 +36,7 @@ impl Log {
     /// known. To be asked for only where another replica has all of it. Waits for the disk.
     ///
     /// # Errors
-    /// What takes the directory offline.
+    /// An error that takes the directory offline.
     pub fn cut_damage(&self, offset: Offset) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         let start = self.log_start();
@@ -115,7 +115,7 @@ impl Log {
     /// the disk.
     ///
     /// # Errors
-    /// What takes the directory offline.
+    /// An error that takes the directory offline.
     pub fn restart_at(&self, offset: Offset) -> Result<(), LogError> {
         self.truncate_to(self.log_start())?;
         let mut writer = self.writer.lock();

@@ -6,7 +6,7 @@
 
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 
-/// What is known of a log without reading it.
+/// The offsets and epochs of a log, known without reading it.
 pub trait Ends {
     /// The first offset that can be read.
     fn start(&self) -> Offset;
@@ -16,7 +16,7 @@ pub trait Ends {
     fn epoch_end(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)>;
 }
 
-/// What a fetch asks for.
+/// The position that a fetch asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
     /// From where.
@@ -25,12 +25,12 @@ pub struct Asked {
     pub last_epoch: LeaderEpoch,
 }
 
-/// What the leader makes of it.
+/// The leader's judgement of that position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The logs agree up to there.
     Serve,
-    /// They don't: ours ends the largest epoch that both may know so early.
+    /// They diverge: our log ends the largest epoch that both may know at this offset.
     Diverging {
         /// That epoch.
         epoch: LeaderEpoch,
@@ -52,10 +52,10 @@ pub fn judge(asked: Asked, log: &impl Ends) -> Verdict {
     if asked.offset < log.start() || asked.offset > log.end() { Verdict::OutOfRange } else { Verdict::Serve }
 }
 
-/// What a follower does about an answer.
+/// A follower's reaction to a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// What came fits: append it.
+    /// The records fit: append them.
     Append,
     /// Nothing: our log has changed since we asked, and the answer is about one that is no more.
     Ignore,
@@ -88,8 +88,8 @@ pub fn remedy(
     }
 }
 
-/// From where a follower asks: from its end, once all of it is flushed, for the leader takes the question for the
-/// answer how far that is (decision D10). `None` while it isn't.
+/// A follower's fetch offset: its log end, once all of it is flushed, because the leader takes the fetch
+/// offset as the follower's flushed end. `None` while it isn't.
 pub fn asks_from(end: Offset, flushed: Offset, exposes_appended: bool) -> Option<Offset> {
     (exposes_appended || flushed >= end).then_some(end)
 }

@@ -1,7 +1,7 @@
-//! Copies partitions that other brokers lead, with the Fetch API as Kafka's followers do: one loop per leader, one
-//! fetch session per connection. What is asked for next says what has been flushed here, so that nothing counts as
-//! replicated before it is on this disk (decision D10). Where the logs have gone different ways the leader says so,
-//! and ours is cut (KIP-595, `divergence`).
+//! Copies partitions that other brokers lead, with the Fetch API as Kafka's followers do: one loop per
+//! leader, one fetch session per connection. The next fetch offset is the flushed end, so that nothing counts
+//! as replicated before it is on this disk. Where the logs have gone different ways the leader says so, and
+//! ours is cut (KIP-595, `divergence`).
 //!
 //! Run as a task by `broker`.
 
@@ -35,8 +35,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 /// And again so often.
 const UNREACHABLE_EVERY: Duration = Duration::from_secs(60);
-/// How long copied records are waited for to be flushed before the others are asked on for.
-const FLUSH_PATIENCE: Duration = Duration::from_millis(20);
+/// How long to wait for copied records to be flushed before fetching the other partitions again.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(20);
 /// Records of so many bytes are appended where they arrive, as a leader's are: handing them to another thread costs more.
 const INLINE_BYTES: usize = 256 << 10;
 /// The version that is spoken: topics by their ids, and which life of a follower asks.
@@ -155,22 +155,22 @@ impl ReplicaFetcher {
         let (waits, failed) = if is_small(&parts) {
             take(parts)
         } else {
-            // What waits for the disk, or takes its time, is not done on a thread of the network.
+            // Blocking or slow work stays off the network threads.
             let taken = tokio::task::spawn_blocking(move || take(parts)).await;
             taken.map_err(|error| error.to_string())?
         };
         let flushed = async {
             for flushed in waits {
-                // What can't be flushed is not asked on for either: its log has failed.
+                // A log that can't be flushed has failed, and isn't fetched for again.
                 let _ = flushed.await;
             }
         };
-        let _ = tokio::time::timeout(FLUSH_PATIENCE, flushed).await;
+        let _ = tokio::time::timeout(FLUSH_TIMEOUT, flushed).await;
         Ok(failed)
     }
 }
 
-/// What is still to be flushed, and what failed.
+/// The pending flushes, and the members that failed.
 type Taken = (Vec<tokio::sync::oneshot::Receiver<waiters::Answer>>, Vec<Member>);
 
 /// Whether all that comes is a few records: nothing is cut, no log begins later.

@@ -1,7 +1,7 @@
-//! What a follower does to its partition: copies what its leader sends, cuts what the leader hasn't, and says from where
-//! it goes on. Each is done in the turn of one leader's epoch: with the next leader it ends.
+//! A follower's operations on its log: append the leader's batches, truncate divergent ones, give the next
+//! fetch offset. Each is done in the turn of one leader's epoch: with the next leader it ends.
 //!
-//! Called by `follower` and, for damaged batches, by the broker's mending.
+//! Called by `follower` and, for damaged batches, by `repair`.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -17,7 +17,7 @@ use crate::clock;
 use crate::log::LogError;
 
 /// How often it is said that a replica can't go on.
-const TELL_EVERY_MS: i64 = 10_000;
+const LOG_EVERY_MS: i64 = 10_000;
 
 impl Partition {
     /// Copies what the leader of `epoch` sent, and waits for nothing: see [`Partition::flushed`].
@@ -33,7 +33,7 @@ impl Partition {
         copied
     }
 
-    /// The time of a follower of the leader of `epoch`, as long as it lasts.
+    /// Holds the role of follower in `epoch` for as long as the guard lives.
     fn follows(&self, epoch: LeaderEpoch) -> Result<RwLockWriteGuard<'_, ()>, LogError> {
         let turn = self.turn.write();
         let replication = self.progress.replication.lock();
@@ -73,15 +73,15 @@ impl Partition {
             Remedy::Ignore => return Ok(false),
             Remedy::TruncateTo(offset) => {
                 if offset < self.high_watermark() {
-                    tracing::error!(%topic, %partition, %offset, "records that consumers have seen are cut");
+                    tracing::error!(%topic, %partition, %offset, "data loss: truncating below the high watermark to match the leader");
                 } else {
-                    tracing::info!(%topic, %partition, %offset, %end, "truncated to what the leader has");
+                    tracing::info!(%topic, %partition, %offset, %end, "truncating the log to match the leader");
                 }
                 self.put_aside(offset)?;
                 self.log.truncate_to(offset)?;
             }
             Remedy::RestartAt(offset) => {
-                tracing::warn!(%topic, %partition, %offset, %end, "begun again where the leader's log starts");
+                tracing::warn!(%topic, %partition, %offset, %end, "replica is out of the leader's range; restarting its log at the leader's log start");
                 self.put_aside(offset)?;
                 self.log.restart_at(offset)?;
             }
@@ -101,15 +101,15 @@ impl Partition {
         match self.log.move_aside(offset, clock::now()) {
             Ok(folder) => {
                 let folder = folder.display();
-                tracing::warn!(%topic, %partition, first = %offset, next = %end, %folder, "records that the leader hasn't are put aside");
+                tracing::warn!(%topic, %partition, first = %offset, next = %end, %folder, "truncated records that the leader lacks; a copy is put aside in this folder");
                 Ok(())
             }
             Err(error) => {
                 static TOLD: AtomicI64 = AtomicI64::new(i64::MIN);
                 let now = clock::now().raw();
-                if now.saturating_sub(TOLD.load(Ordering::Relaxed)) >= TELL_EVERY_MS {
+                if now.saturating_sub(TOLD.load(Ordering::Relaxed)) >= LOG_EVERY_MS {
                     TOLD.store(now, Ordering::Relaxed);
-                    tracing::error!(%topic, %partition, %error, "records that the leader hasn't can't be put aside: this replica is not in sync until they can");
+                    tracing::error!(%topic, %partition, %error, "can't save divergent records before truncation; retrying, the replica stays out of sync");
                 }
                 Err(error)
             }

@@ -1,5 +1,5 @@
-//! What a follower asks one leader for: its side of a fetch session (KIP-227). A partition is named again only when
-//! there is something new to say of it, so that a fetch costs what moved and not what there is.
+//! A follower's side of a fetch session with one leader (KIP-227). A partition is named again only when there
+//! is something new to say of it, so that a fetch costs what moved and not what there is.
 //!
 //! Called by `follower`.
 
@@ -17,15 +17,15 @@ use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 use super::Partition;
 use super::divergence::Asked;
 
-/// How long a leader may hold a fetch that has nothing to give. What it has come to lead meanwhile is asked for with the
-/// next one: after a loss nothing of that is acknowledged before.
+/// How long a leader may hold a fetch that has nothing to give. Partitions that it begins to lead meanwhile
+/// join the next fetch: after a failover their acknowledgements wait for it.
 pub(super) const FETCH_WAIT: Duration = Duration::from_millis(50);
 /// The same while something waits here, to be flushed or for its turn.
 const HELD_WAIT: Duration = Duration::from_millis(20);
 /// How long a partition rests that could not be copied: its leader may not know yet that it leads, and has others that
 /// are copied meanwhile. Twice as long each time, up to the most.
-const REST_MIN: Duration = Duration::from_millis(5);
-const REST_MAX: Duration = Duration::from_millis(320);
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
+const BACKOFF_MAX: Duration = Duration::from_millis(320);
 /// The most that one fetch takes of a partition, and of all.
 const PARTITION_BYTES: i32 = 1 << 20;
 const FETCH_BYTES: i32 = 16 << 20;
@@ -40,8 +40,8 @@ pub(super) struct Member {
     pub partition: Arc<Partition>,
     /// In which epoch of its leader.
     pub epoch: LeaderEpoch,
-    /// What the leader has been told, as long as it's in the session.
-    told: Option<Told>,
+    /// The position last sent to the leader, while it is in the session.
+    told: Option<FetchPosition>,
 }
 
 impl Member {
@@ -49,16 +49,16 @@ impl Member {
         (self.partition.topic_id(), self.partition.id())
     }
 
-    /// What the leader was asked last.
+    /// The position of the last fetch.
     pub(super) fn asked(&self) -> Asked {
         let none = Asked { offset: Offset::new(-1), last_epoch: LeaderEpoch::NONE };
         self.told.map_or(none, |told| Asked { offset: told.offset, last_epoch: told.last_epoch })
     }
 }
 
-/// What is said of a partition.
+/// A partition's fields in a fetch request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Told {
+struct FetchPosition {
     offset: Offset,
     last_epoch: LeaderEpoch,
     start: Offset,
@@ -67,9 +67,9 @@ struct Told {
     most: i32,
 }
 
-/// Why a partition isn't asked for.
+/// A partition's back-off after a failure.
 #[derive(Clone, Copy)]
-struct Rest {
+struct Backoff {
     until: Instant,
     pause: Duration,
 }
@@ -85,7 +85,7 @@ pub(super) struct FollowerSession {
     /// Members of which there may be something new to say.
     due: BTreeSet<Key>,
     /// Members that could not be copied the last time.
-    resting: BTreeMap<Key, Rest>,
+    backoffs: BTreeMap<Key, Backoff>,
     /// Members that left, and are still in the session.
     left: Vec<Key>,
 }
@@ -100,7 +100,7 @@ impl FollowerSession {
             turn: 0,
             members: BTreeMap::new(),
             due: BTreeSet::new(),
-            resting: BTreeMap::new(),
+            backoffs: BTreeMap::new(),
             left: Vec::new(),
         }
     }
@@ -109,8 +109,8 @@ impl FollowerSession {
     pub(super) fn take_up(&mut self, life: BrokerEpoch, all: Vec<Arc<Partition>>) {
         let is_reborn = std::mem::replace(&mut self.life, life) != life;
         let mut before = std::mem::take(&mut self.members);
-        // What is new may be what they waited for.
-        self.resting.clear();
+        // The change may have removed the cause of the back-offs.
+        self.backoffs.clear();
         for partition in all {
             let (leader, epoch) = partition.leader();
             let can_not = partition.log().failure().is_some() || partition.damage().is_some();
@@ -118,7 +118,7 @@ impl FollowerSession {
                 continue;
             }
             let key = (partition.topic_id(), partition.id());
-            // What an earlier life of ours has said doesn't count for this one.
+            // Positions sent in an earlier broker epoch don't count in this one.
             let told = before.remove(&key).and_then(|known| known.told).filter(|_| !is_reborn);
             self.due.insert(key);
             self.members.insert(key, Member { partition, epoch, told });
@@ -141,7 +141,7 @@ impl FollowerSession {
         for key in std::mem::take(&mut self.due) {
             let Some(member) = self.members.get_mut(&key) else { continue };
             let log = member.partition.log();
-            let rests = self.resting.get(&key).map(|rest| rest.until.saturating_duration_since(now));
+            let rests = self.backoffs.get(&key).map(|rest| rest.until.saturating_duration_since(now));
             let rests = rests.filter(|left| !left.is_zero());
             let is_throttled = member.partition.is_throttled_here(self.me);
             let is_held_back = rests.is_some() || is_throttled && !may_copy();
@@ -154,7 +154,7 @@ impl FollowerSession {
                 held.insert(key);
                 continue;
             };
-            let told = Told {
+            let told = FetchPosition {
                 offset,
                 last_epoch: log.latest_epoch().unwrap_or(LeaderEpoch::NONE),
                 start: log.log_start(),
@@ -184,13 +184,14 @@ impl FollowerSession {
 
     /// Leaves out, for a while, the members whose parts of the last answer could not be taken.
     pub(super) fn rest(&mut self, failed: &[Member], now: Instant) {
-        let before = std::mem::take(&mut self.resting);
+        let before = std::mem::take(&mut self.backoffs);
         for member in failed {
-            let pause = before.get(&member.key()).map_or(REST_MIN, |rest| (rest.pause * 2).min(REST_MAX));
-            self.resting.insert(member.key(), Rest { until: now + pause, pause });
+            let pause =
+                before.get(&member.key()).map_or(BACKOFF_MIN, |rest| (rest.pause * 2).min(BACKOFF_MAX));
+            self.backoffs.insert(member.key(), Backoff { until: now + pause, pause });
         }
-        // Whose time was over, and who didn't fail again, is well.
-        self.resting.extend(before.into_iter().filter(|(_, rest)| rest.until > now));
+        // A member whose back-off has ended without a new failure has recovered.
+        self.backoffs.extend(before.into_iter().filter(|(_, rest)| rest.until > now));
     }
 
     /// The parts of an answer with the partitions that they are for.
@@ -209,7 +210,7 @@ impl FollowerSession {
     }
 }
 
-fn ask(topics: &mut Vec<FetchTopic>, (topic, partition): Key, told: Told) {
+fn ask(topics: &mut Vec<FetchTopic>, (topic, partition): Key, told: FetchPosition) {
     let asked = FetchPartition::default()
         .with_partition(partition.raw())
         .with_current_leader_epoch(told.epoch.raw())

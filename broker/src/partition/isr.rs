@@ -1,6 +1,6 @@
-//! Who is in sync, as far as this broker leads: it alone knows who has lagged and who has caught up, and asks the
-//! registry to take the change by compare-and-set (KIP-497). The role that comes back with the next view counts; an
-//! answer that is lost is asked for again, for until it is known the change may have been taken or not.
+//! Shrinks and expands the ISR of the partitions that this broker leads: it alone knows how far followers lag, and
+//! asks the registry to take the change by compare-and-set (KIP-497). The role that comes back with the next view
+//! counts; an answer that is lost is asked for again, for until it is known the change may have been taken or not.
 //!
 //! Run as a task by `broker`.
 
@@ -52,7 +52,7 @@ struct Due {
     state: NewState,
     /// The same with the replicas in sync as they are.
     unchanged: NewState,
-    /// That who joins is still in the life in which it has caught up (KIP-903).
+    /// Checks that joining replicas still have the broker epoch in which they caught up (KIP-903).
     checks: Vec<Op>,
 }
 
@@ -66,7 +66,7 @@ fn due(view: &View, partition: &Arc<Partition>, lag_ms: i64) -> Option<Due> {
     let lives = |(broker, life): &(BrokerId, BrokerEpoch)| {
         view.brokers.get(broker).filter(|known| known.epoch == *life).map(|known| (*broker, known.lives))
     };
-    // Who was to join, and isn't there in that life any more, may come back with less: the change is ended instead.
+    // A joining replica whose broker epoch has ended may return with less data: cancel the change.
     let joining: Option<Vec<_>> = change.joining.iter().map(lives).collect();
     let isr = if joining.is_some() { &change.isr } else { &role.isr };
     let checks = joining.unwrap_or_default().into_iter();
@@ -101,16 +101,16 @@ async fn write(registry: &Registry, table: &Table, due: Vec<Due>) {
     let with = |fate| due.iter().zip(&fates).filter(move |(_, other)| **other == fate).map(|(one, _)| one);
     let taken: Vec<NewState> = with(Fate::Written).map(|one| one.state.clone()).collect();
     if !taken.is_empty() {
-        // Producers wait for it: not for the view too that shows it in the end.
+        // Apply them now, so that producers needn't also wait for the next view.
         table.learn(&taken);
-        tracing::info!(partitions = taken.len(), "other replicas are in sync");
+        tracing::info!(partitions = taken.len(), "ISR changed");
     }
     for one in &taken {
-        tracing::debug!(topic = %one.topic, partition = %one.partition, isr = ?one.state.isr, "other replicas are in sync");
+        tracing::debug!(topic = %one.topic, partition = %one.partition, isr = ?one.state.isr, "ISR changed");
     }
     for one in with(Fate::Unfit) {
-        // Who was to join has begun another life. The state as it is, written anew, ends the change for good, whatever
-        // became of earlier attempts at it.
+        // A joining replica has a new broker epoch. The state as it is, written anew, ends the change for
+        // good, whatever became of earlier attempts at it.
         let ended = registry.set_states(std::slice::from_ref(&one.unchanged), &[]).await;
         tracing::debug!(topic = %one.partition.topic(), partition = %one.partition.id(), ?ended, "not taken");
     }

@@ -14,7 +14,7 @@
 //! | `table` | all partitions of this broker; follows the metadata |
 //! | `follower`, `follower_session` | copies from leaders elsewhere; what it asks them for |
 //! | `follower_log` | what that does to a partition: copied, cut, begun again |
-//! | `isr` | asks the registry for other replicas in sync |
+//! | `isr` | writes ISR changes to the registry |
 //!
 //! Calls go down to the log and never up; answers return through futures. Called by the api.
 
@@ -80,13 +80,13 @@ impl Acks {
 /// An append that was taken; its answer comes when enough replicas have flushed it.
 #[derive(Debug)]
 pub struct Ticket {
-    /// What the log did.
+    /// The log's result.
     pub appended: Appended,
     /// The time that its records got, on topics that give them one.
     pub append_time: Timestamp,
     /// The first offset that can be read.
     pub log_start: Offset,
-    /// What is still to come; `None` when there is nothing to wait for.
+    /// The pending answer; `None` when there is nothing to wait for.
     pub answer: Option<oneshot::Receiver<Answer>>,
 }
 
@@ -96,8 +96,7 @@ pub struct Partition {
     topic_id: TopicId,
     id: PartitionId,
     log: Arc<Log>,
-    /// Appends and truncations of a role happen in its time: who changes the role waits for them, and they look at
-    /// the role under it.
+    /// Appends and truncations check the role under this lock, and a change of role waits for them.
     turn: RwLock<()>,
     progress: Arc<Progress>,
     config: RwLock<Arc<TopicConfig>>,
@@ -107,11 +106,11 @@ pub struct Partition {
     is_closed: AtomicBool,
 }
 
-/// What the log's thread moves.
+/// The state that the log's thread advances.
 struct Progress {
     replication: Mutex<Replication>,
     lease: Arc<Lease>,
-    /// A copy, for those who only look.
+    /// A copy for lock-free reads.
     high_watermark: AtomicI64,
     flushed: AtomicI64,
     waiters: Waiters,
@@ -136,7 +135,7 @@ impl Progress {
         given
     }
 
-    /// What a producer is told whose goal is reached.
+    /// The answer to a producer whose goal is reached.
     fn verdict(&self, goal: Goal, enough: bool) -> Answer {
         if !self.lease.holds(clock::moment()) {
             // Somebody else may lead already; the producer asks who.
@@ -252,7 +251,7 @@ impl Partition {
         if led && !leads {
             self.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         } else if !self.has_enough_in_sync() {
-            // Whoever waits for all wanted more than there are now: what it sent may or may not stay.
+            // Too few replicas are left for waiting `acks=all` producers: their records may or may not stay.
             self.progress.waiters.fail_committed(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND);
         }
     }
@@ -266,7 +265,7 @@ impl Partition {
         self.progress.replication.lock().leads()
     }
 
-    /// Who leads, and in which epoch.
+    /// The leader and its epoch.
     pub fn leader(&self) -> (BrokerId, LeaderEpoch) {
         let replication = self.progress.replication.lock();
         (replication.role().leader, replication.role().leader_epoch)
@@ -298,7 +297,7 @@ impl Partition {
     /// replicas have flushed it.
     ///
     /// # Errors
-    /// Kafka's code of what is wrong.
+    /// Kafka's error code.
     pub fn append(&self, mut batch: Batch, acks: Acks, now: Timestamp) -> Result<Ticket, ErrorCode> {
         let (header, config, moment) = (batch.header, self.config(), clock::moment());
         let append_time = if config.append_time { now } else { Timestamp::NONE };
@@ -350,8 +349,7 @@ impl Partition {
         Some(answer)
     }
 
-    /// The replicas in sync that there should be, if they are others than there are; also a change that was asked
-    /// for before and of which it isn't known whether the registry has taken it.
+    /// The ISR change that is due, if any; or an earlier one whose outcome in the registry is unknown.
     pub fn isr_change(
         &self,
         lag_ms: i64,

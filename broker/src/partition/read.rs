@@ -1,4 +1,4 @@
-//! What consumers and followers are given of a partition: slices of its log, or where they find them.
+//! Reads for consumers and followers: slices of a partition's log, or where to find them.
 //!
 //! Called by the fetch handler.
 
@@ -13,7 +13,7 @@ use super::{Partition, check_epoch, code_of};
 use crate::clock;
 use crate::log::{Log, LogError, LogSlice};
 
-/// What a read gave.
+/// The result of a read.
 #[derive(Debug)]
 pub struct Read {
     /// The bytes, if there are any to be seen.
@@ -26,7 +26,7 @@ pub struct Read {
     pub diverging: Option<(LeaderEpoch, Offset)>,
 }
 
-/// Who asks.
+/// The sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asker {
     /// A consumer that takes what the leader gives.
@@ -50,7 +50,7 @@ pub struct Wanted {
     pub max_bytes: usize,
     /// But one batch in any case.
     pub at_least_one: bool,
-    /// Who asks.
+    /// The sender.
     pub asker: Asker,
 }
 
@@ -72,7 +72,7 @@ impl Partition {
     /// Reads for a consumer or a follower.
     ///
     /// # Errors
-    /// Kafka's code of what is wrong.
+    /// Kafka's error code.
     pub fn read(&self, wanted: Wanted, believed: LeaderEpoch) -> Result<Read, ErrorCode> {
         // No role changes and nothing is cut between the look at the role and what is told.
         let _turn = self.turn.read();
@@ -100,7 +100,7 @@ impl Partition {
                 let high_watermark = self.high_watermark();
                 return Ok(Read { slice: None, high_watermark, log_start, diverging: Some((epoch, end)) });
             }
-            // What a follower hasn't yet, its leader may have.
+            // The leader may have records that this follower lacks so far.
             Verdict::Diverging { .. } => return Err(ErrorCode::OFFSET_NOT_AVAILABLE),
             Verdict::OutOfRange if !leads && wanted.offset > self.log.log_end() => {
                 return Err(ErrorCode::OFFSET_NOT_AVAILABLE);

@@ -1,5 +1,5 @@
-//! What a leader has just refused of idempotent producers, so that what they had sent behind it is refused in the same
-//! way. Pure.
+//! The batches of idempotent producers that a leader has just refused, so that the batches in flight behind
+//! them are refused in the same way. Pure.
 //!
 //! A producer has up to five batches under way. Where the first is refused for a reason that passes (a lease that was
 //! over for a moment, too few replicas in sync, a full disk) and the second arrives when the reason has passed, the
@@ -18,8 +18,8 @@ use loggos_protocol::kafka::ErrorCode;
 use super::lease::Moment;
 use crate::log::precedes;
 
-/// How long a refused batch is waited for, in milliseconds: producers send it again after a tenth of a second, or after
-/// a second at most. Who has given it up hears of the gap then.
+/// How long a refused batch is waited for, in milliseconds: producers send it again after a tenth of a
+/// second, or after a second at most. After that, a producer that dropped the batch is told of the gap.
 const WAITED_FOR_MS: i64 = 10_000;
 /// Producers of one partition whose refused batches are waited for at once; the others hear of the gap.
 const PRODUCERS_LIMIT: usize = 1_000;

@@ -1,5 +1,5 @@
-//! What consumers may see of a partition, and when a producer is answered (decision D5): the high watermark is the
-//! least flushed end of all replicas in sync. Pure.
+//! The high watermark, which bounds consumers' reads and producers' acknowledgements (docs/decisions/0002):
+//! the least flushed end of all replicas in sync. Pure.
 //!
 //! The minimum runs over the committed and the pending set of replicas in sync: a smaller set counts only when the
 //! registry has taken it, a larger one from the moment that it is asked for (KIP-497). Called by `partition`; the
@@ -14,7 +14,7 @@ use super::lease::Moment;
 /// The role that the registry gives a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Role {
-    /// Who leads.
+    /// The leader.
     pub leader: BrokerId,
     /// In which epoch.
     pub leader_epoch: LeaderEpoch,
@@ -26,7 +26,7 @@ pub struct Role {
     pub version: i32,
 }
 
-/// What a topic asks for.
+/// A topic's replication settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// Whether appended counts as flushed.
@@ -42,7 +42,7 @@ impl Default for Policy {
     }
 }
 
-/// What a replica's neighbours may know of it.
+/// A summary of a replica's state for its callers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// Consumers see nothing at or behind it.
@@ -54,7 +54,7 @@ pub struct Progress {
 /// A follower that asks for what comes next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetched {
-    /// Who.
+    /// Its broker.
     pub broker: BrokerId,
     /// In which life: what an earlier one had may be gone (KIP-903).
     pub life: BrokerEpoch,
@@ -74,12 +74,12 @@ struct Follower {
     caught_up: Moment,
 }
 
-/// Other replicas in sync that the registry is to take.
+/// An ISR change to write to the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrChange {
-    /// Those that there should be.
+    /// The new ISR.
     pub isr: BTreeSet<BrokerId>,
-    /// Who of them is new, and in which life it has caught up.
+    /// The joining replicas, each with the broker epoch in which it caught up.
     pub joining: Vec<(BrokerId, BrokerEpoch)>,
     /// The version of the state that the change is based on.
     pub version: i32,
@@ -94,10 +94,10 @@ pub struct Replication {
     pending: Option<IsrChange>,
     own_flushed: Offset,
     own_end: Offset,
-    /// What is known of each follower, as far as we lead.
+    /// The state of each follower, while we lead.
     followers: BTreeMap<BrokerId, Follower>,
     high_watermark: Offset,
-    /// Where our log ended when our leadership began: who is in sync has all before it.
+    /// Where our log ended when our leadership began: a replica in sync has all before it.
     epoch_start: Offset,
     /// When our leadership began.
     led_since: Moment,
@@ -195,7 +195,7 @@ impl Replication {
         true
     }
 
-    /// What the topic asks for.
+    /// Sets the topic's replication settings.
     pub fn set_policy(&mut self, policy: Policy) {
         self.policy = policy;
         self.advance_high_watermark();
@@ -210,7 +210,7 @@ impl Replication {
     /// Our own log ends at `end`.
     pub fn appended(&mut self, end: Offset, now: Moment) {
         if self.leads() {
-            // Who had everything until now begins to lag now, however long nothing happened.
+            // A caught-up follower begins to lag now, however long the partition was idle.
             for known in self.followers.values_mut().filter(|known| known.flushed >= self.own_end) {
                 known.caught_up = now;
             }
@@ -247,9 +247,9 @@ impl Replication {
         self.advance_high_watermark();
     }
 
-    /// The replicas in sync that there should be, if they are others than there are: without those that are dead or
-    /// have lagged for longer than `lag_ms`, with those that have caught up in the life that `life_of` says they are
-    /// in. Who joins counts for the high watermark at once, and until a later state is seen.
+    /// The new ISR, if it differs from the current one: without those that are dead or have lagged for longer
+    /// than `lag_ms`, with those that have caught up in the life that `life_of` says they are in. A joining
+    /// replica counts towards the high watermark at once, until a later state is seen.
     pub fn isr_change(
         &mut self,
         now: Moment,
@@ -286,7 +286,7 @@ impl Replication {
         Some(change)
     }
 
-    /// A change that it isn't known whether the registry has taken: to be asked again until it is known.
+    /// A change whose outcome in the registry is unknown: it is retried until that is known.
     pub fn pending_change(&self) -> Option<&IsrChange> {
         self.pending.as_ref().filter(|pending| self.leads() && pending.version == self.role.version)
     }

@@ -1,4 +1,4 @@
-//! What a single replica says, change by change; N replicas together are in `tests/replication_sim`.
+//! Tests of a single replica, change by change; N replicas together are in `tests/replication_sim`.
 
 use super::*;
 

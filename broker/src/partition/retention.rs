@@ -9,7 +9,7 @@ impl Partition {
     /// Gives up the records before `offset`, or before the high watermark if that is -1. Waits for the disk.
     ///
     /// # Errors
-    /// Kafka's code of what is wrong.
+    /// Kafka's error code.
     pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
         self.check_leader(LeaderEpoch::NONE)?;
         if self.config().is_only_compacted {
@@ -25,16 +25,16 @@ impl Partition {
         Ok(start)
     }
 
-    /// Lets go what has had its time. Waits for the disk.
+    /// Applies retention. Waits for the disk.
     pub fn expire(&self, now: Timestamp) {
         match self.log.expire(self.high_watermark(), now) {
             Ok(0) => {}
             Ok(bytes) => {
-                tracing::info!(topic = %self.topic, partition = %self.id, bytes, "old segments deleted");
+                tracing::info!(topic = %self.topic, partition = %self.id, bytes, "retention deleted old segments");
                 self.progress.waiters.moved();
             }
             Err(error) => {
-                tracing::error!(topic = %self.topic, partition = %self.id, %error, "retention failed")
+                tracing::error!(topic = %self.topic, partition = %self.id, %error, "retention failed; retrying at the next check")
             }
         }
     }

@@ -28,7 +28,7 @@ const CREATED_AT_ONCE: usize = 1000;
 const CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
 /// A partition whose log is wanted.
-type Wish = (TopicId, TopicName, PartitionId);
+type WantedLog = (TopicId, TopicName, PartitionId);
 /// The partitions of one topic.
 type OfTopic = BTreeMap<PartitionId, Arc<Partition>>;
 
@@ -157,7 +157,7 @@ impl Table {
     /// [`Table::retry`] tries again. Waits for the disk.
     ///
     /// # Errors
-    /// What takes the log directory offline, or a full disk: to be tried again.
+    /// An error that takes the directory offline, or a full disk: to be tried again.
     pub fn apply(&self, view: &Arc<View>) -> Result<(), LogError> {
         let mut last = self.applying.lock();
         if view.version < last.version {
@@ -185,7 +185,7 @@ impl Table {
         drop(last);
         if taken + given > 0 {
             let elapsed_ms = began.elapsed().as_millis() as u64;
-            tracing::info!(taken, given, elapsed_ms, "partitions are led by others than before");
+            tracing::info!(taken, given, elapsed_ms, "partition leadership changed");
         }
         self.applied.send_replace(view.version);
         Ok(())
@@ -202,7 +202,7 @@ impl Table {
         }
         let freed = self.dir.set_aside(&mut self.strays.lock());
         if let Err(error) = freed.and_then(|()| self.make_missing(&topics)) {
-            tracing::warn!(%error, "logs can't be made yet");
+            tracing::warn!(%error, "can't create partition logs; retrying");
             self.unmade.lock().extend(unmade);
         }
         for topic in &topics {
@@ -214,7 +214,7 @@ impl Table {
 
     /// The registry has taken these states from this broker: they count before a view shows them.
     pub fn learn(&self, states: &[NewState]) {
-        // While a view is applied that tells it, or the next one. Nor does it count in another life.
+        // A view is being applied: it or the next one brings these states. They don't count in another life.
         let Some(_last) = self.applying.try_lock() else { return };
         for new in states {
             let Some(partition) = self.get(&new.topic, new.partition).filter(|found| found.leads()) else {
@@ -264,7 +264,7 @@ impl Table {
         for chunk in absent.chunks(CREATED_AT_ONCE) {
             match self.dir.create(chunk, &LogConfig::default()) {
                 Ok(made) => logs.extend(made),
-                // One folder's trouble, which has been told, is no other's.
+                // One folder's failure is logged already, and doesn't affect the others.
                 Err(LogError::Io { .. } | LogError::Full { .. }) if self.dir.failure().is_none() => {
                     let (made, unmade) = self.find_logs(chunk.to_vec());
                     logs.extend(made);
@@ -286,7 +286,7 @@ impl Table {
     }
 
     /// The logs of these partitions that there are, and those that have none.
-    fn find_logs(&self, wanted: Vec<Wish>) -> (Vec<Arc<Log>>, Vec<Wish>) {
+    fn find_logs(&self, wanted: Vec<WantedLog>) -> (Vec<Arc<Log>>, Vec<WantedLog>) {
         let mut found: HashMap<(TopicId, PartitionId), Arc<Log>> = self
             .dir
             .logs()
@@ -316,7 +316,7 @@ impl Table {
             if *partition.config() != *config {
                 partition.set_config(Arc::clone(&config));
             }
-            // A leader of an older life waits for its new epoch (decision D10).
+            // A leader of an older life waits for its new epoch (docs/decisions/0005).
             let stale = view.leader == self.me && view.is_older_than(epoch);
             let led = partition.leads();
             partition.set_role(Role {
@@ -369,7 +369,7 @@ impl Table {
         taken
     }
 
-    /// Lets go what has had its time, in all partitions. Waits for the disk.
+    /// Applies retention to all partitions. Waits for the disk.
     pub fn expire(&self) {
         let horizon = Timestamp::new(clock::now().raw().saturating_add(CLOCK_SKEW_MS));
         self.dir.expire_strays();

@@ -1,6 +1,6 @@
 //! How fast replicas that catch up are copied (KIP-73): a bucket of bytes that fills at the configured rate. Pure.
 //!
-//! Only replicas that their topic names, and only while they are not in sync: who is in sync must not fall out for a
+//! Only replicas that their topic names, and only while they are not in sync: a replica in sync must not fall out for a
 //! reassignment elsewhere. Called by the fetch handler for what is given, by `follower_session` for what is asked for.
 
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::lease::Moment;
 
-/// No more than what comes in so many milliseconds is saved up: what flows at once stands in everybody else's way.
+/// The bucket's capacity, in milliseconds of the rate: larger bursts would delay other traffic.
 const SAVED_MS: i64 = 100;
 
 /// The replicas that a topic's `*.replication.throttled.replicas` names.

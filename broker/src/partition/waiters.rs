@@ -1,5 +1,5 @@
-//! Who waits for a partition: producers until an offset is flushed or replicated, and fetches until there is more to
-//! see. A fetch that watches a thousand partitions is told which of them moved, and looks at no other.
+//! Requests parked on a partition: producers until an offset is flushed or replicated, and fetches until there is
+//! more to see. A fetch that watches a thousand partitions is told which of them moved, and looks at no other.
 //!
 //! Called by `partition` and by the fetch handler.
 
@@ -11,10 +11,10 @@ use loggos_protocol::kafka::ErrorCode;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-/// What a producer is told in the end.
+/// The final answer to a producer.
 pub type Answer = Result<(), ErrorCode>;
 
-/// What a producer waits for.
+/// The condition that a producer waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
     /// The leader's own flush (`acks=1`).
@@ -115,7 +115,7 @@ impl Waiters {
                 Goal::Committed => committed,
             };
             if producers[at].end <= reached {
-                // Who has gone meanwhile needs no answer.
+                // The receiver may be gone.
                 let producer = producers.swap_remove(at);
                 let _ = producer.tell.send(verdict(producer.goal));
             } else {

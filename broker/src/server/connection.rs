@@ -36,7 +36,7 @@ struct Begun {
     answer: Answer,
     /// The room that it holds until its answer is sent.
     held: Option<OwnedSemaphorePermit>,
-    /// What it asked for, in how many bytes, and when; nothing of one that couldn't be read.
+    /// Its API key, size and arrival time; `None` if it couldn't be decoded.
     asked: Option<(ApiKey, usize, Instant)>,
 }
 
@@ -44,7 +44,7 @@ struct Begun {
 enum End {
     /// It came to its end.
     Quiet(String),
-    /// For what the client sent: that is said.
+    /// The client's request was refused; this is logged.
     Refused(Reason),
 }
 
@@ -54,7 +54,7 @@ impl From<std::io::Error> for End {
     }
 }
 
-/// What the client calls itself, since its first request.
+/// The `client.id` of the connection's first request.
 type ClientId = OnceLock<StrBytes>;
 
 /// Serves a connection until its end.

@@ -1,5 +1,5 @@
-//! What is wrong with bytes that aren't Kafka's, or not those of a version that is served, in words for who runs the
-//! client. Decides nothing. Called by `connection`.
+//! Explains to a client's operator why its bytes aren't Kafka's protocol, or not a version that is served.
+//! Decides nothing. Called by `connection`.
 
 use bytes::{Bytes, BytesMut};
 use loggos_protocol::error::WireError;
@@ -8,11 +8,11 @@ use loggos_protocol::kafka::{ApiKey, ErrorCode, api};
 
 use crate::refusal_log::{Kind, Reason};
 
-/// What HTTP requests begin with.
+/// The first bytes of HTTP requests.
 const METHODS: [&[u8]; 9] = [b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI "];
 /// SaslHandshake and SaslAuthenticate.
 const SASL: [i16; 2] = [17, 36];
-/// What transactions ask for: AddPartitionsToTxn to TxnOffsetCommit.
+/// The API keys of transactions: AddPartitionsToTxn to TxnOffsetCommit.
 const TRANSACTIONS: std::ops::RangeInclusive<i16> = 24..=28;
 
 /// Another protocol than Kafka's, as the first bytes of a connection show it.
@@ -109,7 +109,7 @@ fn is_zookeeper(frame: &[u8]) -> bool {
     (44..=45).contains(&frame.len()) && frame[..4] == [0; 4] && frame[24..28] == [0, 0, 0, 16]
 }
 
-/// What a client calls itself, in a request whose header isn't decoded.
+/// The `client.id` of a request whose header isn't decoded.
 pub(super) fn client_id(frame: &[u8]) -> Option<&str> {
     let length = i16::from_be_bytes(*frame.get(8..)?.first_chunk()?);
     std::str::from_utf8(frame.get(10..)?.get(..usize::try_from(length).ok()?)?).ok()

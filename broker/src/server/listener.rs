@@ -17,7 +17,7 @@ use crate::refusal_log::{self, Kind, Reason};
 const BACKLOG: i32 = 1024;
 /// Pause after an accept that failed, as when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// That it fails is said so often.
+/// How often accept failures are logged.
 const COMPLAIN: Duration = Duration::from_secs(10);
 /// How long open connections may take to send their last answers.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(5);

@@ -11,20 +11,20 @@ use metrics::{Counter, Histogram};
 const KEYS_MAX: usize = 128;
 
 /// The numbers of one key, looked up once.
-struct Numbers {
+struct KeyMetrics {
     requests: Counter,
     bytes_in: Counter,
     bytes_out: Counter,
     seconds: Histogram,
 }
 
-static NUMBERS: [OnceLock<Numbers>; KEYS_MAX] = [const { OnceLock::new() }; KEYS_MAX];
+static NUMBERS: [OnceLock<KeyMetrics>; KEYS_MAX] = [const { OnceLock::new() }; KEYS_MAX];
 
-fn numbers(key: ApiKey) -> Option<&'static Numbers> {
+fn numbers(key: ApiKey) -> Option<&'static KeyMetrics> {
     let place = NUMBERS.get(usize::try_from(key as i16).ok()?)?;
     Some(place.get_or_init(|| {
         let name = api::of(key).map_or("other", |api| api.name);
-        Numbers {
+        KeyMetrics {
             requests: metrics::counter!("loggos_requests_total", "api" => name),
             bytes_in: metrics::counter!("loggos_request_bytes_total", "api" => name),
             bytes_out: metrics::counter!("loggos_response_bytes_total", "api" => name),

@@ -1,5 +1,5 @@
 //! An answer's pieces onto the socket: bytes by send, slices of files by sendfile, so that records never pass
-//! through this process (decision D4). The one file that knows the platform.
+//! through this process (docs/decisions/0003). The one file that knows the platform.
 
 use std::io;
 use std::sync::Arc;

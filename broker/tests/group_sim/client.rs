@@ -15,7 +15,7 @@ use loggos_protocol::kafka::{Encodable, StrBytes};
 
 use crate::world::{REBALANCE, SESSION, spots};
 
-/// What a client believes.
+/// A client's view of its membership.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Belief {
     Outside,
@@ -80,7 +80,7 @@ impl Client {
         }
     }
 
-    /// What it had may be another's now; where it was is forgotten with it.
+    /// Drops its partitions and positions: another member may own them now.
     pub fn lose_all(&mut self) {
         self.owned.clear();
         self.positions.clear();

@@ -28,7 +28,7 @@ fn join() -> Event {
     Event::ConsumerHeartbeat(beat, Waiting(1))
 }
 
-/// What is written, and whether the member is let in.
+/// The persisted change, and whether the member is admitted.
 fn joined(machine: &mut Machine) -> (Option<Change>, bool) {
     let (mut written, mut let_in) = (None, false);
     let mut actions = Vec::new();

@@ -54,10 +54,10 @@ pub struct World {
     /// Commits that lie in a socket: their clients have given them up, and gone on.
     late: Vec<(Caller, BTreeMap<TopicIdPartition, i64>)>,
     delivered: BTreeSet<(TopicIdPartition, i64)>,
-    /// Who read a partition in a generation: never two, save a static member and its heir.
+    /// The reader of a partition in a generation: never two, save a static member and its heir.
     readers: BTreeMap<(TopicIdPartition, i32), (MemberId, Option<String>)>,
-    /// Who was given which partition in which generation of the classic protocol, whether or not it heard of it: never
-    /// two, save a static member and its heir.
+    /// The assignee of each partition in each generation of the classic protocol, whether or not it heard of
+    /// it: never two, save a static member and its heir.
     given: BTreeMap<(i32, TopicIdPartition), MemberId>,
     /// Ids that a static name has borne: its heir holds what they held.
     borne: BTreeMap<MemberId, String>,
@@ -76,7 +76,7 @@ pub fn spots(partitions: &Partitions) -> Held {
     partitions.values().flatten().map(|partition| (topic(), *partition)).collect()
 }
 
-/// What the broker's configs and topics are.
+/// The broker's configs and topics.
 pub fn setting(partitions: i32) -> Setting {
     Setting {
         classic: Limits {
@@ -203,8 +203,8 @@ impl World {
         self.check();
     }
 
-    /// Whoever is in the group has nothing that the group doesn't know of: as the group gives nothing to two, no two
-    /// of them read the same.
+    /// No member holds a partition that the group doesn't know of: as the group assigns none twice, no two
+    /// members read the same.
     fn check(&self) {
         let Machine::Consumer(state) = &self.machine else { return };
         let mut held = Held::new();

@@ -16,11 +16,11 @@ pub struct Record {
 /// A log with the data directory that it lies in.
 #[derive(Clone, Debug)]
 pub struct Disk {
-    /// What the directory knows of its broker's lives.
+    /// The broker's lives that the directory records.
     pub lives: Lives,
     /// Whether it has been copied since it was used last.
     pub is_copy: bool,
-    /// What nobody in the world knows: which registration it was used in last, if it has all of that; 0 before the first.
+    /// Ground truth, hidden from the brokers: the last registration that it holds completely; 0 before the first.
     pub used: u64,
     pub start: i64,
     pub end: i64,
@@ -29,7 +29,7 @@ pub struct Disk {
     epochs: Epochs,
 }
 
-/// What no registration has.
+/// A number that no registration has.
 pub const NEVER: u64 = u64::MAX;
 
 impl Disk {
@@ -97,7 +97,7 @@ impl Disk {
         }
     }
 
-    /// What was not flushed is gone.
+    /// Drops unflushed data.
     pub fn power_cut(&mut self) {
         let epochs: Vec<_> = self.epochs.pairs().to_vec();
         self.truncate(self.flushed);

@@ -20,7 +20,7 @@ pub struct Registered {
     pub held: Vec<String>,
 }
 
-/// What a broker may have seen.
+/// A state of the registry that a broker may have seen.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     pub partition: PartitionView,
@@ -38,7 +38,7 @@ pub struct Registry {
     pub timeout: i64,
     /// When a registration came or went last.
     pub moved_at: i64,
-    /// Who was elected in which epoch.
+    /// The leader elected in each epoch.
     pub leaders: BTreeMap<i32, BrokerId>,
 }
 
@@ -51,13 +51,13 @@ pub enum Change {
     Reassign { step: Step, assigned: i32, version: i32 },
 }
 
-/// What becomes of a change.
+/// The outcome of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     Taken,
     /// Another change came first.
     Overtaken,
-    /// Who was to join has begun another life.
+    /// A joining replica has a new broker epoch.
     Reborn,
     /// The session is over.
     Expired,

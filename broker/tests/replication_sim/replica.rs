@@ -226,7 +226,7 @@ impl Process {
         true
     }
 
-    /// What there is to ask of the leader.
+    /// The next fetch to send to the leader, if any.
     pub fn ask(&mut self, disk: &Disk, number: u64, now: i64) -> Option<(BrokerId, Ask)> {
         let role = self.replication.role();
         let follows =

@@ -25,7 +25,7 @@ const SESSION_MS: i64 = 200;
 const OLDEST_VIEW_MS: i64 = 400;
 const ASK_PATIENCE_MS: i64 = 60;
 
-/// What happened, so that a run in which nothing did is noticed.
+/// Counts of events, so that an uneventful run is noticed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Done {
     pub acknowledged: u64,
@@ -94,13 +94,13 @@ pub struct World {
     shelf: Vec<(BrokerId, Disk)>,
     /// The registration that each broker had last.
     used: BTreeMap<BrokerId, u64>,
-    /// Who comes back on an empty disk, the old one being gone for good.
+    /// Brokers that return on an empty disk, the old one being gone for good.
     wiped: BTreeSet<BrokerId>,
     running: BTreeMap<BrokerId, Process>,
     paused: BTreeMap<BrokerId, i64>,
-    /// Who doesn't reach whom.
+    /// Pairs of brokers whose link is cut.
     cuts: BTreeSet<(BrokerId, BrokerId)>,
-    /// Who doesn't reach the registry.
+    /// Brokers that can't reach the registry.
     isolated: BTreeSet<BrokerId>,
     loss: f64,
     repeats: f64,
@@ -401,7 +401,7 @@ impl World {
         self.call(broker, Event::Called { session, change });
     }
 
-    /// Whoever holds itself for the controller: many do at once here, with views of different age.
+    /// Runs a broker that believes it is the controller: many do at once here, with views of different age.
     fn control(&mut self, broker: BrokerId) {
         let process = &self.running[&broker];
         let Some(view) = process.view.clone() else { return };
@@ -708,7 +708,7 @@ impl World {
         self.disks.insert(broker, Disk::new(Lives::none(), NEVER));
         self.wiped.insert(broker);
         if self.rng.random_bool(0.7) {
-            // What it had is all that there is when it comes back with nothing.
+            // The data that it had is all that there is when it returns empty.
             self.calm_until = self.now + 800;
         }
         self.done.disks_lost += 1;

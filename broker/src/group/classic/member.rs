@@ -16,9 +16,9 @@ use crate::group::record::{MemberRecord, Text};
 pub struct Member {
     /// Its id, drawn by the broker.
     pub id: MemberId,
-    /// What it said of itself last.
+    /// The details from its last JoinGroup.
     pub info: MemberInfo,
-    /// What the group's leader gave it in the current generation.
+    /// Its assignment in the current generation.
     pub assignment: Bytes,
     /// The JoinGroup that waits for the rebalance to complete.
     pub joining: Option<Waiting>,
@@ -97,7 +97,7 @@ impl MemberRecord {
         }
     }
 
-    /// What the member said of itself.
+    /// The member's details as it sent them.
     pub fn into_info(self) -> MemberInfo {
         MemberInfo {
             since: Timestamp::new(self.consumer.timestamp.parse().unwrap_or(-1)),

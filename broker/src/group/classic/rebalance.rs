@@ -226,7 +226,7 @@ impl State {
         }
     }
 
-    /// The phase's time is up: who hasn't come is left behind.
+    /// The phase has timed out: late members are left behind.
     pub(crate) fn end_phase(&mut self, now: Instant, actions: &mut Vec<Action>) {
         match self.phase {
             Phase::PreparingRebalance => {
@@ -403,7 +403,7 @@ impl State {
         }
     }
 
-    /// The leader has spoken: keep it, then tell everybody who waits.
+    /// Persists the leader's assignment, then answers the waiting members.
     fn assign(&mut self, now: Instant, sync: Sync, actions: &mut Vec<Action>) {
         for member in self.members.values_mut() {
             member.assignment.clear();

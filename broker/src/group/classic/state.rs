@@ -62,7 +62,7 @@ pub struct State {
     pub(crate) phase_deadline: Option<Instant>,
     /// An empty group's first rebalance may wait no longer than this for stragglers.
     pub(crate) initial_limit: Option<Instant>,
-    /// Members whose nodes in the registry aren't what they are.
+    /// Members with changes that aren't in the registry yet.
     pub(crate) dirty: BTreeSet<MemberId>,
 }
 
@@ -225,7 +225,7 @@ impl State {
         self.check_member(member, None)
     }
 
-    /// What the group is, for the registry.
+    /// The group's own record for the registry.
     pub fn head(&self) -> HeadRecord {
         let mut head = HeadRecord::new(Kind::Classic, self.generation);
         head.rebalancing = matches!(self.phase, Phase::PreparingRebalance | Phase::CompletingRebalance);
@@ -235,7 +235,7 @@ impl State {
         head
     }
 
-    /// What is to be written with the generation's assignments, or when everybody has gone.
+    /// The change to persist with a generation's assignments, or when the group becomes empty.
     pub(crate) fn change(&mut self) -> Change {
         let dirty = std::mem::take(&mut self.dirty);
         let members = dirty.into_iter().map(|id| {

@@ -1,6 +1,6 @@
-//! What a member's heartbeat (KIP-848) does to its group: who it is, what it says, what it is told; joining, coming back
-//! under a static name, leaving. The other half of the machine in `state`; source: KIP-848, and what Kafka's own
-//! coordinator answers in each state.
+//! ConsumerGroupHeartbeat (KIP-848): identifies the member, applies its changes and replies; joining,
+//! rejoining as a static member, leaving. The other half of the machine in `state`; source: KIP-848, and what
+//! Kafka's own coordinator answers in each state.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -144,7 +144,7 @@ impl ConsumerState {
             return Ok(beat.member.clone());
         };
         if joins {
-            // Whoever comes anew under its old id has let everything go.
+            // A member that rejoins under its old id has released all its partitions.
             if member.epoch != JOINING && member.epoch != AWAY {
                 let held: Vec<TopicIdPartition> = member.holds().copied().collect();
                 (member.assigned, member.revoking) = (Held::new(), Held::new());
@@ -176,7 +176,7 @@ impl ConsumerState {
             client_host: beat.client_host.clone(),
             session_timeout: self.limits.session,
             rebalance_timeout: beat.rebalance_timeout.unwrap_or_default(),
-            // What it reads is told after this, as a change.
+            // The subscription is applied afterwards, as a change.
             names: BTreeSet::new(),
             regex: None,
             assignor: None,

@@ -22,7 +22,7 @@ pub enum Progress {
     Waiting,
 }
 
-/// What is kept of a member that speaks the classic protocol.
+/// The extra state of a member that speaks the classic protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClassicSide {
     /// Strategies and subscriptions, as it offered them.
@@ -31,7 +31,7 @@ pub struct ClassicSide {
     pub sync_deadline: Option<Instant>,
 }
 
-/// What a member says of itself.
+/// A member's client details, time-outs and subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Profile {
     /// Its static name, if it has one.
@@ -40,7 +40,7 @@ pub struct Profile {
     pub rack: Option<String>,
     /// When it came.
     pub since: Timestamp,
-    /// What the client calls itself.
+    /// Its `client.id`.
     pub client_id: String,
     /// The address it came from.
     pub client_host: String,
@@ -61,7 +61,7 @@ pub struct Profile {
 pub struct ConsumerMember {
     /// Its id.
     pub id: MemberId,
-    /// What it says of itself.
+    /// Its registration.
     pub profile: Profile,
     /// The epoch that it is in.
     pub epoch: i32,
@@ -69,9 +69,9 @@ pub struct ConsumerMember {
     pub previous_epoch: i32,
     /// How far it has come.
     pub progress: Progress,
-    /// What it holds and may keep.
+    /// The partitions that it holds and may keep.
     pub assigned: Held,
-    /// What it is to give up.
+    /// The partitions that it must revoke.
     pub revoking: Held,
     /// Partitions that it has held without a break since an earlier epoch, with that epoch. The registry doesn't keep this:
     /// after a take-over everything counts as held since `epoch`.

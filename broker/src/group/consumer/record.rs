@@ -1,5 +1,5 @@
-//! What the registry keeps of a consumer group (KIP-848) and its members, and the way back. Values only; called by
-//! `machine`.
+//! Converts a consumer group (KIP-848) and its members to and from the registry's records. Values only;
+//! called by `machine`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::group::event::Protocol;
 use crate::group::record::{CONSUMER, Change, ConsumerPart, HeadRecord, Kept, Kind, MemberRecord, Text};
 use crate::group::setting::Setting;
 
-/// What the group is.
+/// The group's own record.
 pub(crate) fn head(state: &ConsumerState) -> HeadRecord {
     let mut head = HeadRecord::new(Kind::Consumer, Generation::new(state.epoch));
     head.protocol_type = CONSUMER.to_owned();
@@ -23,7 +23,7 @@ pub(crate) fn head(state: &ConsumerState) -> HeadRecord {
     head
 }
 
-/// What is to be written now.
+/// Takes the changes that must be persisted.
 pub(crate) fn change(state: &mut ConsumerState) -> Change {
     state.is_dirty = false;
     let dirty = std::mem::take(&mut state.dirty);

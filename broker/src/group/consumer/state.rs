@@ -2,8 +2,8 @@
 //! and what they have, and are told what to give up and what to take; nobody waits for anybody who is silent. Source:
 //! KIP-848, and what Kafka's own coordinator answers in each state.
 //!
-//! What a heartbeat does stands in `heartbeat`, how newcomers are answered in `newcomers`. Members of the
-//! classic protocol may be in it too, for as long as a group is being upgraded: see `conversion`. Called by `machine`.
+//! Heartbeats are handled in `heartbeat`, new members are answered in `newcomers`. Members of the classic protocol
+//! may be in it too, for as long as a group is being upgraded: see `conversion`. Called by `machine`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,18 +30,18 @@ pub struct ConsumerState {
     pub(crate) members: BTreeMap<MemberId, ConsumerMember>,
     /// Static names and who bears them now.
     pub(crate) statics: BTreeMap<String, MemberId>,
-    /// What everybody is to have in this epoch.
+    /// The target assignment of this epoch.
     pub(crate) target: BTreeMap<MemberId, Held>,
-    /// Who has a partition, or hasn't said that it gave it up.
+    /// Each partition's owner, until it confirms the revocation.
     pub(crate) owners: BTreeMap<TopicIdPartition, MemberId>,
     pub(crate) topics: Arc<Topics>,
     /// Patterns, and the topics that they mean now.
     pub(crate) patterns: BTreeMap<String, BTreeSet<TopicId>>,
     /// Members that have joined and aren't answered yet.
     pub(crate) newcomers: Newcomers,
-    /// Members whose nodes in the registry aren't what they are.
+    /// Members with changes that aren't in the registry yet.
     pub(crate) dirty: BTreeSet<MemberId>,
-    /// Whether the group's own node isn't what it is.
+    /// Whether the group's own record has such changes.
     pub(crate) is_dirty: bool,
 }
 
@@ -88,7 +88,7 @@ impl ConsumerState {
         self.members.values()
     }
 
-    /// What a member is to have in this epoch.
+    /// A member's target assignment in this epoch.
     pub fn target(&self, member: &MemberId) -> Option<&Held> {
         self.target.get(member)
     }
@@ -181,7 +181,7 @@ impl ConsumerState {
         found
     }
 
-    /// Topics were made, deleted or enlarged: whoever reads them is to have something else, if that makes a difference.
+    /// Topics were created, deleted or enlarged: updates the targets of their subscribers if needed.
     pub(crate) fn set_topics(&mut self, topics: Arc<Topics>) {
         if *self.topics == *topics {
             return;
@@ -197,7 +197,7 @@ impl ConsumerState {
         self.catch_up();
     }
 
-    /// Gives everybody what the topics that there are ask for, if that isn't what they are to have.
+    /// Recomputes the target assignment if it no longer matches the topics.
     pub(crate) fn catch_up(&mut self) {
         if self.compute() != self.target {
             self.advance();
@@ -223,7 +223,7 @@ impl ConsumerState {
         self.dirty.insert(id.clone());
     }
 
-    /// Gives up who was silent, or slow to give up, for too long.
+    /// Removes the members whose session or revocation has timed out.
     pub(crate) fn tick(&mut self, now: Instant) {
         let late: Vec<MemberId> = self
             .members

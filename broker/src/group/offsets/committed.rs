@@ -1,4 +1,4 @@
-//! What a group has committed, as this broker knows it: what stands in the registry, and how much is on its way there.
+//! This broker's cache of a group's committed offsets: those in the registry, and the commits in flight.
 //! Shared by the group's requests and by the committer, which doesn't wait for the group's own lock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ pub(crate) struct Committed {
     /// The version that commits must find.
     pub fence: GroupFence,
     kept: Mutex<Kept>,
-    /// Counts the offsets on all shelves of this broker.
+    /// Counts the offsets of all groups of this broker.
     held: Arc<AtomicUsize>,
     /// Offsets that are on their way.
     under_way: watch::Sender<usize>,
@@ -32,11 +32,11 @@ pub(crate) struct Committed {
 struct Kept {
     offsets: Offsets,
     topics: BTreeSet<TopicName>,
-    /// What was let in last, where that isn't written yet.
+    /// The latest accepted offsets that aren't written yet.
     coming: BTreeMap<Place, Offset>,
 }
 
-/// A committed that one more offset is on its way to, for as long as this lives.
+/// A guard that counts one offset as in flight until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Expecting(Arc<Committed>);
 
@@ -104,7 +104,7 @@ impl Committed {
         self.kept.lock().topics.contains(topic)
     }
 
-    /// A commit was let in, or a deletion.
+    /// Records that a commit or a deletion was accepted.
     pub(crate) fn expect(&self, place: &Place, value: Option<&OffsetRecord>) {
         let mut kept = self.kept.lock();
         match value {
@@ -113,7 +113,7 @@ impl Committed {
         };
     }
 
-    /// Whether any of these lies before what was let in last.
+    /// Whether any of these is lower than the offset accepted last.
     pub(crate) fn would_go_back(&self, offsets: &Offsets) -> bool {
         let kept = self.kept.lock();
         let stands = |place| {
@@ -166,7 +166,7 @@ impl Committed {
 
     /// Waits until nothing is on its way.
     pub(crate) async fn settled(&self) {
-        // The sender lives as long as this committed.
+        // The sender lives as long as `self`.
         let _ = self.under_way.subscribe().wait_for(|count| *count == 0).await;
     }
 }

@@ -31,8 +31,8 @@ pub(crate) struct Committer {
     wake: Notify,
 }
 
-/// One offset on its way to its committed.
-type Shelved = Part<Expecting>;
+/// One offset in flight.
+type InFlight = Part<Expecting>;
 
 impl Committer {
     pub(crate) fn new(registry: Registry) -> Self {
@@ -54,7 +54,7 @@ impl Committer {
     ) -> Result<oneshot::Receiver<Result<(), ErrorCode>>, ErrorCode> {
         let (tell, answer) = oneshot::channel();
         if changes.is_empty() {
-            // Nobody waits long for nothing.
+            // An empty commit is answered at once.
             let _ = tell.send(Ok(()));
             return Ok(answer);
         }
@@ -85,7 +85,7 @@ impl Committer {
     }
 
     /// Writes a round; where a part of it fails, the rest is written without it.
-    async fn write(&self, round: Vec<Shelved>) {
+    async fn write(&self, round: Vec<InFlight>) {
         let mut work = vec![(round, 0)];
         while let Some((mut parts, attempts)) = work.pop() {
             self.drop_unfit(&mut parts);
@@ -97,7 +97,7 @@ impl Committer {
                 Ok(()) => self.kept(parts).await,
                 Err(RoundFailure::Fenced(group)) => {
                     let version = written.iter().find(|part| part.group == group).map(|part| part.version);
-                    let is_ours = |part: &Shelved| {
+                    let is_ours = |part: &InFlight| {
                         part.group != group
                             || (part.committed.fence.version() != version && attempts < ATTEMPTS)
                     };
@@ -107,19 +107,19 @@ impl Committer {
                     work.push((again, attempts + 1));
                 }
                 Err(RoundFailure::Part(at, error)) if parts.len() > 1 => {
-                    tracing::warn!(group = %parts[at].group, %error, "a commit is tried alone");
+                    tracing::warn!(group = %parts[at].group, %error, "an offset commit failed in a batch; retrying it alone");
                     let alone = parts.swap_remove(at);
                     work.push((vec![alone], attempts));
                     work.push((parts, attempts));
                 }
                 Err(RoundFailure::Whole(error)) if parts.len() > 1 && !error.retriable() => {
-                    tracing::warn!(%error, parts = parts.len(), "a round of commits is split");
+                    tracing::warn!(%error, parts = parts.len(), "a batch of offset commits failed; retrying it in two halves");
                     let half = parts.split_off(parts.len() / 2);
                     work.push((half, attempts));
                     work.push((parts, attempts));
                 }
                 Err(RoundFailure::Part(_, error) | RoundFailure::Whole(error)) => {
-                    tracing::warn!(%error, parts = parts.len(), "commits could not be kept");
+                    tracing::warn!(%error, parts = parts.len(), "offset commits failed in the registry; the clients are told to retry");
                     self.fail(parts, ErrorCode::COORDINATOR_NOT_AVAILABLE);
                 }
             }
@@ -127,12 +127,13 @@ impl Committer {
     }
 
     /// Turns away what belongs to groups that aren't ours any more.
-    fn drop_unfit(&self, parts: &mut Vec<Shelved>) {
-        let is_fit = |part: &Shelved| !part.committed.is_unsure() && part.committed.fence.version().is_some();
+    fn drop_unfit(&self, parts: &mut Vec<InFlight>) {
+        let is_fit =
+            |part: &InFlight| !part.committed.is_unsure() && part.committed.fence.version().is_some();
         let (fit, lost): (Vec<_>, Vec<_>) = std::mem::take(parts).into_iter().partition(is_fit);
         self.fail(lost, ErrorCode::NOT_COORDINATOR);
-        // What isn't there needs no deletion.
-        let is_void = |part: &Shelved| part.value.is_none() && part.committed.get(&part.place).is_none();
+        // An absent offset needs no deletion.
+        let is_void = |part: &InFlight| part.value.is_none() && part.committed.get(&part.place).is_none();
         let (void, rest): (Vec<_>, Vec<_>) = fit.into_iter().partition(is_void);
         for part in void {
             self.answer(&part.tickets, Ok(()));
@@ -140,7 +141,7 @@ impl Committer {
         *parts = rest;
     }
 
-    async fn kept(&self, parts: Vec<Shelved>) {
+    async fn kept(&self, parts: Vec<InFlight>) {
         for Part { group, place, value, committed, tickets } in parts {
             if committed.written(&place, value) {
                 match self.registry.drop_offsets_topic(&group, &place.0).await {
@@ -156,7 +157,7 @@ impl Committer {
         }
     }
 
-    fn fail(&self, parts: Vec<Shelved>, code: ErrorCode) {
+    fn fail(&self, parts: Vec<InFlight>, code: ErrorCode) {
         for part in parts {
             part.committed.doubt();
             self.answer(&part.tickets, Err(code));
@@ -168,7 +169,7 @@ impl Committer {
         let mut answers = self.answers.lock();
         for ticket in answered {
             if let Some(tell) = answers.remove(&ticket) {
-                // Who has gone needs no answer.
+                // The receiver may be gone.
                 let _ = tell.send(outcome);
             }
         }
@@ -176,7 +177,7 @@ impl Committer {
 }
 
 /// Parts as the registry takes them, each knowing whether its nodes are there.
-fn wire_parts(parts: &[Shelved]) -> Vec<CommitPart> {
+fn wire_parts(parts: &[InFlight]) -> Vec<CommitPart> {
     let mut made = BTreeSet::new();
     // One version for each group, though it may move meanwhile.
     let mut versions: BTreeMap<&GroupId, i32> = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! What groups commit and fetch: checks by the group's machine, the committer behind them, expiry.
-//! The other half of [`Groups`]; called by the handlers of offsets and by `upkeep`.
+//! Offset commits and fetches: checks by the group's machine, the committer behind them, expiry. The other
+//! half of [`Groups`]; called by the handlers of offsets and by `upkeep`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::metadata::View;
 /// A commit that says nothing new is written only when the one that stands is older than this.
 const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
 /// How long a fetch of offsets waits for commits that are on their way.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(10);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Groups {
     /// Commits offsets for a member, or for a consumer without a group; returns when they are durable. Gives the
@@ -49,7 +49,7 @@ impl Groups {
         if group.committed.would_go_back(&fresh) {
             drop(group);
             if !presence.is_lasting().await {
-                tracing::info!(group = %id, member = %caller.member, "a commit came too late, and is left out");
+                tracing::info!(group = %id, member = %caller.member, "dropped a stale offset commit of a disconnected client");
                 return Err(ErrorCode::REQUEST_TIMED_OUT);
             }
             (group, fresh) = self.check_commit(id, caller, fresh, &mut stale).await?;
@@ -61,13 +61,13 @@ impl Groups {
         self.make_sure_it_exists(&mut group).await?;
         let changes = fresh.into_iter().map(|(place, record)| (place, Some(record)));
         let answer = self.committer.submit(id, &group.committed, changes.collect())?;
-        // What was let in is written, whatever becomes of the group meanwhile: the group is free for others.
+        // An accepted commit is written even if the group changes meanwhile, so release the lock.
         drop(group);
         answer.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)??;
         Ok(stale)
     }
 
-    /// The group, if the caller may commit now, and what of these offsets isn't said already.
+    /// The group, if the caller may commit now, and those of the offsets that are new.
     async fn check_commit(
         &self,
         id: &GroupId,
@@ -120,7 +120,7 @@ impl Groups {
         Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE)
     }
 
-    /// What a group has committed, of topics that there are. A caller with a member id must be current (KIP-848).
+    /// A group's committed offsets, of existing topics. A caller with a member id must be current (KIP-848).
     ///
     /// # Errors
     /// As [`Groups::ask`].
@@ -145,16 +145,16 @@ impl Groups {
         }
         let committed = Arc::clone(&group.committed);
         drop(group);
-        // Whoever takes a partition over goes on where its last holder said, though that was only just said.
-        let settled = tokio::time::timeout(SETTLE_PATIENCE, committed.settled());
+        // A partition's new owner must see the last owner's commit, even if that is still in flight.
+        let settled = tokio::time::timeout(SETTLE_TIMEOUT, committed.settled());
         settled.await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
         let offsets = committed.offsets();
         self.be_sure(id, &committed).await?;
         Ok(offsets.into_iter().filter(|(place, record)| is_current(&view, place, record)).collect())
     }
 
-    /// Makes sure that nobody has claimed the group after us: who did may have let more be committed since, whatever
-    /// our view says of who runs it. An answer that writes nothing is fenced by nothing else.
+    /// Verifies that no other broker has claimed the group since: it may have accepted newer commits, even if
+    /// our view still names us. An answer that writes nothing is fenced by nothing else.
     async fn be_sure(&self, id: &GroupId, committed: &Arc<Committed>) -> Result<(), ErrorCode> {
         let before = committed.fence.version();
         let stands = self.registry.group_version(id).await.map_err(|error| code_of(&error))?;
@@ -218,7 +218,7 @@ impl Groups {
             return Err(ErrorCode::NON_EMPTY_GROUP);
         }
         let committed = Arc::clone(&group.committed);
-        let settled = tokio::time::timeout(SETTLE_PATIENCE, committed.settled());
+        let settled = tokio::time::timeout(SETTLE_TIMEOUT, committed.settled());
         settled.await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
         if !wanted(&committed) {
             return Err(ErrorCode::NON_EMPTY_GROUP);
@@ -267,14 +267,14 @@ impl Groups {
     }
 }
 
-/// What is not said already.
+/// The offsets that aren't committed already.
 fn fresh(committed: &Committed, offsets: Offsets) -> Offsets {
     let is_fresh = |place: &Place, record: &OffsetRecord| {
         committed.get(place).is_none_or(|kept| {
             !kept.says_the_same(record) || record.timestamp.raw() - kept.timestamp.raw() > REFRESH_AFTER_MS
         })
     };
-    // While something is on its way, the last word may not be the one that stands.
+    // While commits are in flight, the stored offset may not be the latest.
     let quiet = committed.is_quiet();
     offsets.into_iter().filter(|(place, record)| !quiet || is_fresh(place, record)).collect()
 }
@@ -284,7 +284,7 @@ pub(crate) fn is_current(view: &View, place: &Place, record: &OffsetRecord) -> b
     view.topics.get(&place.0).is_some_and(|topic| record.is_of(topic.id))
 }
 
-/// Topics that offsets stand for and that the view doesn't have so.
+/// Topics with committed offsets that the view lacks, or has under another id.
 pub(crate) fn strange(view: &View, offsets: &Offsets) -> BTreeSet<TopicName> {
     let strange = offsets.iter().filter(|(place, record)| !is_current(view, place, record));
     strange.map(|(place, _)| place.0.clone()).collect()

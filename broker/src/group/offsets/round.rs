@@ -1,7 +1,7 @@
 //! Commits on their way to the registry, coalesced: the latest offset of each partition, whoever committed it, in
-//! bounded rounds. A commit is answered once, when all of its offsets, or later ones in their place, are durable, or
-//! one of them failed. Each offset keeps the committed that it was let in with: what was let in before a group was claimed
-//! anew must not pass for something newer. Pure; called by `committer`, which says what a committed is.
+//! bounded rounds. A commit is answered once, when all of its offsets, or later ones in their place, are durable,
+//! or one of them failed. Each offset keeps the cache that accepted it: a commit from before the group was claimed
+//! again must not pass for a newer one. Pure; called by `committer`, which supplies the cache's type.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +14,7 @@ use loggos_protocol::registry::group::OffsetRecord;
 pub const ROUND_PARTS: usize = 512;
 /// Bytes in one round at most, roughly.
 pub const ROUND_BYTES: usize = 64 << 10;
-/// What an offset's path and numbers weigh beside its note.
+/// The size of an offset's path and numbers, without its metadata.
 const PART_BYTES: usize = 200;
 /// Offsets that wait for a round at most; beyond it commits are refused, to be tried again.
 pub const WAITING_PARTS: usize = 64 << 10;
@@ -26,13 +26,13 @@ pub struct Ticket(pub u64);
 /// One offset of a round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part<S> {
-    /// Whose.
+    /// The group.
     pub group: GroupId,
-    /// Of what.
+    /// The partition.
     pub place: Place,
     /// The offset; `None` to delete it.
     pub value: Option<OffsetRecord>,
-    /// The committed that it was let in with.
+    /// The cache of committed offsets that accepted it.
     pub committed: S,
     /// The commits that it answers.
     pub tickets: Vec<Ticket>,

@@ -11,14 +11,14 @@ use loggos_client::registry::Registry;
 use loggos_protocol::kafka::ErrorCode;
 
 /// How long a broker waits for the ensemble's word.
-const PATIENCE: Duration = Duration::from_secs(2);
+const MAX_WAIT: Duration = Duration::from_secs(2);
 /// Between two looks at whether it has come.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Says whether nobody can have taken this broker's place yet.
 pub type LeaseInForce = Box<dyn Fn() -> bool + Send + Sync>;
 
-/// What this broker knows of itself.
+/// The state of this broker's session and lease.
 pub(crate) struct Liveness {
     registry: Registry,
     holds: LeaseInForce,
@@ -31,7 +31,7 @@ impl Liveness {
 
     /// Whether this broker may answer for its groups.
     pub(crate) async fn ensure(&self) -> Result<(), ErrorCode> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + MAX_WAIT;
         while !(self.holds)() {
             if !self.registry.session().is_connected() || Instant::now() > deadline {
                 return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);

@@ -1,7 +1,7 @@
-//! Which broker runs a group: derived from the live brokers and the group's id alone, so that nothing is stored and
-//! every broker answers the same (decision D9). Rendezvous hashing (Thaler and Ravishankar 1998): when a broker goes,
-//! only its groups move, evenly to the others; when it comes back, only its own return. Pure; called by `table` and
-//! by FindCoordinator.
+//! Which broker runs a group: derived from the live brokers and the group's id alone, so that nothing is
+//! stored and every broker answers the same. Rendezvous hashing (Thaler and Ravishankar 1998): when a broker
+//! goes, only its groups move, evenly to the others; when it comes back, only its own return. Pure; called by
+//! `table` and by FindCoordinator.
 
 use loggos_protocol::ids::BrokerId;
 

@@ -33,7 +33,7 @@ use crate::group::setting::{Setting, setting_of};
 use crate::metadata::Metadata;
 
 /// No request waits longer for its group than this: the longest rebalance that a client may ask for.
-const PATIENCE: Duration = Duration::from_secs(30 * 60);
+const MAX_WAIT: Duration = Duration::from_secs(30 * 60);
 
 /// Gives the configs in force.
 pub type ConfigsInForce = Box<dyn Fn() -> Arc<BrokerConfigs> + Send + Sync>;
@@ -44,7 +44,7 @@ pub(crate) struct Group {
     pub(crate) answers: HashMap<Waiting, oneshot::Sender<Reply>>,
     pub(crate) nodes: GroupNodes,
     pub(crate) committed: Arc<Committed>,
-    /// Since when nobody is in it.
+    /// The group's record, which says since when it is empty.
     pub(crate) head: HeadRecord,
     /// When the log says next whom it waits for, while it does.
     pub(crate) report_at: Option<Instant>,
@@ -60,8 +60,8 @@ impl Group {
 }
 
 impl Drop for Group {
-    /// What was let in and isn't written by now is refused: whoever claims the group next, this broker too, goes on from
-    /// what stands in the registry.
+    /// Fails accepted commits that aren't written yet: the next broker to claim the group, even this one,
+    /// continues from the registry.
     fn drop(&mut self) {
         self.committed.doubt();
     }
@@ -125,7 +125,7 @@ pub struct Groups {
 }
 
 pub(crate) fn code_of(error: &RegistryError) -> ErrorCode {
-    tracing::warn!(%error, "a group's state can't be reached");
+    tracing::warn!(%error, "can't access a group's state in the registry; clients are told to retry");
     ErrorCode::COORDINATOR_NOT_AVAILABLE
 }
 
@@ -159,7 +159,7 @@ impl Groups {
         runner(self.metadata.view().brokers.keys().copied(), id.as_str()) == Some(self.me)
     }
 
-    /// What machines are to know of configs and topics.
+    /// The current configs and topics, for the machines.
     pub(crate) fn setting(&self) -> Setting {
         let view = self.metadata.view();
         let topics = {
@@ -201,7 +201,7 @@ impl Groups {
             let connection = self.registry.session().connection();
             *guard = Some(self.claim(id, session).await?);
             if self.registry.session().connection() != connection {
-                // What was read last may be older than our claim.
+                // The last read may predate our claim.
                 *guard = None;
                 return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
             }
@@ -226,13 +226,13 @@ impl Groups {
                 (nodes, head, read.collect(), topics)
             }
             Claim::Theirs => {
-                tracing::info!(group = %id, "its members run this group themselves");
+                tracing::info!(group = %id, "group is run by its members, not by the broker");
                 return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
             }
         };
         let committed = Arc::new(Committed::new(nodes.fence(), offsets, topics, Arc::clone(&self.held)));
         let malformed = |error| {
-            tracing::error!(group = %id, %error, "a group can't be read; delete its node to begin anew");
+            tracing::error!(group = %id, %error, "a group's record in the registry is corrupt; delete its node to reset the group");
             ErrorCode::UNKNOWN_SERVER_ERROR
         };
         let (machine, head) = if head.is_empty() {
@@ -261,7 +261,7 @@ impl Groups {
         let group = self.enter(id).await?;
         let waiting = Waiting(self.next.fetch_add(1, Ordering::Relaxed));
         let answer = self.step(id, group, event, waiting).await;
-        match tokio::time::timeout(PATIENCE, answer).await {
+        match tokio::time::timeout(MAX_WAIT, answer).await {
             Ok(Ok(reply)) => Ok(reply),
             _ => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         }
@@ -293,7 +293,7 @@ impl Groups {
             match action {
                 Action::Persist(change) => {
                     if let Err(error) = self.keep(&mut group, change).await {
-                        tracing::warn!(group = %id, %error, "a group could not be kept; it is read anew");
+                        tracing::warn!(group = %id, %error, "can't persist a group's state; reloading it from the registry");
                         group.committed.doubt();
                         group.forget();
                         return;
@@ -301,7 +301,7 @@ impl Groups {
                 }
                 Action::Reply(waiting, reply) => {
                     if let Some(tell) = group.answers.remove(&waiting) {
-                        // Who has gone needs no answer.
+                        // The receiver may be gone.
                         let _ = tell.send(reply);
                     }
                 }
@@ -357,7 +357,7 @@ impl Groups {
     }
 }
 
-/// Who holds what from now on, as far as that changes. In a consumer group only members that change are looked at: there may
+/// The changes of partition ownership. In a consumer group only members that change are looked at: there may
 /// be thousands, each with a change of its own.
 fn new_owners(group: &Group, change: &Change) -> BTreeMap<Place, Option<MemberId>> {
     let mut owners: BTreeMap<Place, Option<MemberId>> = BTreeMap::new();

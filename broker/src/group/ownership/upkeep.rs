@@ -1,5 +1,5 @@
-//! What groups need though nobody asks: silent members are given up, a lost broker's groups taken over at once,
-//! offsets of deleted topics removed, old ones expired. Run by `broker`.
+//! Background work for groups: silent members are removed, a lost broker's groups taken over at once, offsets
+//! of deleted topics removed, old ones expired. Run by `broker`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ use crate::group::offsets::requests::{is_current, strange};
 use crate::metadata::View;
 use crate::refusal_log::LineBudget;
 
-/// How often groups are looked at, at least, for members that are silent and rebalances that are over. What is due before
-/// the next turn is seen to when it is: the heartbeats of a lost member's heir often come just then, and one that comes a
-/// moment too soon tells the heir nothing until the next.
+/// How often groups are looked at, at least, for members that are silent and rebalances that are over. An
+/// earlier deadline is handled on time: a lost member's successor often sends its heartbeat just then, and
+/// one that comes a moment too soon leaves it waiting for the next.
 const TICK: Duration = Duration::from_millis(50);
 /// Groups that are taken over at the same time.
 const TAKEN_AT_ONCE: usize = 16;
@@ -33,7 +33,7 @@ const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// And again so often while it lasts.
 const REPORT_EVERY: Duration = Duration::from_secs(60);
 
-/// What of a view decides on groups: brokers with their lives, topics with their identities and partitions.
+/// The parts of a view that affect groups: brokers with their epochs, topics with their ids and partitions.
 type Relevant = (Vec<(BrokerId, BrokerEpoch)>, BTreeSet<(TopicName, TopicId, usize)>);
 
 impl Groups {
@@ -122,7 +122,7 @@ impl Groups {
             if self.runs(&id) {
                 continue;
             }
-            // Whoever waits for an answer is told to look for the group elsewhere.
+            // Waiting requests are told to look for the group elsewhere.
             match cell.try_lock() {
                 Ok(mut group) => *group = None,
                 Err(_) => is_busy = true,
@@ -165,7 +165,7 @@ impl Groups {
         self.forget(id, &committed, doomed).await.is_ok()
     }
 
-    /// Removes what nobody has needed for long.
+    /// Removes expired offsets and unused groups.
     async fn expire(&self) {
         loop {
             tokio::time::sleep((self.configs)().duration("offsets.retention.check.interval.ms")).await;
@@ -177,7 +177,7 @@ impl Groups {
                 let is_empty = group.head.empty_since.is_some() && group.nodes.exist();
                 drop(group);
                 if !doomed.is_empty() {
-                    tracing::info!(group = %id, offsets = doomed.len(), "old offsets are removed");
+                    tracing::info!(group = %id, offsets = doomed.len(), "removing expired committed offsets");
                     metrics::counter!("loggos_group_offsets_expired_total").increment(doomed.len() as u64);
                     if self.forget(&id, &committed, doomed).await.is_err() {
                         continue;

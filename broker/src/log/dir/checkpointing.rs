@@ -54,7 +54,7 @@ impl Inner {
             let mut recorded = self.recorded.lock();
             for (log, now, _) in &changed {
                 let replica = log.id().replica();
-                // What was deleted meanwhile stays away.
+                // Skip logs that were deleted meanwhile.
                 if self.logs.read().contains_key(&replica) {
                     recorded.insert(replica, now.clone());
                 }
@@ -79,7 +79,7 @@ impl Inner {
             changed.iter().try_for_each(|(log, ..)| settle_each(log, Segment::write_out).map(|_| ()));
         let synced = written
             .and_then(|()| changed.iter().try_for_each(|(log, _, is_new)| self.sync_log(log, *is_new)));
-        // A full disk passes; anything else doesn't. What isn't recorded yet is looked at again.
+        // Only a full disk is transient. Logs that aren't recorded yet are retried.
         if let Err(error) = &synced
             && error.takes_offline()
         {

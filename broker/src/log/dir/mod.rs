@@ -91,7 +91,7 @@ struct Inner {
     logs: RwLock<BTreeMap<Replica, Arc<Log>>>,
     /// Held while replicas come and go, and while a checkpoint looks at them.
     structure: Mutex<()>,
-    /// What the last checkpoint said of each.
+    /// Each log's state at the last checkpoint.
     recorded: Mutex<BTreeMap<Replica, Recorded>>,
     /// Held while a checkpoint is made.
     settling: Mutex<()>,
@@ -122,7 +122,7 @@ impl LogDir {
             Ok(Some(checkpoint)) => Found::Whole(checkpoint),
             Ok(None) => Found::Nothing,
             Err(error) if is_damage(&error) => {
-                tracing::error!(path = %path.display(), "the checkpoint is damaged: all logs are scanned");
+                tracing::error!(path = %path.display(), "the checkpoint is corrupt; scanning all logs");
                 Found::Damaged
             }
             Err(error) => return Err(LogError::io("read the checkpoint of", path, error)),
@@ -153,12 +153,12 @@ impl LogDir {
             _lock: lock,
         });
         if changed {
-            // What replay wrote and kept is durable before anybody is served.
+            // Replayed and kept data is made durable before any client is served.
             match inner.checkpoint() {
-                // Without room for a new checkpoint the last one holds, with the journal behind it: who reads is served, and
-                // what is deleted makes room.
+                // Without room for a new checkpoint the last one holds, with the journal behind it: reads are
+                // served, and deletions make room.
                 Err(error @ LogError::Full { .. }) if !needs_checkpoint && inner.is_synced() => {
-                    tracing::warn!(%error, "a start on a full disk");
+                    tracing::warn!(%error, "disk full at start: no checkpoint written; serving reads and retrying");
                     inner.commit.want_checkpoint();
                 }
                 done => done?,
@@ -199,7 +199,7 @@ impl LogDir {
     /// there when that one's error is told. Waits for the disk.
     ///
     /// # Errors
-    /// `Full`, `Io` for a folder, and what takes the directory offline.
+    /// `Full`, `Io` for a folder, and errors that take the directory offline.
     pub fn create(
         &self,
         wanted: &[(TopicId, TopicName, PartitionId)],
@@ -211,7 +211,7 @@ impl LogDir {
     /// Deletes a log: its entry is durable, then its files go, later where they can't yet. Waits for the disk.
     ///
     /// # Errors
-    /// What takes the directory offline.
+    /// An error that takes the directory offline.
     pub fn delete(&self, log: &Log) -> Result<(), LogError> {
         self.inner.delete(log)
     }
@@ -219,7 +219,7 @@ impl LogDir {
     /// Syncs what changed and lets the journal forget what lies before. Waits for the disk.
     ///
     /// # Errors
-    /// What takes the directory offline.
+    /// An error that takes the directory offline.
     pub fn checkpoint(&self) -> Result<(), LogError> {
         self.inner.checkpoint()
     }
@@ -319,7 +319,7 @@ impl Inner {
     fn not_made(&self, id: &LogId, error: io::Error) -> LogError {
         let folder = folders::folder(&self.path, id.topic.as_str(), id.partition);
         let (topic, partition) = (&id.topic, id.partition);
-        tracing::error!(%topic, %partition, folder = %folder.display(), %error, "a replica's folder can't be made");
+        tracing::error!(%topic, %partition, folder = %folder.display(), %error, "can't create a replica's folder; retrying");
         LogError::io("make", &folder, error)
     }
 
@@ -332,7 +332,7 @@ impl Inner {
         self.leftovers.lock().extend(folders::remove(self.disk.as_ref(), &log.dir).unwrap_or_else(|error| {
             let (topic, partition) = (&log.id().topic, log.id().partition);
             let folder = log.dir.display();
-            tracing::error!(%topic, %partition, %folder, %error, "a deleted replica's folder can't be removed yet");
+            tracing::error!(%topic, %partition, %folder, %error, "can't remove a deleted replica's folder; retrying");
             Some(log.dir.clone())
         }));
         Ok(())
@@ -377,14 +377,14 @@ impl Inner {
                 begun = end;
                 self.write_back(WRITEBACK_BYTES / 4);
             }
-            failed |= self.commit.takes_up_wish();
+            failed |= self.commit.take_checkpoint_request();
             let is_due = failed || since >= self.options.checkpoint_interval || self.needs_room();
             let rested = since >= RETRY || !failed;
             if is_due && rested && self.commit.failure().is_none() {
                 since = Duration::ZERO;
                 let done = self.checkpoint();
                 if let Err(error) = &done {
-                    tracing::error!(%error, "a checkpoint failed");
+                    tracing::error!(%error, "a checkpoint failed; retrying unless the log directory is offline");
                 }
                 failed = done.is_err();
                 self.remove_leftovers();

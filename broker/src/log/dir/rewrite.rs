@@ -1,6 +1,6 @@
-//! What a full disk has lost of segments is written again. Some file systems look for space only when the page cache is
-//! written to the disk; then the system tells the error once and takes the pages for written. The journal has kept what
-//! was acknowledged, and isn't released before a checkpoint has synced it.
+//! Rewrites segment data that a full disk has lost. Some file systems look for space only when the page cache
+//! is written to the disk; then the system tells the error once and takes the pages for written. The journal
+//! has kept what was acknowledged, and isn't released before a checkpoint has synced it.
 //!
 //! Called by `checkpointing`.
 
@@ -26,13 +26,16 @@ impl Inner {
     /// Writes what the segments of `logs` have lost again. Waits for the disk.
     ///
     /// # Errors
-    /// `Full` while there is no space yet, and what takes the directory offline.
+    /// `Full` while there is no space yet, and errors that take the directory offline.
     pub(super) fn refill<'a>(&self, logs: impl Iterator<Item = &'a Arc<Log>>) -> Result<(), LogError> {
         let logs: Vec<&Arc<Log>> = logs.filter(|log| log.has_lost()).collect();
         if logs.is_empty() {
             return Ok(());
         }
-        tracing::warn!(logs = logs.len(), "a full disk didn't take what was written: it is written again");
+        tracing::warn!(
+            logs = logs.len(),
+            "disk full: segment writes were lost; rewriting them from the journal"
+        );
         // Nothing is appended or cut meanwhile, and the journal has all that it will get.
         let mut writers: Vec<_> = logs.iter().map(|log| log.writer.lock()).collect();
         for (log, writer) in logs.iter().zip(&mut writers) {
@@ -74,7 +77,7 @@ impl Inner {
                 let Change::Append { segment, position, batch } = change else { continue };
                 let Some(found) = lost.get_mut(&(replica, segment)) else { continue };
                 let end = position + batch.len() as u64;
-                // What was cut since stays away; what came in its place comes later here.
+                // Skip appends that were truncated since; their replacements come later in the journal.
                 if end > found.segment.len() || failed.is_err() {
                     continue;
                 }

@@ -1,6 +1,6 @@
-//! What was acknowledged to a producer that wanted to hear of all replicas in sync stands on the disk of each of them,
-//! flushed, for as long as they are in sync: any of them may be the only one that is left (KIP-101's promise, decisions
-//! D5 and D10). A record that a later epoch has in its place was lost.
+//! A record acknowledged with `acks=all` stays flushed on the disk of every replica in sync, for as long as
+//! it is in sync: any of them may be the only one left (KIP-101, docs/decisions/0002 and 0005). A record that
+//! a later epoch has in its place was lost.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Whatever two replicas have below their high watermarks is the same, leader epochs included (KIP-101, KIP-320).
+//! Any two replicas agree below their high watermarks, leader epochs included (KIP-101, KIP-320).
 
 use std::collections::BTreeMap;
 

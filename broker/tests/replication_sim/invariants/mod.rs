@@ -1,4 +1,4 @@
-//! What must hold, one invariant per file, each with its source.
+//! The invariants, one per file, each with its source.
 
 mod acknowledged_stays;
 mod acknowledged_under_a_session;
@@ -17,18 +17,18 @@ use super::disk::{Disk, Record};
 use super::registry::Registry;
 use super::replica::{Process, Waiting};
 
-/// What the world remembers for its invariants.
+/// The history that the invariants need.
 #[derive(Default)]
 pub struct Ledger {
     /// Acknowledged values by offset.
     pub acknowledged: BTreeMap<i64, u64>,
     /// Which process acknowledged in which epoch.
     acknowledgers: BTreeMap<i32, u64>,
-    /// What was at or below any replica's high watermark.
+    /// The records that were at or below any replica's high watermark.
     committed: BTreeMap<i64, Record>,
     /// High watermarks by process.
     marks: BTreeMap<u64, i64>,
-    /// What a consumer has seen.
+    /// The records that a consumer has seen.
     seen: BTreeMap<i64, u64>,
     /// Everything before it was deleted by request.
     pub deleted: i64,
@@ -36,7 +36,7 @@ pub struct Ledger {
     pub lost: BTreeSet<BrokerId>,
 }
 
-/// What the invariants look at.
+/// The state that the invariants check.
 pub struct Scene<'a> {
     pub registry: &'a Registry,
     pub disks: &'a BTreeMap<BrokerId, Disk>,

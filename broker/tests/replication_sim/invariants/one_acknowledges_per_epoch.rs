@@ -1,5 +1,5 @@
-//! In one leader epoch only one process acknowledges: an epoch has one leader, and a process that has restarted leads in
-//! a new one (KIP-101, decision D10).
+//! In one leader epoch only one process acknowledges: an epoch has one leader, and a process that has
+//! restarted leads in a new one (KIP-101, docs/decisions/0005).
 
 use std::collections::BTreeMap;
 

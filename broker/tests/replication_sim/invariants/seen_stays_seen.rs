@@ -1,4 +1,4 @@
-//! What a consumer has seen never vanishes and never changes, whichever replica it reads (decision D5, KIP-392).
+//! A consumed record never vanishes or changes, whichever replica is read (docs/decisions/0002, KIP-392).
 
 use std::collections::BTreeMap;
 

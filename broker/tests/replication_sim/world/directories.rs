@@ -64,7 +64,7 @@ impl World {
         self.note_lost();
     }
 
-    /// Who reads why nobody leads brings the directory that has everything.
+    /// Plays the operator, who reads why there is no leader and brings back the complete directory.
     pub(super) fn operate(&mut self) {
         let partition = &self.registry.now.partition;
         let is_led = partition.isr.iter().any(|broker| self.running.contains_key(broker));
@@ -90,7 +90,7 @@ impl World {
         }
     }
 
-    /// Who is in sync, as the registry has it, on a directory that isn't there.
+    /// Records the replicas that the registry has in sync although their directory is absent.
     pub(super) fn note_lost(&mut self) {
         let in_sync = self.registry.now.partition.isr.iter().copied();
         let is_there =
