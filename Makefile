@@ -1,7 +1,7 @@
 # Every target is safe to run twice; `make verify` is what CI runs.
 CARGO ?= cargo
 
-.PHONY: verify fmt lint docs test fix build setup sim interop chaos compose bench fuzz
+.PHONY: verify check dist fmt lint docs test fix build setup sim interop chaos compose bench fuzz
 
 # What CI runs, read-only.
 verify: setup fmt lint docs test
@@ -19,12 +19,16 @@ lint:
 docs:
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --quiet
 
+# Before a commit: format, lints, unit tests, house rules. Installs nothing.
+check: fmt lint
+	$(CARGO) test --workspace --lib --bins --test tidy
+
 # Unit, property and crash tests, slices of every simulation, a round with each kind of real client; then three servers that
 # lose each other for three minutes, alone on the machine (root; skipped elsewhere).
 test: setup
-	$(CARGO) test --workspace --no-fail-fast
+	$(CARGO) test --workspace --no-fail-fast -- $(TEST_FLAGS)
 	LOGGOS_CHAOS_SEED=$${LOGGOS_CHAOS_SEED:-1} LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-180} \
-	$(CARGO) test --workspace --test e2e -- --ignored --nocapture chaos_of_three
+	$(CARGO) test --workspace --test e2e -- --ignored --show-output chaos_of_three
 
 # Mends what can be mended by a tool.
 fix:
@@ -33,6 +37,10 @@ fix:
 
 build:
 	$(CARGO) build --release
+
+# The binary for packages and images, with link-time optimisation: target/dist/loggos.
+dist:
+	$(CARGO) build --profile dist --locked --bin loggos
 
 # The simulations with many seeds: journal and log crashes, groups, replicas, the coordinator's
 # ensemble.

@@ -1,6 +1,7 @@
 //! House rules as a test: who may name whom, what a pure room may not touch, how long a file may get, and words
 //! that say nothing. The rules and their reasons stand in docs/ARCHITECTURE.md.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -118,7 +119,8 @@ fn sources(under: &Path) -> Vec<PathBuf> {
     if under.is_file() {
         return vec![under.to_owned()];
     }
-    let Ok(entries) = fs::read_dir(under) else { return found };
+    let entries =
+        fs::read_dir(under).unwrap_or_else(|error| panic!("a rule names {}: {error}", under.display()));
     for entry in entries.map(|entry| entry.expect("a directory entry").path()) {
         if entry.is_dir() {
             found.extend(sources(&entry));
@@ -271,4 +273,126 @@ fn the_rules_can_fail() {
     assert!(names("let now = Instant::now();", "Instant::now"));
     assert!(!names("use tokio_not::x;", "tokio"));
     assert!(!places_naming("tests/tidy.rs", "fs::read_dir").is_empty());
+}
+
+#[test]
+#[should_panic = "a rule names"]
+fn a_rule_for_a_path_that_is_not_there_fails() {
+    places_naming("broker/src/nowhere.rs", "tokio");
+}
+
+/// Every Rust file of the repository, with its text.
+fn all_sources() -> impl Iterator<Item = (PathBuf, String)> {
+    let folders = ["protocol", "storage", "coordinator", "client", "broker", "src", "tests", "benches"];
+    let files = folders.into_iter().flat_map(|folder| sources(&root().join(folder)));
+    files
+        .filter(|file| !file.strip_prefix(root()).is_ok_and(|path| path.iter().any(|part| part == "target")))
+        .map(|file| {
+            let text = fs::read_to_string(&file).expect("a readable source file");
+            (file, text)
+        })
+}
+
+/// The folder that holds a module's children.
+fn folder_of(file: &Path) -> PathBuf {
+    let is_root = ["mod.rs", "lib.rs", "main.rs"].iter().any(|name| file.ends_with(name));
+    if is_root { file.with_file_name("") } else { file.with_extension("") }
+}
+
+/// The names in the first column of a head's table of files that are no files.
+fn missing_files(file: &Path, text: &str) -> Vec<String> {
+    let is_header = |line: &str| {
+        ["file", "room", "module", "folder"].iter().any(|word| line.starts_with(&format!("//! | {word} |")))
+    };
+    let cells = text
+        .lines()
+        .skip_while(|line| !is_header(line))
+        .map_while(|line| line.strip_prefix("//! |")?.split('|').next());
+    let exists = |name: &&str| {
+        let path = folder_of(file).join(name.replace("::", "/"));
+        path.exists() || path.with_extension("rs").exists() || file.with_extension("").ends_with(name)
+    };
+    cells
+        .flat_map(|cell| cell.split('`').skip(1).step_by(2))
+        .filter(|name| !exists(name))
+        .map(str::to_owned)
+        .collect()
+}
+
+#[test]
+fn tables_in_module_heads_name_files_that_exist() {
+    let table = "//! | file | job |\n//! |---|---|\n//! | `log`, [`gone`] | `other` |";
+    assert_eq!(missing_files(&root().join("broker/src/lib.rs"), table), ["gone"]);
+    let missing = all_sources().map(|(file, text)| (missing_files(&file, &text), file));
+    let broken: Vec<_> = missing.filter(|(names, _)| !names.is_empty()).collect();
+    assert!(broken.is_empty(), "tables name files that are not there: {broken:#?}");
+}
+
+/// The modules that lie on a circle of imports, or between two.
+fn circular(mut imports: BTreeMap<PathBuf, BTreeSet<PathBuf>>) -> Vec<PathBuf> {
+    loop {
+        let left = imports.clone();
+        imports.retain(|module, used| {
+            used.iter().any(|other| left.contains_key(other))
+                && left.values().any(|used| used.contains(module))
+        });
+        if imports.len() == left.len() {
+            return imports.into_keys().collect();
+        }
+    }
+}
+
+#[test]
+fn files_of_one_folder_import_each_other_in_no_circle() {
+    let edge = |from: &str, to: &str| (PathBuf::from(from), BTreeSet::from([PathBuf::from(to)]));
+    assert_eq!(circular([edge("a", "b"), edge("b", "a"), edge("c", "a")].into()).len(), 2);
+    let production = all_sources().filter(|(file, _)| {
+        file.strip_prefix(root()).is_ok_and(|path| path.iter().any(|part| part == "src"))
+    });
+    let imports = production.map(|(file, _)| {
+        let module = folder_of(&file);
+        let prefix = if module.with_file_name("").ends_with("src") { "use crate::" } else { "use super::" };
+        let code: String = code_lines(&file).into_iter().map(|(_, line)| line).collect();
+        let paths = code.split(prefix).skip(1).filter_map(|rest| rest.split(';').next());
+        let names = paths.flat_map(|path| match path.strip_prefix('{') {
+            Some(list) => list.split([',', '}']).collect(),
+            None => vec![path],
+        });
+        let siblings =
+            names.filter_map(|name| name.trim().split("::").next()).filter(|name| !name.is_empty());
+        let used =
+            siblings.map(|name| module.with_file_name(name)).filter(|other| *other != module).collect();
+        (module, used)
+    });
+    let broken = circular(imports.collect());
+    assert!(broken.is_empty(), "circles of imports: {broken:#?}");
+}
+
+/// Whether a line cites a numbered design or decision that isn't in docs/decisions.
+fn cites_nothing(line: &str, decisions: &[String]) -> bool {
+    let words: Vec<&str> =
+        line.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect();
+    words.windows(2).any(|pair| {
+        let is_number = pair[1].trim_start_matches(['C', 'D']).parse::<u32>().is_ok();
+        let is_there = || decisions.iter().any(|name| name.starts_with(&format!("{}-", pair[1])));
+        ["design", "decision", "decisions"].contains(&pair[0].to_lowercase().as_str())
+            && is_number
+            && !is_there()
+    })
+}
+
+#[test]
+fn comments_cite_only_decisions_that_exist() {
+    let folder = fs::read_dir(root().join("docs/decisions")).expect("a folder").flatten();
+    let decisions: Vec<String> =
+        folder.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+    assert!(cites_nothing("(decision D4)", &decisions) && !cites_nothing("docs/decisions/0006", &decisions));
+    let mut broken = Vec::new();
+    for (file, text) in all_sources() {
+        let lines = text
+            .lines()
+            .filter(|line| line.trim_start().starts_with("//") && cites_nothing(line, &decisions));
+        broken.extend(lines.map(|line| format!("{}: {line}", file.display())));
+    }
+    assert!(broken.is_empty(), "references without a target:\n{}", broken.join("\n"));
 }

@@ -1,0 +1,36 @@
+//! Every release's data directories open whole and are written on, and its commands, flags, keys, routes and metrics are
+//! still served. Each folder here is one release; README.md says how to add one.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Runs a script of this folder for each release.
+#[expect(clippy::print_stderr, reason = "the runner counts skipped tests by this line")]
+fn for_each_release(script: &str) {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
+    let (python, here) = (target.join("peers/python/bin/python"), root.join("tests/released"));
+    if !python.exists() {
+        return eprintln!("skipped: no Python clients (make setup fetches them)");
+    }
+    let folders = std::fs::read_dir(&here).expect("this folder").flatten().map(|entry| entry.path());
+    let releases: Vec<PathBuf> = folders.filter(|folder| folder.join("expected.json").exists()).collect();
+    assert!(!releases.is_empty());
+    for release in releases {
+        let mut command = Command::new(&python);
+        command.arg("-B").arg(here.join(script)).arg(env!("CARGO_BIN_EXE_loggos")).arg(&release);
+        let output = command.output().expect("Python starts");
+        let said = [output.stdout, output.stderr].concat();
+        assert!(output.status.success(), "{}:\n{}", release.display(), String::from_utf8_lossy(&said));
+    }
+}
+
+#[test]
+fn released_data_opens_whole_and_is_written_on() {
+    for_each_release("check.py");
+}
+
+#[test]
+fn released_commands_flags_keys_routes_and_metrics_are_served() {
+    for_each_release("commands.py");
+}

@@ -1,0 +1,113 @@
+"""A Loggos server on free loopback ports, and what can be read from it. Used by write.py and check.py."""
+
+import atexit
+import hashlib
+import os
+import signal
+import socket
+import subprocess
+import time
+
+from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka.admin import AdminClient, ConfigResource, ResourceType
+
+
+class Server:
+    def __init__(self, proc, kafka, zk):
+        self.proc, self.pid, self.kafka, self.zk = proc, proc.pid, kafka, zk
+
+    def stop(self):
+        self.proc.send_signal(signal.SIGTERM)
+        assert self.proc.wait(30) == 0, "the stop was not clean"
+
+
+def start(exe, data):
+    free = []
+    for _ in range(5):
+        s = socket.socket()
+        s.bind(("127.0.0.1", 0))
+        free.append(s)
+    k, z, h, p, b = (f"127.0.0.1:{s.getsockname()[1]}" for s in free)
+    for s in free:
+        s.close()
+    log = open(os.path.join(os.path.dirname(data), "server.log"), "ab")
+    proc = subprocess.Popen(
+        [
+            exe,
+            "serve",
+            "--data-dir",
+            data,
+            "--listen",
+            k,
+            "--coordinator-listen",
+            z,
+            "--http-listen",
+            h,
+            "--peer-listen",
+            p,
+            "--bulk-listen",
+            b,
+            "--session-timeout-ms",
+            "10000",
+            "--set",
+            "loggos.journal.bytes=33554432",
+        ],
+        stdout=log,
+        stderr=log,
+        stdin=subprocess.DEVNULL,
+    )
+    atexit.register(proc.kill)
+    end = time.time() + 30
+    while time.time() < end and proc.poll() is None:
+        try:
+            host, port = k.split(":")
+            socket.create_connection((host, int(port)), 0.5).close()
+            return Server(proc, k, z)
+        except OSError:
+            time.sleep(0.02)
+    raise SystemExit(f"the server didn't start: {open(log.name).read()[-800:]}")
+
+
+def read_topics(kafka):
+    """{topic: [[first offset, end offset, sha256 of all its records] per partition]}"""
+    meta = AdminClient({"bootstrap.servers": kafka}).list_topics(timeout=20)
+    out = {}
+    for name, topic in sorted(meta.topics.items()):
+        rows = []
+        for number in sorted(topic.partitions):
+            c = Consumer(
+                {
+                    "bootstrap.servers": kafka,
+                    "group.id": "reader",
+                    "enable.auto.commit": False,
+                    "auto.offset.reset": "error",
+                    "check.crcs": True,
+                    "fetch.wait.max.ms": 10,
+                }
+            )
+            at = TopicPartition(name, number)
+            low, high = c.get_watermark_offsets(at, 20)
+            sum_, next_ = hashlib.sha256(), low
+            at.offset = low
+            c.assign([at])
+            end = time.time() + 30
+            while next_ < high:
+                assert time.time() < end, f"{name}-{number} stands at {next_} of {high}"
+                for m in c.consume(1000, 0.1):
+                    assert m.error() is None, m.error()
+                    sum_.update(repr((m.offset(), m.timestamp(), m.key(), m.value(), m.headers())).encode())
+                    next_ = m.offset() + 1
+            c.close()
+            rows.append([low, high, sum_.hexdigest()])
+        out[name] = rows
+    return out
+
+
+def read_configs(kafka):
+    admin = AdminClient({"bootstrap.servers": kafka})
+    names = sorted(admin.list_topics(timeout=20).topics)
+    got = admin.describe_configs([ConfigResource(ResourceType.TOPIC, n) for n in names])
+    return {
+        r.name: {e.name: e.value for e in f.result(20).values() if not e.is_default}
+        for r, f in sorted(got.items(), key=lambda i: i[0].name)
+    }
