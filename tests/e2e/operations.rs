@@ -65,6 +65,7 @@ fn a_log_in_a_file_has_no_colours_and_is_json_if_wanted() {
     {
         let mut server = Server::start(extra);
         server.stop();
+        server.logs(&["stopped cleanly"]);
         let said = server.said();
         assert!(!said.contains('\u{1b}') && said.contains("stopped cleanly"), "{said}");
         let all = said.lines().all(|line| serde_json::from_str::<serde_json::Value>(line).is_ok());

@@ -4,20 +4,16 @@
 //! | file | what it knows |
 //! |---|---|
 //! | `mod` | which value is in force |
-//! | `keys` and the tables beside it | which names there are |
+//! | `keys` | which names there are |
 //! | `value` | how a value is written, and what it is then |
 //! | `change` | what becomes of an entity's configs when some are set, appended to, taken away |
 //!
 //! Called by the api, which reports them, and by `partition`, which obeys them.
 
-mod broker_keys;
 pub mod change;
-mod kept_keys;
 pub mod keys;
 #[cfg(test)]
 mod page;
-mod place_keys;
-mod topic_keys;
 pub mod value;
 
 use std::collections::BTreeMap;
@@ -27,12 +23,10 @@ use std::time::Duration;
 use crate::log::LogConfig;
 use crate::partition::throttle::Throttled;
 
-pub use broker_keys::BROKER_KEYS;
 pub use change::Refusal;
-pub use kept_keys::KEPT_KEYS;
-pub use keys::{FORGOTTEN, Key, Set, broker_key, topic_key};
-pub use place_keys::{LISTENER, PLACE_KEYS};
-pub use topic_keys::TOPIC_KEYS;
+pub use keys::{
+    BROKER_KEYS, FORGOTTEN, KEPT_KEYS, Key, LISTENER, PLACE_KEYS, Set, TOPIC_KEYS, broker_key, topic_key,
+};
 pub use value::Kind;
 
 /// Configs by their names, each value as it is kept.

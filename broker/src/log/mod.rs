@@ -11,7 +11,7 @@
 //! | `scrub` | scanning for corruption |
 //! | `reader` | what the log gives to read: slices of files, bytes not read |
 //! | `times` | records by their time |
-//! | `segment`, `lookup`, `index` | one base offset: its batches, finding them, its sparse index |
+//! | `segment`, `index` | one base offset: its batches, finding them, its sparse index |
 //! | `open_files` | the segments' files, of which a bounded number is open |
 //! | `policy`, `producer_sequence`, `epochs` | pure rules: when to roll, flush, expire; sequences; leader epochs |
 //! | `entry`, `commit`, `checkpoint` | what goes to the journal, when it may be forgotten |
@@ -30,7 +30,6 @@ mod error;
 mod flush;
 mod folders;
 mod index;
-mod lookup;
 mod open_files;
 mod policy;
 mod producer_sequence;

@@ -14,8 +14,8 @@ use loggos_protocol::batch::{self, BatchHeader};
 use loggos_protocol::ids::Offset;
 use loggos_storage::disk::{self, DiskFile};
 
-use super::lookup::{Placed, is_damage};
 use super::segment::Segment;
+use super::segment::{Placed, is_damage};
 use super::{Log, LogError};
 
 /// Batches at the end whose places are kept in memory: a reader near the end needs no index.

@@ -15,10 +15,10 @@ use loggos_storage::journal::Lsn;
 
 use super::commit::Commit;
 use super::epochs::Epochs;
-use super::lookup::is_damage;
 use super::open_files::OpenFiles;
 use super::producer_sequence::Producers;
 use super::reader::walked;
+use super::segment::is_damage;
 use super::segment::{LOG_SUFFIX, Segment, file_name};
 use super::{Log, LogConfig, LogError, LogId};
 

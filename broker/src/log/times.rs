@@ -8,8 +8,8 @@ use std::sync::Arc;
 use loggos_protocol::batch::{self, TimestampType};
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
-use super::lookup::Placed;
 use super::reader::walked;
+use super::segment::Placed;
 use super::segment::Segment;
 use super::{Log, LogError};
 

@@ -496,7 +496,12 @@ fn heal(world: &mut World) {
     // Classic members see to a topic's growth themselves: a classic group shares what its leader knew.
     let knows_all = matches!(world.machine, Machine::Consumer(_)) || world.protocols == Protocols::Classic;
     if knows_all {
-        assert_eq!(held.len(), world.partitions as usize, "seed {seed}: every partition has a reader");
+        assert_eq!(
+            held.len(),
+            world.partitions as usize,
+            "seed {seed}: every partition has a reader in {:?}",
+            world.machine
+        );
     }
     let restored = Machine::restore(
         &world.setting,

@@ -30,9 +30,9 @@ use super::checkpoint::{self, Checkpoint};
 use super::commit::{Backpressure, Commit, JournalMode};
 use super::entry::{self, Change, Replica};
 use super::folders;
-use super::lookup::is_damage;
 use super::open_files::OpenFiles;
 use super::recovery::{Found, Recovered, Recovery};
+use super::segment::is_damage;
 use super::{Log, LogConfig, LogError, LogId, Recorded};
 
 /// The journal's folder.

@@ -1,7 +1,7 @@
 //! The configs with a broker's id and addresses. Tools read them; command-line options set them. Called by `keys`.
 
-use super::keys::{Key, Set};
-use super::value::{ANY, Kind, at_least};
+use super::{Key, Set};
+use crate::config::value::{ANY, Kind, at_least};
 
 /// The one listener's name, and what is spoken there.
 pub const LISTENER: &str = "PLAINTEXT";

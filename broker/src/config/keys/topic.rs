@@ -1,7 +1,7 @@
 //! The topic configs, by name. Called by `keys`.
 
-use super::keys::Key;
-use super::value::{ANY, Kind, at_least, between};
+use super::Key;
+use crate::config::value::{ANY, Kind, at_least, between};
 
 const MINUTE: i64 = 60_000;
 const HOUR: i64 = 3_600_000;

@@ -3,16 +3,21 @@
 //!
 //! | file | what it has |
 //! |---|---|
-//! | `topic_keys` | topic configs |
-//! | `broker_keys` | broker configs |
-//! | `kept_keys` | broker configs accepted for the sake of tools, without effect |
-//! | `place_keys` | a broker's id and addresses, for tools to read |
+//! | `topic` | topic configs |
+//! | `broker` | broker configs |
+//! | `kept` | broker configs accepted for the sake of tools, without effect |
+//! | `place` | a broker's id and addresses, for tools to read |
 
-use super::broker_keys::BROKER_KEYS;
-use super::kept_keys::KEPT_KEYS;
-use super::place_keys::PLACE_KEYS;
-use super::topic_keys::TOPIC_KEYS;
+mod broker;
+mod kept;
+mod place;
+mod topic;
+
 use super::value::{Kind, words};
+pub use broker::BROKER_KEYS;
+pub use kept::KEPT_KEYS;
+pub use place::{LISTENER, PLACE_KEYS};
+pub use topic::TOPIC_KEYS;
 
 /// One config.
 #[derive(Clone, Copy, Debug)]

@@ -1,8 +1,8 @@
 //! The broker configs, by name. Called by `keys`.
 
-use super::keys::{Key, Set};
-use super::topic_keys::{COMPRESSION, EXPOSE, POLICY, TIMESTAMP};
-use super::value::{ANY, Kind, at_least, between};
+use super::topic::{COMPRESSION, EXPOSE, POLICY, TIMESTAMP};
+use super::{Key, Set};
+use crate::config::value::{ANY, Kind, at_least, between};
 
 /// All broker configs.
 pub const BROKER_KEYS: &[Key] = &[

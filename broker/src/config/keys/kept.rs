@@ -2,8 +2,8 @@
 //! them: each sizes a part of Kafka that Loggos doesn't have. Configs that are unsafe to ignore (access
 //! control, encryption) are refused. Called by `keys`.
 
-use super::keys::Key;
-use super::value::{ANY, Kind, at_least};
+use super::Key;
+use crate::config::value::{ANY, Kind, at_least};
 
 const THREADS: &str = "Kept and reported; there are no such threads to count.";
 const COMPACTION: &str = "Kept and reported until compaction exists.";

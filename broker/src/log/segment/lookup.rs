@@ -10,15 +10,15 @@ use std::path::PathBuf;
 use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
 use loggos_protocol::ids::{Offset, Timestamp};
 
-use super::index::{Index, IndexEntry, is_before};
-use super::segment::Segment;
+use super::Segment;
+use crate::log::index::{Index, IndexEntry, is_before};
 
 /// How much is read at once while looking for a batch.
 const WALK_BYTES: usize = 32 << 10;
 
 /// A segment's index and timestamps.
 #[derive(Debug)]
-pub(super) struct Indexed {
+pub(in crate::log) struct Indexed {
     pub index: Index,
     /// Bytes since the last entry.
     since_entry: u64,
@@ -37,21 +37,21 @@ pub(super) struct Indexed {
 
 /// A batch's place in a segment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Placed {
+pub(in crate::log) struct Placed {
     pub position: u64,
     pub header: BatchHeader,
 }
 
 impl Placed {
     /// Where the next batch begins.
-    pub(super) const fn end(&self) -> u64 {
+    pub(in crate::log) const fn end(&self) -> u64 {
         self.position + self.header.total_len() as u64
     }
 }
 
 impl Indexed {
     /// Nothing is known yet; the index file is at `path`.
-    pub(super) const fn new(path: PathBuf) -> Self {
+    pub(in crate::log) const fn new(path: PathBuf) -> Self {
         Self {
             index: Index::new(path),
             since_entry: 0,
@@ -65,7 +65,7 @@ impl Indexed {
     }
 
     /// Brings index and times along for a batch whose records' greatest time is `time`, in the segment of `base`.
-    pub(super) fn note(&mut self, base: Offset, placed: &Placed, time: Timestamp, every: u64) {
+    pub(in crate::log) fn note(&mut self, base: Offset, placed: &Placed, time: Timestamp, every: u64) {
         let Placed { position, header } = placed;
         if *position == 0 || self.since_entry >= every {
             let relative = header.base_offset.raw() - base.raw();
@@ -80,7 +80,7 @@ impl Indexed {
     }
 
     /// Brings the times alone along.
-    pub(super) fn note_time(&mut self, time: Timestamp) {
+    pub(in crate::log) fn note_time(&mut self, time: Timestamp) {
         if time.raw() >= 0 {
             self.max_timestamp = self.max_timestamp.max(time);
             self.first_timestamp.get_or_insert(time);
@@ -90,14 +90,14 @@ impl Indexed {
 
 impl Segment {
     /// The place of the batch that holds `offset`, or of the first one behind it.
-    pub(super) fn find(&self, offset: Offset, end: u64, every: u64) -> io::Result<Option<Placed>> {
+    pub(in crate::log) fn find(&self, offset: Offset, end: u64, every: u64) -> io::Result<Option<Placed>> {
         let from = self.hint(every, self.is_upto(offset))?;
         self.first_where(u64::from(from.position), end, |placed| Ok(placed.header.last_offset() >= offset))
     }
 
     /// The place of the first batch from position `from` on with a record at or after `time`, and one at or behind
     /// `start`; they needn't be the same.
-    pub(super) fn find_time(
+    pub(in crate::log) fn find_time(
         &self,
         (time, start): (Timestamp, Offset),
         from: u64,
@@ -112,7 +112,12 @@ impl Segment {
     }
 
     /// The greatest time of the records in `start..upto`, or `NONE`.
-    pub(super) fn greatest_time(&self, start: Offset, upto: Offset, every: u64) -> io::Result<Timestamp> {
+    pub(in crate::log) fn greatest_time(
+        &self,
+        start: Offset,
+        upto: Offset,
+        every: u64,
+    ) -> io::Result<Timestamp> {
         let (from, mut greatest) = if start <= self.base {
             let from = self.hint(every, self.is_upto(upto))?;
             (from, Timestamp::new(from.max_before))
@@ -168,7 +173,7 @@ impl Segment {
 
     /// Where to cut so that neither the batch that holds `offset` stays nor one that can't be told from its neighbours:
     /// the offset that is next then, and the place.
-    pub(super) fn place_before(&self, offset: Offset, every: u64) -> io::Result<(Offset, u64)> {
+    pub(in crate::log) fn place_before(&self, offset: Offset, every: u64) -> io::Result<(Offset, u64)> {
         let from = match self.hint(every, self.is_upto(offset)) {
             Err(error) if is_damage(&error) => IndexEntry::default(),
             from => from?,
@@ -214,7 +219,12 @@ impl Segment {
 
     /// Visits the headers of the whole batches in `from..end` until `visit` says false; gives where it stopped.
     /// Something that can't be a header is `InvalidData`.
-    pub(super) fn walk(&self, from: u64, end: u64, visit: &mut dyn FnMut(Placed) -> bool) -> io::Result<u64> {
+    pub(in crate::log) fn walk(
+        &self,
+        from: u64,
+        end: u64,
+        visit: &mut dyn FnMut(Placed) -> bool,
+    ) -> io::Result<u64> {
         let file = self.file()?;
         let mut buffer = vec![0; WALK_BYTES.min((end.saturating_sub(from)) as usize).max(HEADER_LEN)];
         let (mut at, mut start, mut held) = (from, from, 0usize);
@@ -249,7 +259,7 @@ impl Segment {
     }
 
     /// All of a batch.
-    pub(super) fn batch_at(&self, placed: &Placed) -> io::Result<Batch> {
+    pub(in crate::log) fn batch_at(&self, placed: &Placed) -> io::Result<Batch> {
         let mut bytes = vec![0; placed.header.total_len()];
         self.file()?.read_exact_at(&mut bytes, placed.position)?;
         let batch = Batch::from_bytes(&bytes.into()).map_err(damaged)?;
@@ -267,7 +277,7 @@ impl Segment {
     }
 
     /// Makes the index of a segment that is going to grow anew from the batches in the file, and learns their times.
-    pub(super) fn rebuild_index(&self, every: u64) -> io::Result<()> {
+    pub(in crate::log) fn rebuild_index(&self, every: u64) -> io::Result<()> {
         self.rebuild(every, false)
     }
 
@@ -310,7 +320,7 @@ impl Segment {
 
     /// Scans the batches of which an older version read only the headers. Unreadable ones count as being as
     /// old as the file.
-    pub(super) fn learn_times(&self, every: u64) {
+    pub(in crate::log) fn learn_times(&self, every: u64) {
         if self.index.lock().is_timed {
             return;
         }
@@ -324,7 +334,7 @@ impl Segment {
     }
 
     /// Uses the index file of a segment that is going to grow, or makes it anew.
-    pub(super) fn reopen_index(&self, every: u64) -> io::Result<()> {
+    pub(in crate::log) fn reopen_index(&self, every: u64) -> io::Result<()> {
         let loaded = Index::load(self.disk(), &self.index_path, self.len());
         let Some(index) = loaded.filter(|index| index.count() > 0) else { return self.rebuild_index(every) };
         let Ok(last) = index.last(self.disk()) else { return self.rebuild_index(every) };
@@ -373,6 +383,6 @@ fn damaged(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Erro
 }
 
 /// Whether an error says that bytes in the file aren't what was written, or can't be had any more.
-pub(super) fn is_damage(error: &io::Error) -> bool {
+pub(in crate::log) fn is_damage(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidData || loggos_storage::disk::is_unreadable(error)
 }

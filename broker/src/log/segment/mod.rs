@@ -4,6 +4,8 @@
 //! Written by the log's writer alone; read by anybody, up to the length that is announced. Finding batches in it is
 //! `lookup`'s. Called by `log`, `reader` and `recovery`.
 
+mod lookup;
+
 use std::fmt;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -16,9 +18,10 @@ use loggos_storage::disk::{DirEntry, Disk, DiskFile, is_full};
 use parking_lot::Mutex;
 
 use super::index::Index;
-use super::lookup::{Indexed, Placed, is_damage};
 use super::open_files::{OpenFiles, SegmentFile};
 use super::policy::SegmentFacts;
+use lookup::Indexed;
+pub(super) use lookup::{Placed, is_damage};
 
 /// The end of a segment file's name.
 pub(super) const LOG_SUFFIX: &str = ".log";
