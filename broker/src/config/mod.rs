@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `mod` | which value is in force |
 //! | `keys` | which names there are |
-//! | `value` | how a value is written, and what it is then |
+//! | `value`, `throttled` | how a value is written, and what it is then |
 //! | `change` | what becomes of an entity's configs when some are set, appended to, taken away |
 //!
 //! Called by the api, which reports them, and by `partition`, which obeys them.
@@ -14,6 +14,7 @@ pub mod change;
 pub mod keys;
 #[cfg(test)]
 mod page;
+mod throttled;
 pub mod value;
 
 use std::collections::BTreeMap;
@@ -21,12 +22,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::log::LogConfig;
-use crate::partition::throttle::Throttled;
 
 pub use change::Refusal;
 pub use keys::{
     BROKER_KEYS, FORGOTTEN, KEPT_KEYS, Key, LISTENER, PLACE_KEYS, Set, TOPIC_KEYS, broker_key, topic_key,
 };
+pub use throttled::Throttled;
 pub use value::Kind;
 
 /// Configs by their names, each value as it is kept.

@@ -240,6 +240,8 @@ impl ConsumerState {
         }
         group.dirty.extend(state.dirty.iter().cloned());
         group.is_dirty = true;
+        // The classic assignments may be incomplete, and a static member that only changes its protocol begins no epoch.
+        group.catch_up();
         let waiting: Vec<(Option<Waiting>, Option<Waiting>)> =
             state.members.values_mut().map(|member| (member.joining.take(), member.syncing.take())).collect();
         for (joining, syncing) in waiting {
