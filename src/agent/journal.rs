@@ -67,8 +67,7 @@ impl Follower {
 
     fn command(&self, cursor: Option<&str>, once: bool) -> Command {
         let mut command = Command::new("journalctl");
-        // Not `--quiet`, which hides that journals are missing or unreadable.
-        command.args(["--output=json", "--all", "--no-pager"]).env("SYSTEMD_COLORS", "0");
+        command.args(["--output=json", "--all", "--quiet", "--no-pager"]).env("SYSTEMD_COLORS", "0");
         if !once {
             command.args(["--follow", "--no-tail"]);
         }
@@ -96,6 +95,7 @@ impl Follower {
         let exit = child.wait().await?;
         if exit.success() {
             self.report_warnings(&said);
+            self.report_if_empty(cursor.as_deref());
             return Ok(());
         }
         if said.contains("seek to cursor: Invalid argument") && !once {
@@ -108,7 +108,7 @@ impl Follower {
     async fn entries(&self, stdout: ChildStdout, cursor: &mut Option<String>) -> io::Result<()> {
         let mut stdout = BufReader::with_capacity(CHUNK, stdout);
         if tokio::time::timeout(RECOVERED_AFTER, stdout.fill_buf()).await.is_err() {
-            self.status.faults.clear(&self.input);
+            self.report_if_empty(cursor.as_deref());
         }
         let mut items = Vec::new();
         loop {
@@ -150,6 +150,17 @@ impl Follower {
                 () = tokio::time::sleep(STDERR_QUIET), if !said.is_empty() => {
                     self.report_warnings(&one_line(&std::mem::take(&mut said)));
                 }
+            }
+        }
+    }
+
+    /// Called when `journalctl` works. With JSON output it says nothing about journals that it can't find.
+    fn report_if_empty(&self, cursor: Option<&str>) {
+        match cursor {
+            Some(_) => self.status.faults.clear(&self.input),
+            None => {
+                let reason = "journalctl finds no entry; check the path, and that this user is in the group systemd-journal";
+                self.status.faults.report(&self.input, reason);
             }
         }
     }

@@ -9,7 +9,7 @@ use std::os::unix::net::{UnixDatagram, UnixListener};
 use serde_json::{Value, json};
 
 use crate::power_cut::Image;
-use crate::process::{DEADLINE, Server, eventually, free_port, http_get, is_root};
+use crate::process::{DEADLINE, STEADY, Server, eventually, free_port, http_get, is_root};
 use crate::scratch::{Running, Scratch, records, values};
 
 const AGENT: &str = "agent --config agent.toml";
@@ -76,7 +76,7 @@ fn entry(cursor: &str, seconds: u64) -> String {
 
 #[test]
 fn syslog_keeps_its_framing_and_headers_across_packets() {
-    let server = Server::start(&[]);
+    let server = Server::start(&STEADY);
     let dir = configured(&server.bootstrap(), "[[syslog]]\nlisten = 'tcp:127.0.0.1:0'");
     let _agent = start(&dir);
     let listener = addresses(&dir)["listeners"][0].as_str().expect("text").replace("tcp:", "");
@@ -162,7 +162,7 @@ fn a_socket_in_use_is_not_taken_away() {
 
 #[test]
 fn a_large_datagram_arrives_whole_in_pieces() {
-    let server = Server::start(&[]);
+    let server = Server::start(&STEADY);
     let dir = configured(&server.bootstrap(), &format!("max-record-bytes = 100000\n{UNIXGRAM}"));
     let _agent = start(&dir);
     let message = format!("<13>app: {}", "ü".repeat(75_000));
@@ -173,7 +173,7 @@ fn a_large_datagram_arrives_whole_in_pieces() {
 
 #[test]
 fn a_failed_journalctl_is_reported_and_started_again_after_its_cursor() {
-    let server = Server::start(&[]);
+    let server = Server::start(&STEADY);
     let dir = configured(&server.bootstrap(), "[[journal]]");
     let entries @ [first, second] = &[entry("a", 1), entry("b", 2)];
     let script = format!(
@@ -187,11 +187,14 @@ fn a_failed_journalctl_is_reported_and_started_again_after_its_cursor() {
     assert_eq!(values(&records(&server.bootstrap(), "logs", 2)), entries);
     await_no_fault(&dir);
     dir.run(&format!("{ONCE} --state-dir other"), 1, &["Bad message"]);
+    let empty = configured(&server.bootstrap(), "[[journal]]");
+    fake_journalctl(&empty, "exit 0");
+    empty.run(ONCE, 1, &["finds no entry"]);
 }
 
 #[test]
 fn a_timestamp_that_brokers_refuse_blocks_nothing() {
-    let server = Server::start(&[]);
+    let server = Server::start(&STEADY);
     let bootstrap = server.bootstrap();
     let dir = configured(&bootstrap, "[[journal]]");
     let entries = [entry("a", 1), entry("b", 9_000_000_000), entry("c", 2)];
@@ -211,7 +214,7 @@ fn a_timestamp_that_brokers_refuse_blocks_nothing() {
 #[test]
 fn shipping_goes_on_while_the_disk_is_full() {
     let Some(image) = is_root().then(|| Image::new(16)).flatten() else { return };
-    let server = Server::start(&[]);
+    let server = Server::start(&STEADY);
     let dir = configured(&server.bootstrap(), &format!("{UNIXGRAM}[[files]]\npaths = ['*.log']"));
     symlink(image.path(), dir.path("state")).expect("a link");
     // The agent's own log can't be written either.
