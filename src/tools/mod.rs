@@ -5,7 +5,7 @@
 //! | `topic`, `reassign` | `loggos topic create, list, describe, alter, delete, reassign` |
 //! | `broker` | `loggos broker list, describe, drain` |
 //! | `placement` | which brokers are to keep what, for `reassign` and `drain` (pure) |
-//! | `produce` | `loggos produce`: lines to records |
+//! | `produce`, `input_lines` | `loggos produce`: lines to records |
 //! | `group` | `loggos group list, describe, reset-offsets, delete` |
 //! | `consume`, `consume_group` | `loggos consume`: records to lines; as a member of a group |
 //! | `perf` | `loggos perf produce, consume` |
@@ -25,6 +25,7 @@ mod consume_group;
 mod dump_log;
 mod ends;
 mod group;
+mod input_lines;
 pub mod instant;
 mod options;
 mod perf;

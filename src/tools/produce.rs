@@ -1,12 +1,13 @@
 //! `loggos produce`: lines of files or of stdin, one record each, written when the command ends.
 
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use std::time::Instant;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use clap::Args;
 use futures::FutureExt;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -16,12 +17,15 @@ use loggos_protocol::ids::{PartitionId, TopicName};
 use tokio::sync::mpsc;
 
 use super::Failure;
+use super::input_lines::{Line, Splitter};
 use super::options::{Bootstrap, Sending, pair, topic_name};
 
 /// Pieces of input that wait to be sent.
 const PIECES_AHEAD: usize = 4;
 /// Bytes asked of the input at a time.
 const PIECE: usize = 256 * 1024;
+/// Lines that were not written are listed up to this number; the rest are counted.
+const LISTED_FAILURES: usize = 10;
 
 /// What to send, and how.
 #[derive(Args)]
@@ -30,7 +34,7 @@ pub struct Options {
     #[arg(value_parser = topic_name)]
     topic: TopicName,
 
-    /// Files to read; stdin when there's none
+    /// Files to read; stdin when there's none. CR LF and byte-order marks are removed, and UTF-16 after one becomes UTF-8
     files: Vec<PathBuf>,
 
     /// Send everything to this partition; by default the key decides, or the turn
@@ -45,6 +49,14 @@ pub struct Options {
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     header: Vec<(String, String)>,
 
+    /// Split at LF only and keep every other byte: CR, byte-order marks, UTF-16
+    #[arg(long)]
+    raw: bool,
+
+    /// The largest record, 1 MiB by default; longer lines are left out and listed at the end
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1024..=100 * 1024 * 1024))]
+    max_record_bytes: Option<u32>,
+
     /// Say at the end how much was sent
     #[arg(long)]
     verbose: bool,
@@ -56,43 +68,70 @@ pub struct Options {
     bootstrap: Bootstrap,
 }
 
-/// A piece of input: whole lines, except for the last of a file.
+/// The lines that one read has completed.
 struct Piece {
-    lines: Bytes,
+    lines: Vec<Line>,
+    first: Place,
     read: u64,
 }
+
+/// Where a line is: the index of its file, and its number from 1.
+type Place = (usize, u64);
 
 /// What became of the records.
 #[derive(Default)]
 struct Tally {
-    waiting: VecDeque<Delivery>,
+    waiting: VecDeque<(Place, Delivery)>,
     sent: u64,
     bytes: u64,
     failed: u64,
-    first: Option<ClientError>,
+    listed: Vec<(Place, String)>,
 }
 
 impl Tally {
-    fn note(&mut self, outcome: Result<(), ClientError>) {
+    fn note<T>(&mut self, place: Place, outcome: Result<T, impl Display>) {
         if let Err(error) = outcome {
             self.failed += 1;
-            self.first.get_or_insert(error);
+            if self.listed.len() < LISTED_FAILURES {
+                self.listed.push((place, error.to_string()));
+            }
         }
     }
 
     /// Takes the outcomes that are there, without waiting.
     fn collect(&mut self) {
-        while let Some(outcome) = self.waiting.front_mut().and_then(FutureExt::now_or_never) {
+        while let Some(&mut (place, ref mut delivery)) = self.waiting.front_mut()
+            && let Some(outcome) = delivery.now_or_never()
+        {
             self.waiting.pop_front();
-            self.note(outcome.map(|_| ()));
+            self.note(place, outcome);
         }
     }
+
+    /// Which lines were not written and why, if any.
+    fn failures(&mut self, files: &[PathBuf]) -> Option<String> {
+        self.listed.sort();
+        let each = self
+            .listed
+            .iter()
+            .map(|((file, line), why)| format!("\n  {}, line {line}: {why}", name(files, *file)));
+        let list: String = each.collect();
+        (self.failed > 0).then(|| format!("{} of {} records were not written:{list}", self.failed, self.sent))
+    }
+}
+
+fn name(files: &[PathBuf], index: usize) -> String {
+    files.get(index).map_or_else(|| "stdin".to_owned(), |file| file.display().to_string())
 }
 
 /// Does it.
 pub async fn run(options: Options) -> Result<(), Failure> {
     let started = Instant::now();
-    let config = options.sending.config(&options.bootstrap);
+    let mut config = options.sending.config(&options.bootstrap);
+    if let Some(limit) = options.max_record_bytes {
+        config.max_request_bytes = limit as usize;
+        config.batch_bytes = config.batch_bytes.min(limit as usize);
+    }
     let line_limit = config.max_request_bytes;
     let bar = progress(&options.files)?;
     let producer = Producer::new(config);
@@ -100,28 +139,25 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     // The topic is looked at before anything is read: a wrong name shall not swallow the input.
     producer.cluster().topic(&options.topic).await?;
     let (pieces, mut ahead) = mpsc::channel(PIECES_AHEAD);
-    let files = options.files.clone();
-    let reading = tokio::task::spawn_blocking(move || read_all(&files, line_limit, &pieces));
+    let (files, raw) = (options.files.clone(), options.raw);
+    let reading = tokio::task::spawn_blocking(move || read_all(&files, line_limit, raw, &pieces));
     let mut tally = Tally::default();
-    while let Some(Piece { lines, read }) = ahead.recv().await {
-        send_lines(&producer, &options, &lines, &mut tally).await?;
+    while let Some(piece) = ahead.recv().await {
+        bar.inc(piece.read);
+        send_lines(&producer, &options, line_limit, piece, &mut tally).await?;
         tally.collect();
-        bar.inc(read);
     }
     let input =
         reading.await.map_err(|error| Failure::Failed(format!("reading the input failed: {error}")))?;
     producer.close().await?;
-    for delivery in std::mem::take(&mut tally.waiting) {
-        tally.note(delivery.await.map(|_| ()));
+    for (place, delivery) in std::mem::take(&mut tally.waiting) {
+        tally.note(place, delivery.await);
     }
     bar.finish_and_clear();
     // What was read before a file failed is written; the failure is told all the same.
-    input?;
-    if let Some(first) = tally.first {
-        return Err(Failure::Failed(format!(
-            "{} of {} records were not written: {first}",
-            tally.failed, tally.sent
-        )));
+    let failures: Vec<String> = input.err().into_iter().chain(tally.failures(&options.files)).collect();
+    if !failures.is_empty() {
+        return Err(Failure::Failed(failures.join("; ")));
     }
     if options.verbose {
         let seconds = started.elapsed().as_secs_f64();
@@ -148,7 +184,8 @@ fn progress(files: &[PathBuf]) -> Result<ProgressBar, Failure> {
 async fn send_lines(
     producer: &Producer,
     options: &Options,
-    lines: &Bytes,
+    line_limit: usize,
+    piece: Piece,
     tally: &mut Tally,
 ) -> Result<(), Failure> {
     let partition = options.partition.map(PartitionId::new);
@@ -157,16 +194,21 @@ async fn send_lines(
         value: Some(Bytes::copy_from_slice(value.as_bytes())),
     };
     let headers: Vec<RecordHeader> = options.header.iter().map(header).collect();
-    for line in lines.split_inclusive(|byte| *byte == b'\n') {
-        let line = lines.slice_ref(line.strip_suffix(b"\n").unwrap_or(line));
+    for (number, line) in (piece.first.1..).zip(piece.lines) {
+        let place = (piece.first.0, number);
+        tally.sent += 1;
+        let Line::Text(line) = line else {
+            tally
+                .note::<()>(place, Err(format!("it is longer than {line_limit} bytes (--max-record-bytes)")));
+            continue;
+        };
         let (key, value) = split_key(&line, options.key_separator.as_deref());
         let message = Message { key, value: Some(value), headers: headers.clone(), timestamp: None };
-        tally.sent += 1;
         tally.bytes += line.len() as u64;
         match producer.queue(&options.topic, partition, message).await {
-            Ok(delivery) => tally.waiting.push_back(delivery),
+            Ok(delivery) => tally.waiting.push_back((place, delivery)),
             // The next record may fit.
-            Err(error @ ClientError::RecordTooLarge { .. }) => tally.note(Err(error)),
+            Err(error @ ClientError::RecordTooLarge { .. }) => tally.note::<()>(place, Err(error)),
             Err(error) => return Err(error.into()),
         }
     }
@@ -186,47 +228,44 @@ fn split_key(line: &Bytes, separator: Option<&str>) -> (Option<Bytes>, Bytes) {
 }
 
 /// Reads the files, or stdin, on a thread of its own; ends early when nobody takes the pieces any more.
-fn read_all(files: &[PathBuf], line_limit: usize, pieces: &mpsc::Sender<Piece>) -> Result<(), Failure> {
-    if files.is_empty() {
-        return read_pieces(io::stdin().lock(), line_limit, pieces)
-            .map_err(|error| Failure::Failed(format!("stdin: {error}")));
-    }
-    for file in files {
-        let failed = |error: io::Error| Failure::Failed(format!("{}: {error}", file.display()));
-        let opened = File::open(file).map_err(failed)?;
-        read_pieces(opened, line_limit, pieces).map_err(failed)?;
+fn read_all(
+    files: &[PathBuf],
+    line_limit: usize,
+    raw: bool,
+    pieces: &mpsc::Sender<Piece>,
+) -> Result<(), String> {
+    for index in 0..files.len().max(1) {
+        let mut splitter = Splitter::new(line_limit, raw);
+        let outcome = match files.get(index) {
+            Some(file) => File::open(file).and_then(|file| read_pieces(file, index, &mut splitter, pieces)),
+            None => read_pieces(io::stdin().lock(), index, &mut splitter, pieces),
+        };
+        outcome.map_err(|error| format!("{}: {error}", name(files, index)))?;
+        if splitter.lossy {
+            crate::telemetry::complain(&format!(
+                "{}: invalid UTF-16 was replaced by U+FFFD",
+                name(files, index)
+            ));
+        }
     }
     Ok(())
 }
 
-fn read_pieces(mut input: impl Read, line_limit: usize, pieces: &mpsc::Sender<Piece>) -> io::Result<()> {
-    let mut pending = BytesMut::new();
-    let mut searched = 0;
+fn read_pieces(
+    mut input: impl Read,
+    index: usize,
+    splitter: &mut Splitter,
+    pieces: &mpsc::Sender<Piece>,
+) -> io::Result<()> {
+    let (mut chunk, mut number) = (vec![0; PIECE], 1);
     loop {
-        let filled = pending.len();
-        pending.resize(filled + PIECE, 0);
-        let read = match input.read(&mut pending[filled..]) {
-            Ok(read) => read,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
-                pending.truncate(filled);
-                continue;
-            }
-            Err(error) => return Err(error),
+        let read = match input.read(&mut chunk) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            outcome => outcome?,
         };
-        pending.truncate(filled + read);
-        let whole = if read == 0 {
-            pending.len()
-        } else {
-            pending[searched..].iter().rposition(|byte| *byte == b'\n').map_or(0, |at| searched + at + 1)
-        };
-        let lines = pending.split_to(whole).freeze();
-        if pending.len() > line_limit {
-            return Err(io::Error::other(format!(
-                "a line is longer than the {line_limit} bytes that a record may have"
-            )));
-        }
-        searched = pending.len();
-        let piece = Piece { lines, read: read as u64 };
+        let lines = splitter.push(&chunk[..read]).map_err(io::Error::other)?;
+        let piece = Piece { lines, first: (index, number), read: read as u64 };
+        number += piece.lines.len() as u64;
         if pieces.blocking_send(piece).is_err() || read == 0 {
             return Ok(());
         }
@@ -236,26 +275,6 @@ fn read_pieces(mut input: impl Read, line_limit: usize, pieces: &mpsc::Sender<Pi
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn lines_come_whole_and_an_unended_last_one_too() {
-        let (sender, mut receiver) = mpsc::channel(1_000);
-        let text: String = (0..100_000).map(|n| format!("line {n}\n")).collect::<String>() + "the last";
-        read_pieces(text.as_bytes(), 1_000, &sender).expect("readable");
-        drop(sender);
-        let (mut found, mut read) = (Vec::new(), 0);
-        while let Ok(piece) = receiver.try_recv() {
-            let ends_whole =
-                piece.lines.is_empty() || piece.lines.ends_with(b"\n") || piece.lines.ends_with(b"last");
-            assert!(ends_whole, "no piece ends within a line");
-            found.extend_from_slice(&piece.lines);
-            read += piece.read;
-        }
-        assert_eq!(found, text.as_bytes());
-        assert_eq!(read, text.len() as u64);
-        let (sender, _receiver) = mpsc::channel(1_000);
-        assert!(read_pieces(&vec![b'x'; 600_000][..], 1_000, &sender).is_err());
-    }
 
     #[test]
     fn a_key_stands_before_the_first_separator() {

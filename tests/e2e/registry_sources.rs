@@ -169,7 +169,15 @@ fn the_registry_s_sources_come_back_byte_identical_by_every_way() {
                 eprintln!("{codec}, {partitions} partitions, by {producer}");
                 let mut command = if *producer == "loggos" {
                     let mut command = Command::new(binary());
-                    command.args(["produce", &topic, "--compression", codec, "--bootstrap", &bootstrap]);
+                    command.args([
+                        "produce",
+                        &topic,
+                        "--raw",
+                        "--compression",
+                        codec,
+                        "--bootstrap",
+                        &bootstrap,
+                    ]);
                     command
                 } else {
                     let mut command = Command::new("kcat");

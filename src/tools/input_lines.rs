@@ -1,0 +1,188 @@
+//! Splits the input of `produce` into lines (P), in bounded memory.
+//!
+//! A byte-order mark is dropped, and UTF-16 after one becomes UTF-8. Lines end with LF or CR LF, or with CR in a text
+//! that has no LF. Other bytes pass unchanged. Called by `produce`.
+
+use bytes::{Buf, Bytes, BytesMut};
+use encoding_rs::{Decoder, Encoding, UTF_8};
+
+const UTF_8_MARK: &[u8] = b"\xef\xbb\xbf";
+const UTF_32_MARKS: [&[u8]; 2] = [b"\xff\xfe\0\0", b"\0\0\xfe\xff"];
+/// The length of the longest byte-order mark.
+const MARK_BYTES: usize = 4;
+
+/// One line of the input.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Line {
+    /// Its bytes, without the line end.
+    Text(Bytes),
+    /// It was over the limit and is discarded.
+    TooLong,
+}
+
+/// The state of one input.
+pub struct Splitter {
+    limit: usize,
+    /// Split at LF only, and convert nothing.
+    raw: bool,
+    /// Whether the beginning has been checked for a byte-order mark.
+    sniffed: bool,
+    utf16: Option<Decoder>,
+    /// What ends a line, once that is known.
+    delimiter: Option<u8>,
+    pending: BytesMut,
+    /// Bytes at the front of `pending` that hold no delimiter.
+    searched: usize,
+    /// Whether the front of the current line was discarded.
+    overflowed: bool,
+    /// Whether invalid UTF-16 was replaced by U+FFFD.
+    pub lossy: bool,
+}
+
+impl Splitter {
+    /// For lines of at most `limit` bytes.
+    pub fn new(limit: usize, raw: bool) -> Self {
+        let (pending, delimiter) = (BytesMut::new(), raw.then_some(b'\n'));
+        Self {
+            limit,
+            raw,
+            sniffed: raw,
+            utf16: None,
+            delimiter,
+            pending,
+            searched: 0,
+            overflowed: false,
+            lossy: false,
+        }
+    }
+
+    /// Takes the next bytes, or none at the end, and returns the lines that they complete.
+    pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<Line>, &'static str> {
+        let (ended, mut lines) = (bytes.is_empty(), Vec::new());
+        self.append(bytes, ended);
+        if !self.sniffed {
+            // A short first line that is typed at a terminal doesn't wait for more.
+            if self.pending.len() < MARK_BYTES && !ended && !self.pending.contains(&b'\n') {
+                return Ok(lines);
+            }
+            self.sniff(ended)?;
+        }
+        self.split(&mut lines);
+        let is_over = |pending: &[u8], limit| pending.strip_suffix(b"\r").unwrap_or(pending).len() > limit;
+        if self.delimiter.is_none() && (ended || is_over(&self.pending, self.limit)) {
+            let is_cr_text = self.pending.contains(&b'\r') && !self.pending.contains(&0);
+            (self.delimiter, self.searched) = (Some(if is_cr_text { b'\r' } else { b'\n' }), 0);
+            self.split(&mut lines);
+        }
+        if is_over(&self.pending, self.limit) {
+            self.pending.clear();
+            (self.overflowed, self.searched) = (true, 0);
+        }
+        if ended && (self.overflowed || !self.pending.is_empty()) {
+            lines.push(self.take(self.pending.len()));
+        }
+        Ok(lines)
+    }
+
+    fn sniff(&mut self, ended: bool) -> Result<(), &'static str> {
+        self.sniffed = true;
+        if UTF_32_MARKS.iter().any(|mark| self.pending.starts_with(mark)) {
+            return Err("it is UTF-32; convert it to UTF-8, or send its bytes with --raw");
+        }
+        if let Some((encoding, length)) = Encoding::for_bom(&self.pending) {
+            self.utf16 = (encoding != UTF_8).then(|| encoding.new_decoder_without_bom_handling());
+            let front = self.pending.split();
+            self.append(&front[length..], ended);
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, bytes: &[u8], ended: bool) {
+        let Some(decoder) = &mut self.utf16 else { return self.pending.extend_from_slice(bytes) };
+        let mut text =
+            String::with_capacity(decoder.max_utf8_buffer_length(bytes.len()).expect("a small chunk"));
+        self.lossy |= decoder.decode_to_string(bytes, &mut text, ended).2;
+        self.pending.extend_from_slice(text.as_bytes());
+    }
+
+    fn split(&mut self, lines: &mut Vec<Line>) {
+        let delimiter = self.delimiter.unwrap_or(b'\n');
+        while let Some(at) =
+            self.pending[self.searched..].iter().position(|byte| [delimiter, b'\n'].contains(byte))
+        {
+            let end = self.searched + at;
+            // The first LF ends the assumption that CR alone ends lines.
+            let found = self.pending[end];
+            lines.push(self.take(end));
+            self.pending.advance(1);
+            (self.delimiter, self.searched) = (Some(found), 0);
+            if found != delimiter {
+                return self.split(lines);
+            }
+        }
+        self.searched = self.pending.len();
+    }
+
+    fn take(&mut self, length: usize) -> Line {
+        let mut text = self.pending.split_to(length).freeze();
+        if !self.raw {
+            text.truncate(text.len() - usize::from(text.ends_with(b"\r")));
+            // Concatenated files have a mark each.
+            text.advance(if text.starts_with(UTF_8_MARK) { UTF_8_MARK.len() } else { 0 });
+        }
+        if std::mem::take(&mut self.overflowed) || text.len() > self.limit {
+            Line::TooLong
+        } else {
+            Line::Text(text)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const LIMIT: usize = 16;
+
+    fn split(input: &[u8], chunk: usize, raw: bool) -> Vec<Line> {
+        let mut splitter = Splitter::new(LIMIT, raw);
+        input
+            .chunks(chunk)
+            .chain([&[][..]])
+            .flat_map(|bytes| splitter.push(bytes).unwrap_or_default())
+            .collect()
+    }
+
+    #[test]
+    fn a_lone_cr_stays_in_its_line_and_raw_changes_nothing() {
+        let text = |text: &'static str| Line::Text(text.into());
+        assert_eq!(split(b"a\rb\r\nlast", 1, false), [text("a\rb"), text("last")]);
+        assert_eq!(split("\u{feff}a\r\n".as_bytes(), 1, true), [text("\u{feff}a\r")]);
+    }
+
+    proptest! {
+        #[test]
+        fn every_encoding_and_line_end_gives_the_same_lines(
+            rest in proptest::collection::vec("[aü😀\u{a0d}]{0,12}", 0..8),
+            end in "\n|\r\n|\r",
+            chunk in 1..40usize,
+        ) {
+            let lines = [vec!["first".to_owned()], rest].concat();
+            let plain = lines.join(&end) + &end;
+            let marked = format!("\u{feff}{plain}");
+            let line = |text: String| if text.len() > LIMIT { Line::TooLong } else { Line::Text(text.into()) };
+            let expected: Vec<Line> = lines.into_iter().map(line).collect();
+            let utf16 = |order: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(order).collect::<Vec<u8>>();
+            for input in [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), marked.clone().into(), plain.into()] {
+                prop_assert_eq!(&split(&input, chunk, false), &expected);
+            }
+        }
+
+        #[test]
+        fn no_bytes_panic(bytes in any::<Vec<u8>>(), chunk in 1..40usize) {
+            split(&bytes, chunk, false);
+            split(&[b"\xff\xfe", &bytes[..]].concat(), chunk, false);
+        }
+    }
+}
