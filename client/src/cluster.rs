@@ -238,6 +238,12 @@ impl Cluster {
         Ok(metadata)
     }
 
+    /// Asks about `topics` without a back-off and without creating them, so that the answer is newer than this call.
+    /// Errors as [`refresh`](Self::refresh).
+    pub async fn refresh_now(&self, topics: &[TopicName]) -> Result<Arc<Metadata>, ClientError> {
+        self.ask_for_metadata(Some(topics), false).await
+    }
+
     /// Asks about all topics; errors as [`refresh`](Self::refresh).
     pub async fn refresh_all(&self) -> Result<Arc<Metadata>, ClientError> {
         self.ask_for_metadata(None, false).await

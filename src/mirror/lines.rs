@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::groups::{Committed, Offsets};
 use super::plan::{GAP_HEADER, GAP_LIMIT, Step, step};
+use super::recreated::{TopicIds, choices, is_gone};
 use super::source::Ended;
 use super::status::Status;
 
@@ -38,6 +39,8 @@ const ONE_RECORD: usize = 1024 * 1024;
 pub struct Line {
     /// What it's called there.
     pub target: TopicPartition,
+    /// Which topics these are.
+    pub ids: TopicIds,
     /// Whether the target takes a record at its own offset only.
     given: bool,
     /// The offset that the next record gets.
@@ -55,6 +58,8 @@ pub struct Fresh {
     pub place: TopicPartition,
     /// Where it's written.
     pub target: TopicPartition,
+    /// Which topics these are.
+    pub ids: TopicIds,
     /// Whether the target takes a record at its own offset only.
     pub given: bool,
 }
@@ -77,6 +82,8 @@ pub struct Lines {
     reader: Reader,
     lines: BTreeMap<TopicPartition, Line>,
     sent: VecDeque<Sent>,
+    /// Whether the target has acknowledged any record.
+    pub has_copied: bool,
 }
 
 impl Lines {
@@ -85,7 +92,15 @@ impl Lines {
         let producer = Producer::new(to);
         let target = SimpleConsumer::with_cluster(producer.cluster().clone(), ConsumerConfig::default());
         let reader = Reader::new(from.clone(), []);
-        Self { producer, target, from, reader, lines: BTreeMap::new(), sent: VecDeque::new() }
+        Self {
+            producer,
+            target,
+            from,
+            reader,
+            lines: BTreeMap::new(),
+            sent: VecDeque::new(),
+            has_copied: false,
+        }
     }
 
     /// Whether a partition is copied.
@@ -127,12 +142,13 @@ impl Lines {
 
     /// Makes sure that what the target holds is the source's, and goes on behind it.
     async fn begin_with(&mut self, fresh: Fresh, mut end: Offset) -> Result<(), Ended> {
-        let Fresh { place, target, given } = fresh;
+        let Fresh { place, target, ids, given } = fresh;
         let first = self.from.offset(&place, OffsetSpec::Earliest).await?;
         let goal = self.from.offset(&place, OffsetSpec::Latest).await?;
         if end > goal {
             return Err(Ended::Never(format!(
-                "{target} has records up to {end}, and {place} only up to {goal}: it is no mirror of it"
+                "{target} has records up to {end}, and {place} only up to {goal}: it is no mirror of it; {}",
+                choices(&target.topic)
             )));
         }
         if end > first && end > Offset::ZERO {
@@ -142,9 +158,12 @@ impl Lines {
             self.skip(&target, given, first).await?;
             end = first;
         }
+        if end < first {
+            report_loss(&place, end, first);
+        }
         tracing::info!(%place, %target, offset = %end.max(first), "mirroring");
         self.reader.seek(place.clone(), end.max(first));
-        self.lines.insert(place, Line { target, given, end, acknowledged: end, goal });
+        self.lines.insert(place, Line { target, ids, given, end, acknowledged: end, goal });
         Ok(())
     }
 
@@ -155,8 +174,12 @@ impl Lines {
         at: Offset,
     ) -> Result<(), Ended> {
         let one = |consumer: SimpleConsumer, place: TopicPartition| async move {
-            let fetched = consumer.fetch(&place, at, ONE_RECORD, POLL).await?;
-            Ok::<_, ClientError>(fetched.records.into_iter().find(|record| record.offset == at))
+            match consumer.fetch(&place, at, ONE_RECORD, POLL).await {
+                Err(ClientError::OffsetOutOfRange { log_start, .. }) if at < log_start => Ok(None),
+                outcome => {
+                    outcome.map(|fetched| fetched.records.into_iter().find(|record| record.offset == at))
+                }
+            }
         };
         let there = one(self.target.clone(), target.clone()).await?;
         let here = one(self.from.clone(), place.clone()).await?;
@@ -170,7 +193,8 @@ impl Lines {
         };
         if differ {
             return Err(Ended::Never(format!(
-                "{target} holds another record at {at} than {place}: it is no mirror of it, or has another writer"
+                "{target} holds another record at {at} than {place}: it is no mirror of it, or has another writer; {}",
+                choices(&target.topic)
             )));
         }
         Ok(())
@@ -189,7 +213,7 @@ impl Lines {
             last = Some(self.queue(target, given, Offset::new(offset), filler(None)).await?);
         }
         if let Some(last) = last {
-            let written = last.await.map_err(|error| refused(target, error))?;
+            let written = last.await.map_err(refused)?;
             if written.offset.next() != first {
                 return Err(another_writer(target, first.plus(-1), written.offset));
             }
@@ -215,17 +239,36 @@ impl Lines {
     pub async fn copy(&mut self) -> Result<(), Ended> {
         match self.reader.poll(POLL).await {
             Ok(found) => {
+                self.check_sources(found.iter().map(|(place, _)| place).collect()).await?;
                 for (place, fetched) in found {
                     self.write(&place, fetched.records).await?;
                 }
             }
             // Retention has overtaken the mirror: what is gone is gone, and becomes a gap.
             Err(ClientError::OffsetOutOfRange { partition, offset, log_start, .. }) if offset < log_start => {
+                self.check_sources(vec![&partition]).await?;
+                report_loss(&partition, offset, log_start);
                 self.reader.seek(partition, log_start);
             }
             Err(error) => return Err(error.into()),
         }
         self.collect()
+    }
+
+    /// Ends the session if one of these source topics is gone. Fetches go by name, so this stands between each fetch
+    /// and its write: records of a new topic must not follow those of the old one.
+    pub async fn check_sources(&self, places: Vec<&TopicPartition>) -> Result<(), Ended> {
+        let ids =
+            places.into_iter().filter_map(|place| Some((place.topic.clone(), &self.lines.get(place)?.ids)));
+        let ids: BTreeMap<_, _> = ids.collect();
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let now = self.from.cluster().refresh_now(&ids.keys().cloned().collect::<Vec<_>>()).await?;
+        match ids.iter().find(|(topic, ids)| is_gone(ids.source.as_deref(), now.topics.get(*topic))) {
+            Some((topic, _)) => Err(Ended::Changed(format!("topic {topic} was deleted in the source"))),
+            None => Ok(()),
+        }
     }
 
     async fn write(&mut self, place: &TopicPartition, records: Vec<Record>) -> Result<(), Ended> {
@@ -293,11 +336,12 @@ impl Lines {
         outcome: Result<RecordMeta, ClientError>,
     ) -> Result<(), Ended> {
         let Some(line) = self.lines.get_mut(place) else { return Ok(()) };
-        let written = outcome.map_err(|error| refused(&line.target, error))?;
+        let written = outcome.map_err(refused)?;
         if written.offset != offset {
             return Err(another_writer(&line.target, offset, written.offset));
         }
         line.acknowledged = offset.next();
+        self.has_copied = true;
         Status::count(1);
         Ok(())
     }
@@ -344,13 +388,11 @@ impl Lines {
         self.sent.is_empty() && self.lines.iter().all(there)
     }
 
-    /// Tells how far everything is.
-    pub fn show(&self, status: &Status, source: &str) {
-        let shown = self.lines.iter().map(|(place, line)| {
-            let end = self.reader.high_watermark(place).unwrap_or(line.goal);
-            (place, line.acknowledged, end)
-        });
-        status.show(source, shown);
+    /// For each partition, up to where it is mirrored and where the source ends.
+    pub fn progress(&self) -> impl Iterator<Item = (&TopicPartition, Offset, Offset)> {
+        self.lines.iter().map(|(place, line)| {
+            (place, line.acknowledged, self.reader.high_watermark(place).unwrap_or(line.goal))
+        })
     }
 
     /// A group's offsets under the target's names: never beyond what is mirrored, never back.
@@ -366,12 +408,22 @@ impl Lines {
     }
 }
 
-/// A record that isn't the next one where offsets are given: another mirror was quicker, and this one looks again.
-fn refused(target: &TopicPartition, error: ClientError) -> Ended {
-    if error.code() == Some(ErrorCode::INVALID_RECORD) {
-        tracing::warn!(%target, "somebody else has written there");
+/// Adds the usual cause to a refusal. The session ends, and the next one looks again where the target ends.
+fn refused(mut error: ClientError) -> Ended {
+    if let ClientError::Refused { code, message: message @ None, .. } = &mut error {
+        let hint = match *code {
+            ErrorCode::INVALID_RECORD => Some("another mirror may have written there first"),
+            ErrorCode::MESSAGE_TOO_LARGE => Some("raise max.message.bytes of the target's topic"),
+            ErrorCode::INVALID_TIMESTAMP => Some("raise message.timestamp.*.max.ms of the target's topic"),
+            _ => None,
+        };
+        *message = hint.map(str::to_owned);
     }
     error.into()
+}
+
+fn report_loss(place: &TopicPartition, from: Offset, to: Offset) {
+    tracing::error!(%place, %from, %to, "the source deleted records before they were mirrored; the copy has a gap");
 }
 
 fn another_writer(target: &TopicPartition, expected: Offset, found: Offset) -> Ended {

@@ -3,6 +3,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `plan` (P) | which topics, whose share, gaps, loops |
+//! | `recreated` (P) | source topics that were deleted and created again |
 //! | `source` | which partitions of a source are whose; what is carried beside the records |
 //! | `lines` | partitions on their way, record by record |
 //! | `groups` | offsets of consumer groups, and where topics have come from |
@@ -13,6 +14,7 @@
 mod groups;
 mod lines;
 mod plan;
+mod recreated;
 mod source;
 mod status;
 
@@ -25,15 +27,16 @@ use std::time::Duration;
 use clap::Args;
 use loggos_client::{ClusterConfig, ConsumerConfig, ProducerConfig, SimpleConsumer};
 use loggos_protocol::batch::Compression;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub use self::plan::Share;
 use self::plan::{Selection, whole};
+use self::recreated::OnRecreated;
 use self::source::{Source, reading};
 use self::status::Status;
-use crate::{ops, telemetry};
+use crate::{config_file, ops, telemetry};
 
 /// What the source is called that options name.
 const ONLY: &str = "source";
@@ -69,6 +72,10 @@ pub struct Options {
     #[arg(long, value_name = "REGEX")]
     groups: Option<String>,
 
+    /// What to do with a source topic that was deleted and created again
+    #[arg(long, value_enum, value_name = "ACTION", default_value = "pause")]
+    on_recreated: OnRecreated,
+
     /// Mirror what is there, and end
     #[arg(long)]
     once: bool,
@@ -101,6 +108,7 @@ pub struct Options {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct File {
+    #[serde(default, deserialize_with = "config_file::addresses")]
     to: Option<String>,
     #[serde(rename = "source")]
     sources: Vec<FromFile>,
@@ -110,13 +118,32 @@ struct File {
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct FromFile {
     name: String,
+    #[serde(deserialize_with = "config_file::addresses")]
     from: String,
-    #[serde(default = "everything")]
+    #[serde(default = "everything", deserialize_with = "patterns")]
     topics: String,
+    #[serde(default, deserialize_with = "patterns")]
     exclude: Option<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "prefix")]
     prefix: String,
+    #[serde(default, deserialize_with = "patterns")]
     groups: Option<String>,
+    on_recreated: Option<OnRecreated>,
+}
+
+/// A regular expression, or a list of them.
+fn patterns<'de, D: Deserializer<'de>, T: From<String>>(value: D) -> Result<T, D::Error> {
+    let pattern = Vec::<String>::deserialize(value)?.join("|");
+    whole("expected a regular expression", &pattern).map_err(de::Error::custom)?;
+    Ok(pattern.into())
+}
+
+fn prefix<'de, D: Deserializer<'de>>(value: D) -> Result<String, D::Error> {
+    let prefix = String::deserialize(value)?;
+    match Selection::new("", None, &prefix) {
+        Ok(_) => Ok(prefix),
+        Err(_) => Err(de::Error::custom(format!("expected only a-z A-Z 0-9 . _ -, found {prefix:?}"))),
+    }
 }
 
 fn everything() -> String {
@@ -129,9 +156,7 @@ impl Options {
         let mut to = self.to.clone();
         let mut sources = Vec::new();
         if let Some(path) = &self.config {
-            let failed = |error: &dyn std::fmt::Display| format!("--config: {}: {error}", path.display());
-            let text = std::fs::read_to_string(path).map_err(|error| failed(&error))?;
-            let file: File = toml::from_str(&text).map_err(|error| failed(&error))?;
+            let file = config_file::read(path, |root| File::deserialize(root))?;
             to = to.or(file.to);
             sources = file.sources;
         }
@@ -143,6 +168,7 @@ impl Options {
                 exclude: self.exclude.clone(),
                 prefix: self.prefix.clone(),
                 groups: self.groups.clone(),
+                on_recreated: None,
             });
         }
         for (place, one) in sources.iter().enumerate() {
@@ -210,6 +236,7 @@ async fn mirror(options: &Options, sources: Vec<FromFile>, to: &str) -> Result<(
             share: options.share,
             crew: options.group.as_ref().map(|group| crew_of(group, &one.name)),
             once: options.once,
+            on_recreated: one.on_recreated.unwrap_or(options.on_recreated),
             from: SimpleConsumer::new(reading(ConsumerConfig { cluster, ..ConsumerConfig::default() })),
             to: producer.clone(),
             status: Arc::clone(&status),

@@ -5,6 +5,8 @@ use loggos_protocol::ids::{Offset, PartitionId, TopicName};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
+use super::recreated::TopicIds;
+
 /// The longest gap that is filled, record by record.
 pub const GAP_LIMIT: i64 = 10_000_000;
 /// The header of a record that stands for an offset that the source has no record at.
@@ -28,8 +30,8 @@ impl Selection {
         if !prefix.is_empty() && !TopicName::is_valid(prefix) {
             return Err(format!("prefix: '{prefix}' can't begin a topic's name"));
         }
-        let exclude = exclude.map(|pattern| whole("exclude", pattern)).transpose()?;
-        Ok(Self { topics: whole("topics", topics)?, exclude, prefix: prefix.to_owned() })
+        let exclude = exclude.map(|pattern| whole("exclude", &alternatives(pattern))).transpose()?;
+        Ok(Self { topics: whole("topics", &alternatives(topics))?, exclude, prefix: prefix.to_owned() })
     }
 
     /// The name that a topic gets, if it is asked for. Topics that clusters keep for themselves never are.
@@ -41,6 +43,16 @@ impl Selection {
         let target = format!("{}{name}", self.prefix);
         (asked && TopicName::is_valid(&target)).then(|| TopicName::new(target))
     }
+}
+
+/// Reads MirrorMaker's `a, b` as `a|b`. No topic has a comma in its name; one in `{1,3}` or `[,]` is left alone.
+fn alternatives(pattern: &str) -> String {
+    let mut depth = 0;
+    let separates = |sign: char| {
+        depth += i32::from("{[".contains(sign)) - i32::from("}]".contains(sign));
+        sign == ',' && depth == 0
+    };
+    pattern.split(separates).map(str::trim).collect::<Vec<_>>().join("|")
 }
 
 /// A pattern that matches names as a whole; the error is a sentence.
@@ -103,6 +115,9 @@ pub fn step(end: Offset, next: Offset) -> Step {
 pub struct Origin {
     /// The clusters that it has passed, the first one first.
     pub clusters: Vec<String>,
+    /// Which topic of the last cluster it is a copy of.
+    #[serde(default)]
+    pub ids: TopicIds,
 }
 
 impl Origin {
@@ -115,7 +130,7 @@ impl Origin {
     pub fn through(&self, cluster: &str) -> Self {
         let mut clusters = self.clusters.clone();
         clusters.push(cluster.to_owned());
-        Self { clusters }
+        Self { clusters, ids: TopicIds::default() }
     }
 
     /// Whether mirroring it to `cluster` would bring it back to where it was.
@@ -139,6 +154,7 @@ mod tests {
         assert_eq!(target("pay-test"), None);
         let all = Selection::new(".*", None, "").expect("a pattern");
         assert_eq!(all.target(&TopicName::from("__consumer_offsets")), None);
+        assert_eq!(alternatives("a, b{1,2},c"), "a|b{1,2}|c");
         assert!(Selection::new("(", None, "").is_err());
     }
 

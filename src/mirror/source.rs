@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_client::admin::{ConfigOwner, NewTopic};
+use loggos_client::cluster::TopicMetadata;
 use loggos_client::{
     Admin, ClientError, Cluster, ConsumerConfig, ConsumerError, Isolation, Membership, OffsetSpec,
     ProducerConfig, SimpleConsumer,
@@ -18,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::groups::{Committed, Groups, Offsets};
 use super::lines::{Fresh, Line, Lines};
 use super::plan::{GIVEN, ORIGINS_GROUP, Origin, Selection, Share};
+use super::recreated::{OnRecreated, TopicIds, choices, is_gone};
 use super::status::Status;
 
 /// How often topics, groups and origins are looked at.
@@ -26,15 +28,25 @@ const REFRESH: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long the group is told that this member leaves.
 const FAREWELL: Duration = Duration::from_secs(5);
+/// With `--once`, attempts that copy nothing for so long end the run.
+const ONCE_PATIENCE: Duration = Duration::from_secs(15);
 /// Topic configs that a mirrored topic takes over.
-const CONFIGS: [&str; 4] = ["cleanup.policy", "max.message.bytes", "retention.bytes", "retention.ms"];
+const CONFIGS: [&str; 5] = [
+    "cleanup.policy",
+    "max.message.bytes",
+    "message.timestamp.after.max.ms",
+    "retention.bytes",
+    "retention.ms",
+];
 
 /// Why a session ended.
 #[derive(Debug)]
 pub enum Ended {
     /// It may go better the next time.
     Later(ClientError),
-    /// It won't.
+    /// A topic was deleted; the next session looks at what is there now.
+    Changed(String),
+    /// It won't go better.
     Never(String),
 }
 
@@ -73,6 +85,8 @@ pub struct Source {
     pub crew: Option<String>,
     /// Whether to end when everything that was there has been mirrored.
     pub once: bool,
+    /// What to do with a topic that was deleted and created again.
+    pub on_recreated: OnRecreated,
     /// The source.
     pub from: SimpleConsumer,
     /// How the target is written to.
@@ -89,6 +103,10 @@ struct Session<'a> {
     looped: Vec<TopicName>,
     /// With `once`: up to where others have to copy what isn't ours.
     goals: BTreeMap<TopicPartition, Offset>,
+    /// Partitions of topics that were created again, with their end and the explanation. Outlives the session.
+    paused: &'a mut BTreeMap<TopicPartition, (Offset, String)>,
+    /// Whether the session has worked for a whole `REFRESH`.
+    healthy: bool,
 }
 
 impl Source {
@@ -105,22 +123,37 @@ impl Source {
     }
 
     async fn sessions(&self, crew: Option<&Membership>, stop: &watch::Receiver<bool>) -> Result<(), String> {
-        let mut attempts = 0;
+        let mut paused = BTreeMap::new();
+        // Since when attempts have failed, and the error that was logged last.
+        let mut failing: Option<(Instant, String)> = None;
         while !*stop.borrow() {
             let lines = Lines::new(self.from.clone(), self.to.clone());
             let (looped, goals) = (Vec::new(), BTreeMap::new());
-            let mut session = Session { source: self, crew, lines, looped, goals };
+            let mut session =
+                Session { source: self, crew, lines, looped, goals, paused: &mut paused, healthy: false };
             let outcome = session.run(stop.clone()).await;
             let settled = session.lines.settle().await;
+            if session.healthy || session.lines.has_copied {
+                failing = None;
+            }
             match outcome.and(settled) {
-                Ok(()) => return Ok(()),
+                Ok(()) => {
+                    let left_out = paused.values().next().filter(|_| self.once);
+                    return left_out.map_or(Ok(()), |(_, why)| Err(format!("{}: {why}", self.name)));
+                }
+                Err(Ended::Changed(what)) => tracing::warn!(source = self.name, "{what}"),
                 Err(Ended::Never(sentence)) => return Err(format!("{}: {sentence}", self.name)),
                 Err(Ended::Later(error)) => {
-                    attempts += 1;
-                    tracing::warn!(source = self.name, %error, attempts, "mirroring begins again");
-                    sleep(PAUSE).await;
+                    let (since, logged) = failing.get_or_insert_with(|| (Instant::now(), String::new()));
+                    if self.once && since.elapsed() >= ONCE_PATIENCE {
+                        return Err(format!("{}: {error}", self.name));
+                    }
+                    if std::mem::replace(logged, error.to_string()) != *logged {
+                        tracing::warn!(source = self.name, %error, "mirroring failed and is retried every second");
+                    }
                 }
             }
+            sleep(PAUSE).await;
         }
         Ok(())
     }
@@ -130,13 +163,30 @@ impl Session<'_> {
     async fn run(&mut self, mut stop: watch::Receiver<bool>) -> Result<(), Ended> {
         let mut assigned = self.crew.map(Membership::watch);
         self.discover().await?;
+        if !self
+            .source
+            .from
+            .cluster()
+            .known()
+            .topics
+            .keys()
+            .any(|topic| self.source.selection.target(topic).is_some())
+        {
+            tracing::warn!(
+                source = self.source.name,
+                "no topic matches the pattern yet; it must match whole names"
+            );
+        }
         let mut refreshed = Instant::now();
         loop {
             tokio::select! {
                 copied = self.lines.copy() => copied?,
                 _ = stop.wait_for(|stop| *stop) => return Ok(()),
             }
-            self.lines.show(&self.source.status, &self.source.name);
+            let copied = self.lines.progress().map(|(place, mirrored, end)| (place, mirrored, end, None));
+            let paused =
+                self.paused.iter().map(|(place, (end, why))| (place, Offset::ZERO, *end, Some(why.as_str())));
+            self.source.status.show(&self.source.name, copied.chain(paused));
             let moved = assigned.as_mut().is_some_and(|assigned| assigned.has_changed().unwrap_or(true));
             if let Some(assigned) = assigned.as_mut().filter(|_| moved) {
                 let kept = assigned.borrow_and_update().clone();
@@ -152,6 +202,7 @@ impl Session<'_> {
                 }
                 self.discover().await?;
                 refreshed = Instant::now();
+                self.healthy |= due;
             }
         }
     }
@@ -176,6 +227,8 @@ impl Session<'_> {
         let there = to.list_topics().await?;
         let ours = to.describe_cluster().await?.cluster_id;
         let origins = self.origins(source.from.cluster()).await?;
+        let copies = self.origins(self.lines.producer.cluster()).await?;
+        self.paused.retain(|place, _| topics.contains_key(&place.topic));
         let (mut fresh, mut targets) = (Vec::new(), BTreeSet::new());
         let assigned = self.crew.map(Membership::assigned);
         for (topic, metadata) in &topics {
@@ -189,6 +242,13 @@ impl Session<'_> {
                 }
                 continue;
             }
+            if let Some((origin, copy)) = copies.get(&target).zip(there.get(&target))
+                && origin.ids.is_recreated(metadata, copy)
+            {
+                self.handle_recreated(topic, metadata, &target, origin).await?;
+                continue;
+            }
+            self.paused.retain(|place, _| place.topic != *topic);
             let wanted = metadata.partitions.len();
             match there.get(&target) {
                 None => create(&from, &to, topic, &target, wanted).await?,
@@ -214,15 +274,71 @@ impl Session<'_> {
                     Some(given) => given,
                     None => *given.insert(gives_offsets(&to, &target.topic).await?),
                 };
-                fresh.push(Fresh { place, target, given });
+                let ids = TopicIds::of(metadata, &self.lines.producer.cluster().topic(&target.topic).await?);
+                fresh.push(Fresh { place, target, ids, given });
             }
         }
         if !fresh.is_empty() {
             self.lines.begin(fresh).await?;
+            // The ids are stored before the first record, so that a mirror that is killed now has left them.
+            self.store_origins().await?;
         }
         if let Some(crew) = self.crew {
             crew.subscribe(targets).await?;
             crew.hold(self.lines.targets()).await?;
+        }
+        Ok(())
+    }
+
+    /// Does what the user has chosen for a topic whose copy in the target is of another topic by that name.
+    async fn handle_recreated(
+        &mut self,
+        topic: &TopicName,
+        metadata: &TopicMetadata,
+        target: &TopicName,
+        origin: &Origin,
+    ) -> Result<(), Ended> {
+        let source = self.source;
+        let same_cluster = origin.clusters.last() == source.from.cluster().known().cluster_id.as_ref();
+        let (what, automatic) = if same_cluster {
+            ("was deleted and created again in the source", " (--on-recreated replace deletes it for you)")
+        } else {
+            ("was mirrored from a different cluster before", "")
+        };
+        let why = format!("topic {topic} {what}, and is not mirrored: {}{automatic}", choices(target));
+        match source.on_recreated {
+            OnRecreated::Stop => return Err(Ended::Never(why)),
+            // A mistyped --from must not delete the copies of another source.
+            OnRecreated::Replace if same_cluster => {
+                Admin::new(self.lines.producer.cluster().clone()).delete_topic(target).await?;
+                return Err(Ended::Changed(format!(
+                    "topic {topic} {what}; its old copy is deleted and made anew"
+                )));
+            }
+            OnRecreated::Pause | OnRecreated::Replace => {}
+        }
+        if !self.paused.keys().any(|place| place.topic == *topic) {
+            tracing::error!(source = source.name, "{why}");
+        }
+        for partition in metadata.partitions.keys() {
+            let place = TopicPartition { topic: topic.clone(), partition: *partition };
+            let end = source.from.offset(&place, OffsetSpec::Latest).await?;
+            self.paused.insert(place, (end, why.clone()));
+        }
+        Ok(())
+    }
+
+    /// Ends the session if a topic that it copies was deleted on either side.
+    async fn check_topics(&self) -> Result<(), Ended> {
+        self.lines.check_sources(self.lines.iter().map(|(place, _)| place).collect()).await?;
+        let there = self.lines.producer.cluster().refresh_all().await?;
+        for (_, Line { target, ids, .. }) in self.lines.iter() {
+            if is_gone(ids.target.as_deref(), there.topics.get(&target.topic)) {
+                return Err(Ended::Changed(format!(
+                    "topic {} was deleted in the target and is made anew",
+                    target.topic
+                )));
+            }
         }
         Ok(())
     }
@@ -236,21 +352,29 @@ impl Session<'_> {
         Ok(kept.into_iter().filter_map(origin).collect())
     }
 
-    /// Carries the offsets of groups, and says in the target where its topics have come from.
-    async fn carry(&mut self) -> Result<(), Ended> {
+    /// Says in the target where its topics have come from.
+    async fn store_origins(&self) -> Result<(), Ended> {
         let source = self.source;
         let theirs = Admin::new(source.from.cluster().clone()).describe_cluster().await?.cluster_id;
         let to = Groups::of(self.lines.producer.cluster().clone());
         let earlier = self.origins(source.from.cluster()).await?;
         let origin = |(place, line): (&TopicPartition, &Line)| {
             let origin = earlier.get(&place.topic).cloned().unwrap_or_default().through(&theirs);
-            let metadata = serde_json::to_string(&origin).ok()?;
+            let metadata = serde_json::to_string(&Origin { ids: line.ids.clone(), ..origin }).ok()?;
             Some((line.target.clone(), Committed { offset: line.acknowledged, metadata }))
         };
         let origins: Offsets = self.lines.iter().filter_map(origin).collect();
         if !origins.is_empty() {
             to.commit(ORIGINS_GROUP, &origins).await?;
         }
+        Ok(())
+    }
+
+    /// Carries the offsets of groups, and renews the origins.
+    async fn carry(&self) -> Result<(), Ended> {
+        self.check_topics().await?;
+        self.store_origins().await?;
+        let (source, to) = (self.source, Groups::of(self.lines.producer.cluster().clone()));
         let Some(pattern) = &source.groups else { return Ok(()) };
         let from = Groups::of(source.from.cluster().clone());
         for group in from.list().await?.iter().filter(|group| pattern.is_match(group)) {

@@ -13,6 +13,9 @@ struct Progress {
     mirrored_to: i64,
     source_end: i64,
     lag: i64,
+    /// Why it is not mirrored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    paused: Option<String>,
 }
 
 /// Everything's progress.
@@ -27,20 +30,27 @@ impl Status {
         counter!("loggos_mirror_records_total").increment(records);
     }
 
-    /// Where a source's partitions are: mirrored up to here, and the source's end. Those that aren't named any more are
-    /// another mirror's.
+    /// Where a source's partitions are: mirrored up to here, the source's end, and why one is paused. Those that aren't
+    /// named any more are another mirror's.
     pub fn show<'a>(
         &self,
         source: &str,
-        partitions: impl Iterator<Item = (&'a TopicPartition, Offset, Offset)>,
+        partitions: impl Iterator<Item = (&'a TopicPartition, Offset, Offset, Option<&'a str>)>,
     ) {
         let mut shown = BTreeMap::new();
-        for (place, mirrored, end) in partitions {
+        for (place, mirrored, end, paused) in partitions {
             let lag = (end.raw() - mirrored.raw()).max(0);
-            let progress = Progress { mirrored_to: mirrored.raw(), source_end: end.raw(), lag };
+            let progress = Progress {
+                mirrored_to: mirrored.raw(),
+                source_end: end.raw(),
+                lag,
+                paused: paused.map(str::to_owned),
+            };
             lag_of(source, &place.to_string(), lag);
             shown.insert(place.to_string(), progress);
         }
+        let paused = shown.values().filter(|progress| progress.paused.is_some()).count();
+        gauge!("loggos_mirror_paused_partitions", "source" => source.to_owned()).set(paused as f64);
         let mut sources = self.sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let before = sources.insert(source.to_owned(), shown).unwrap_or_default();
         let shown = &sources[source];

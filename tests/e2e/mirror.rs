@@ -114,7 +114,7 @@ fn commit(bootstrap: &str, group: &str, topic: &str, partition: i32, offset: i64
         .expect("a consumer");
     let mut offsets = TopicPartitionList::new();
     offsets.add_partition_offset(topic, partition, Offset::Offset(offset)).expect("an offset");
-    consumer.commit(&offsets, CommitMode::Sync).expect("committed");
+    crate::process::eventually("it is committed", || consumer.commit(&offsets, CommitMode::Sync).is_ok());
 }
 
 fn committed(bootstrap: &str, group: &str, topic: &str, partition: i32) -> Option<i64> {

@@ -1,0 +1,62 @@
+//! Source topics that were deleted and created again (P): how they are recognised, and what the user can do.
+//! Called by `source` and `lines`.
+
+use clap::ValueEnum;
+use loggos_client::cluster::TopicMetadata;
+use loggos_protocol::ids::{TopicId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use serde::{Deserialize, Serialize};
+
+/// What to do with a source topic that was deleted and created again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum OnRecreated {
+    /// Keep the old copy, leave the topic out until that copy is deleted, and go on with the others
+    Pause,
+    /// Stop mirroring this source
+    Stop,
+    /// Delete the old copy, and mirror the new topic from its beginning
+    Replace,
+}
+
+/// The ids of a source topic and of its copy. An id is absent where brokers don't tell it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicIds {
+    /// In the source.
+    pub source: Option<String>,
+    /// In the target.
+    pub target: Option<String>,
+}
+
+impl TopicIds {
+    /// The ids as they are now.
+    pub fn of(source: &TopicMetadata, target: &TopicMetadata) -> Self {
+        Self { source: id_of(source), target: id_of(target) }
+    }
+
+    /// Whether `target` is still this copy, but `source` is no longer its original.
+    pub fn is_recreated(&self, source: &TopicMetadata, target: &TopicMetadata) -> bool {
+        differs(self.source.as_deref(), source) && !differs(self.target.as_deref(), target)
+    }
+}
+
+/// Whether the topic with `id` is gone, given what brokers say about its name.
+pub fn is_gone(id: Option<&str>, now: Option<&TopicMetadata>) -> bool {
+    now.is_none_or(|now| now.error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION || differs(id, now))
+}
+
+fn differs(id: Option<&str>, now: &TopicMetadata) -> bool {
+    id.zip(id_of(now)).is_some_and(|(before, now)| before != now)
+}
+
+fn id_of(topic: &TopicMetadata) -> Option<String> {
+    (topic.id != TopicId::NONE).then(|| topic.id.to_string())
+}
+
+/// What the user can do about a topic in the target that isn't a copy of the source's.
+pub fn choices(target: &TopicName) -> String {
+    format!(
+        "delete {target} in the target to mirror from the beginning, keep both with another --prefix, or leave the \
+         topic out with --exclude"
+    )
+}
