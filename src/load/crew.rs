@@ -43,7 +43,7 @@ pub async fn load(
 ) -> Result<Vec<Loaded>, Failure> {
     let member = Membership::new(Cluster::new(job.consumer.config().cluster.clone()), group);
     member.subscribe(goals.keys().map(|place| place.topic.clone()).collect()).await?;
-    let side_by_side = if job.follow { goals.len().max(1) } else { parallel };
+    let side_by_side = if job.follow { Semaphore::MAX_PERMITS } else { parallel };
     let mut crew = Crew {
         job,
         goals,
@@ -54,11 +54,16 @@ pub async fn load(
         done: Vec::new(),
     };
     let mut assigned = member.watch();
-    loop {
+    let mut outcome = Ok(());
+    while outcome.is_ok() {
         let mine = assigned.borrow_and_update().clone();
         crew.stops.iter().filter(|(place, _)| !mine.contains(*place)).for_each(|(_, stop)| {
             stop.send_replace(true);
         });
+        if job.follow && mine.iter().any(|place| !crew.goals.contains_key(place)) {
+            // The topic has grown. A follower needs no goal.
+            crew.goals.extend(job.partitions().await.into_iter().map(|place| (place, Offset::ZERO)));
+        }
         crew.begin(&mine);
         // What is being stopped is held until its last file stands.
         member.hold(mine.iter().chain(crew.stops.keys()).cloned().collect()).await?;
@@ -67,7 +72,7 @@ pub async fn load(
         }
         tokio::select! {
             _ = assigned.changed() => {}
-            Some(ended) = crew.running.join_next() => crew.end(ended.map_err(std::io::Error::other)?)?,
+            Some(ended) = crew.running.join_next() => outcome = crew.end(ended.map_err(std::io::Error::other)?),
             () = sleep(LOOK) => {}
             _ = stopped.wait_for(|stop| *stop) => break,
         }
@@ -76,11 +81,11 @@ pub async fn load(
         stop.send_replace(true);
     }
     while let Some(ended) = crew.running.join_next().await {
-        crew.end(ended.map_err(std::io::Error::other)?)?;
+        outcome = outcome.and(crew.end(ended.map_err(std::io::Error::other)?));
     }
     // Who can't be told finds out by the session's timeout.
     let _ = timeout(FAREWELL, member.leave()).await;
-    Ok(crew.done)
+    outcome.map(|()| crew.done)
 }
 
 impl Crew<'_> {

@@ -1,21 +1,23 @@
 //! One partition into its files, from where its manifest says. Called by `mod`.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 use loggos_client::{ClientError, ConsumerError, OffsetSpec, SimpleConsumer};
 use loggos_protocol::batch::Record;
-use loggos_protocol::ids::{Offset, TopicPartition};
+use loggos_protocol::ids::{Offset, TopicId, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::cut::{Extent, Limits};
-use super::format::{Encoder, Format, weight};
-use super::manifest::{Manifest, Span, Subject};
-use super::store::{Hidden, Root, Store, StoreError, blocking};
+use super::format::{Format, weight};
+use super::manifest::{Manifest, Span, Subject, another_topic};
+use super::staging::Staging;
+use super::store::{Root, Store, StoreError, blocking, folder_of};
 
 /// Bytes of one fetch.
-const FETCH_BYTES: usize = 4 * 1024 * 1024;
+pub const FETCH_BYTES: usize = 4 * 1024 * 1024;
 /// Between looks for records that weren't there: the first, and the longest.
 const IDLE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
@@ -34,6 +36,9 @@ pub enum Failure {
     /// A file that can't be written.
     #[error("writing a file: {0}")]
     File(#[from] io::Error),
+    /// Something about the files of all partitions, as a sentence.
+    #[error("{0}")]
+    Dataset(String),
     /// The partition's place holds something else.
     #[error("{place} {why}")]
     Refused {
@@ -64,7 +69,9 @@ pub struct Job {
     pub root: Root,
     /// What files look like.
     pub format: Format,
-    /// When they are full.
+    /// What manifests say, apart from the partition's number.
+    pub subject: Subject,
+    /// When files are full.
     pub limits: Limits,
     /// Where a partition begins that nothing was loaded of.
     pub since: OffsetSpec,
@@ -92,10 +99,12 @@ struct Lost;
 /// The inner result says whether the partition is still ours.
 type Held<T = ()> = Result<Result<T, Lost>, Failure>;
 
-/// A file on its way.
+/// The names of the visible files of each span.
+type Files = BTreeMap<Span, Vec<String>>;
+
+/// A span on its way.
 struct Open {
-    path: Option<std::path::PathBuf>,
-    encoder: Encoder,
+    staging: Staging,
     extent: Extent,
 }
 
@@ -109,21 +118,41 @@ macro_rules! held {
 }
 
 impl Job {
-    fn subject(&self, place: &TopicPartition) -> Subject {
-        let known = self.consumer.cluster().known();
-        let id = known.topics.get(&place.topic).map(|topic| topic.id);
-        let id = id.filter(|id| *id != loggos_protocol::ids::TopicId::NONE);
-        Subject {
-            topic: place.topic.to_string(),
-            topic_id: id.map(|id| id.to_string()).unwrap_or_default(),
-            partition: place.partition.raw(),
-            format: self.format.extension().to_owned(),
+    /// Fails if the name now belongs to another topic. Fetches go by name, so this follows each that found something.
+    async fn check_topic(&self, place: &TopicPartition) -> Result<(), Failure> {
+        let cluster = self.consumer.cluster();
+        let deadline = Instant::now() + cluster.config().request_timeout;
+        let metadata = loop {
+            match cluster.refresh_now(std::slice::from_ref(&place.topic)).await {
+                Err(error) if error.retriable() && Instant::now() < deadline => sleep(IDLE.0).await,
+                outcome => break outcome?,
+            }
+        };
+        let id = metadata.topics.get(&place.topic).map(|topic| topic.id).filter(|id| *id != TopicId::NONE);
+        if !self.subject.topic_id.is_empty() && id.is_some_and(|id| id.to_string() != self.subject.topic_id) {
+            return Err(refused(place, another_topic(&self.subject.topic)));
         }
+        Ok(())
+    }
+
+    /// Where a partition without a manifest begins. All records of one that was added after the first load are new.
+    fn start_of(&self, place: &TopicPartition) -> OffsetSpec {
+        let is_added = self.subject.initial_partitions.is_some_and(|count| place.partition.raw() >= count);
+        if is_added { OffsetSpec::Earliest } else { self.since }
+    }
+
+    /// The topic's partitions as they are now; none while the brokers don't answer.
+    pub async fn partitions(&self) -> Vec<TopicPartition> {
+        let topic = self.subject.topic.as_str().into();
+        let metadata =
+            self.consumer.cluster().refresh(std::slice::from_ref(&topic)).await.unwrap_or_default();
+        let numbers = metadata.topics.get(&topic).into_iter().flat_map(|known| known.partitions.keys());
+        numbers.map(|number| TopicPartition { topic: topic.clone(), partition: *number }).collect()
     }
 
     /// Whether everything before `goal` is committed, whoever did it.
     pub async fn is_loaded(&self, place: &TopicPartition, goal: Offset) -> Result<bool, Failure> {
-        let found = self.root.peek(place).await?;
+        let found = self.root.peek(&folder_of(place)).await?;
         let manifest = found.map(|bytes| parse(place, &bytes)).transpose()?;
         Ok(manifest.is_some_and(|manifest| manifest.next() >= goal))
     }
@@ -136,7 +165,7 @@ impl Job {
         mut stop: watch::Receiver<bool>,
     ) -> Result<Loaded, Failure> {
         let taken = Loaded { taken: true, ..Loaded::default() };
-        let Some(mut store) = self.root.claim(place)? else { return Ok(taken) };
+        let Some(mut store) = self.root.claim(&folder_of(place))? else { return Ok(taken) };
         let Some((manifest, files)) = self.claim(place, &mut store).await? else { return Ok(taken) };
         let clock = Instant::now();
         let mut drain = Drain { job: self, place, store, manifest, loaded: Loaded::default(), clock };
@@ -154,31 +183,40 @@ impl Job {
         &self,
         place: &TopicPartition,
         store: &mut Store,
-    ) -> Result<Option<(Manifest, Vec<Span>)>, Failure> {
-        let subject = self.subject(place);
+    ) -> Result<Option<(Manifest, Files)>, Failure> {
+        let subject = Subject { partition: place.partition.raw(), ..self.subject.clone() };
         let known = store.manifest().await?.map(|bytes| parse(place, &bytes)).transpose()?;
         let names = store.names().await?;
-        let files = names.iter().filter_map(|name| Span::parse(name, self.format.extension())).collect();
+        let mut files = Files::new();
+        for name in &names {
+            if let Some(span) = Span::parse(name, self.format.extension()) {
+                files.entry(span).or_default().push(name.clone());
+            }
+        }
         let manifest = match known {
             Some(known) => {
                 known.is_of(&subject).map_err(|why| refused(place, why))?;
-                known.claimed(&self.run)
+                known.claimed(&self.run).with_initial_partitions(subject.initial_partitions)
             }
             None if !names.is_empty() => {
                 let why = "has files and no manifest: load into another directory".to_owned();
                 return Err(refused(place, why));
             }
-            None => Manifest::begun(subject, &self.run, self.consumer.offset(place, self.since).await?),
+            None => {
+                Manifest::begun(subject, &self.run, self.consumer.offset(place, self.start_of(place)).await?)
+            }
         };
         Ok(store.swap(&manifest.to_bytes()).await?.then_some((manifest, files)))
     }
 }
 
-fn parse(place: &TopicPartition, bytes: &[u8]) -> Result<Manifest, Failure> {
+/// Reads a partition's manifest.
+pub fn parse(place: &TopicPartition, bytes: &[u8]) -> Result<Manifest, Failure> {
     Manifest::parse(bytes).map_err(|why| refused(place, format!("has a manifest that can't be read: {why}")))
 }
 
-fn refused(place: &TopicPartition, why: String) -> Failure {
+/// A failure of one partition; `why` ends a sentence.
+pub fn refused(place: &TopicPartition, why: String) -> Failure {
     Failure::Refused { place: place.clone(), why }
 }
 
@@ -192,34 +230,31 @@ impl Drain<'_> {
         Ok(Ok(()))
     }
 
-    fn name(&self, span: Span) -> String {
-        span.name(self.job.format.extension())
-    }
-
     /// Makes up for what an earlier run or a rewind left half done.
-    async fn mend(&mut self, files: &[Span]) -> Held {
+    async fn mend(&mut self, files: &Files) -> Held {
+        let spans: Vec<Span> = files.keys().copied().collect();
         if let Some(rewind) = self.job.rewind {
             let offset = self.job.consumer.offset(self.place, rewind).await?;
-            if let Some(offset) = self.manifest.rewound(files, offset) {
+            if let Some(offset) = self.manifest.rewound(&spans, offset) {
                 held!(self.swap(self.manifest.moved(&self.job.run, offset)).await);
             }
         }
-        let mending = self.manifest.mending(files);
-        for gone in mending.remove {
-            self.store.remove(&self.name(gone)).await?;
+        let mending = self.manifest.mending(&spans);
+        for gone in mending.remove.iter().flat_map(|span| &files[span]) {
+            self.store.remove(gone).await?;
         }
         if mending.commit {
             let records = self.manifest.pending_records();
             held!(self.swap(self.manifest.committed(&self.job.run, records)).await);
         }
         match mending.repeat {
-            Some(span) => self.repeat(span).await,
+            Some(span) => self.repeat(span, files.get(&span).map_or(&[], Vec::as_slice)).await,
             None => Ok(Ok(())),
         }
     }
 
-    /// Makes the declared file again, with the same offsets.
-    async fn repeat(&mut self, span: Span) -> Held {
+    /// Makes the declared files again, with the same offsets, except those that are `visible`.
+    async fn repeat(&mut self, span: Span, visible: &[String]) -> Held {
         let mut open = None;
         let mut position = span.first;
         while position < span.next {
@@ -230,13 +265,20 @@ impl Drain<'_> {
         }
         match open {
             None => self.swap(self.manifest.moved(&self.job.run, span.next)).await,
-            Some(open) => self.show(open, span).await,
+            Some(open) => self.show(open, span, visible).await,
         }
     }
 
     /// Records from `position` on, and what to ask for next. What retention took before it was loaded is passed over.
     async fn fetch(&self, position: Offset) -> Result<(Vec<Record>, Offset), Failure> {
-        match self.job.consumer.fetch(self.place, position, FETCH_BYTES, Duration::ZERO).await {
+        let outcome = self.job.consumer.fetch(self.place, position, FETCH_BYTES, Duration::ZERO).await;
+        if outcome.as_ref().map_or_else(
+            |error| !error.retriable() || error.code().is_some(),
+            |fetched| fetched.next != position,
+        ) {
+            self.job.check_topic(self.place).await?;
+        }
+        match outcome {
             Ok(fetched) => Ok((fetched.records, fetched.next)),
             Err(ClientError::OffsetOutOfRange { log_start, offset, .. }) if offset < log_start => {
                 tracing::error!(place = %self.place, %offset, %log_start, "records were deleted before they were loaded");
@@ -256,7 +298,14 @@ impl Drain<'_> {
         let mut position = self.manifest.next();
         let mut idle = IDLE.0;
         while (self.job.follow || position < goal) && !*stop.borrow() {
-            let (records, next) = self.fetch(position).await?;
+            let (records, next) = match self.fetch(position).await {
+                Ok(fetched) => fetched,
+                Err(failure) => {
+                    // If the topic was deleted, this is the last copy of these records.
+                    held!(self.end(open).await);
+                    return Err(failure);
+                }
+            };
             if next == position {
                 tokio::select! {
                     () = sleep(idle) => idle = (idle * 2).min(IDLE.1),
@@ -271,7 +320,10 @@ impl Drain<'_> {
                     break;
                 }
                 blocking(|| self.put(&mut open, record))?;
-                if open.as_ref().is_some_and(|open| open.extent.is_full(&self.job.limits)) {
+                if open
+                    .as_ref()
+                    .is_some_and(|open| open.extent.is_full(&self.job.limits) || open.staging.is_full())
+                {
                     held!(self.end(open.take()).await);
                 }
             }
@@ -292,12 +344,11 @@ impl Drain<'_> {
         let (offset, bytes) = (record.offset, weight(&record));
         if let Some(open) = open {
             open.extent.add(offset, bytes);
-            return open.encoder.write(record);
+            return open.staging.write(&self.store, record);
         }
-        let Hidden { path, file } = self.store.begin().map_err(io::Error::other)?;
-        let mut encoder = Encoder::begin(self.job.format, file, self.place.partition.raw())?;
-        encoder.write(record)?;
-        *open = Some(Open { path, encoder, extent: Extent::begin(offset, bytes, self.clock.elapsed()) });
+        let mut staging = Staging::new(self.job.format, self.job.subject.layout, self.place.partition.raw());
+        staging.write(&self.store, record)?;
+        *open = Some(Open { staging, extent: Extent::begin(offset, bytes, self.clock.elapsed()) });
         Ok(())
     }
 
@@ -307,16 +358,23 @@ impl Drain<'_> {
         let Extent { first, next, records, .. } = open.extent;
         held!(self.swap(self.manifest.declared(&self.job.run, (first, next), records)).await);
         let span = self.manifest.pending().expect("it was declared just now");
-        self.show(open, span).await
+        self.show(open, span, &[]).await
     }
 
-    async fn show(&mut self, open: Open, span: Span) -> Held {
+    async fn show(&mut self, mut open: Open, span: Span, visible: &[String]) -> Held {
         let records = open.extent.records;
-        let file = blocking(|| open.encoder.finish())?;
-        self.store.publish(Hidden { path: open.path, file }, &self.name(span)).await?;
+        while let Some((folder, hidden)) = blocking(|| open.staging.finish_next(&self.store))? {
+            let name = folder + &span.name(self.job.format.extension());
+            if visible.contains(&name) {
+                // The visible one may hold records that retention has deleted since.
+                hidden.discard()?;
+            } else {
+                self.store.publish(hidden, &name).await?;
+                self.loaded.files += 1;
+            }
+        }
         held!(self.swap(self.manifest.committed(&self.job.run, records)).await);
         self.loaded.records += records;
-        self.loaded.files += 1;
         tracing::info!(place = %self.place, first = %span.first, next = %span.next, records, "a file");
         Ok(Ok(()))
     }

@@ -1,4 +1,4 @@
-//! Records as bytes of a file: JSON lines, values alone, or Parquet (`columns`). Called by `drain`.
+//! Records as bytes of a file: JSON lines, values alone, or Parquet (`columns`). Called by `staging`.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -11,6 +11,7 @@ use loggos_protocol::batch::Record;
 use serde_json::{Map, Value, json};
 
 use super::columns::Columns;
+use super::layout::TextColumns;
 
 /// What a file looks like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -44,9 +45,9 @@ pub enum Encoder {
 
 impl Encoder {
     /// Begins a file of a partition's records.
-    pub fn begin(format: Format, file: File, partition: i32) -> io::Result<Self> {
+    pub fn begin(format: Format, text: Option<TextColumns>, file: File, partition: i32) -> io::Result<Self> {
         match format {
-            Format::Parquet => Ok(Self::Parquet(Box::new(Columns::begin(file)?))),
+            Format::Parquet => Ok(Self::Parquet(Box::new(Columns::begin(file, text)?))),
             _ => Ok(Self::Lines(format, partition, BufWriter::with_capacity(256 * 1024, file))),
         }
     }

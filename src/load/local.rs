@@ -5,10 +5,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use loggos_protocol::ids::TopicPartition;
 use rustix::fs::{FlockOperation, flock};
 
-use super::store::{Hidden, MANIFEST, StoreError};
+use super::store::{Hidden, MANIFEST, StoreError, is_data, is_time_folder};
 
 /// What names of files begin with that are not whole.
 const HIDDEN: &str = "_tmp-";
@@ -23,11 +22,6 @@ pub struct Directory {
     _lock: File,
 }
 
-/// A partition's directory.
-pub fn path_of(root: &Path, place: &TopicPartition) -> PathBuf {
-    root.join(place.topic.as_str()).join(format!("partition={}", place.partition))
-}
-
 /// The manifest in a partition's directory, if there is one.
 pub fn read_manifest(directory: &Path) -> Result<Option<Vec<u8>>, StoreError> {
     let path = directory.join(MANIFEST);
@@ -40,8 +34,7 @@ pub fn read_manifest(directory: &Path) -> Result<Option<Vec<u8>>, StoreError> {
 
 impl Directory {
     /// Claims a partition's directory, and removes what a killed run left; `None` while another run has it.
-    pub fn claim(root: &Path, place: &TopicPartition) -> Result<Option<Self>, StoreError> {
-        let path = path_of(root, place);
+    pub fn claim(path: PathBuf) -> Result<Option<Self>, StoreError> {
         let failed = || StoreError::disk(path.display().to_string());
         fs::create_dir_all(&path).map_err(failed())?;
         let lock = File::create(path.join(LOCK)).map_err(failed())?;
@@ -51,7 +44,7 @@ impl Directory {
             Err(error) => return Err(StoreError::disk(format!("locking {}", path.display()))(error.into())),
         }
         let directory = Self { path, begun: AtomicU64::new(0), _lock: lock };
-        for name in directory.entries()?.iter().filter(|name| name.starts_with(HIDDEN)) {
+        for name in directory.entries("")?.iter().filter(|name| name.starts_with(HIDDEN)) {
             directory.remove(name)?;
         }
         Ok(Some(directory))
@@ -61,21 +54,30 @@ impl Directory {
         StoreError::disk(self.path.join(name).display().to_string())
     }
 
-    fn entries(&self) -> Result<Vec<String>, StoreError> {
+    fn entries(&self, folder: &str) -> Result<Vec<String>, StoreError> {
         let names = || -> io::Result<Vec<String>> {
             let mut names = Vec::new();
-            for entry in fs::read_dir(&self.path)? {
+            for entry in fs::read_dir(self.path.join(folder))? {
                 names.extend(entry?.file_name().into_string());
             }
             Ok(names)
         };
-        names().map_err(self.failed(""))
+        names().map_err(self.failed(folder))
     }
 
     /// The names of all visible files.
     pub fn names(&self) -> Result<Vec<String>, StoreError> {
-        let mut names = self.entries()?;
-        names.retain(|name| !name.starts_with('_'));
+        let (mut names, mut folders) = (Vec::new(), vec![String::new()]);
+        while let Some(folder) = folders.pop() {
+            for entry in self.entries(&folder)? {
+                let name = format!("{folder}{entry}");
+                if is_time_folder(&entry) && self.path.join(&name).is_dir() {
+                    folders.push(name + "/");
+                } else if is_data(&name) {
+                    names.push(name);
+                }
+            }
+        }
         Ok(names)
     }
 
@@ -104,17 +106,28 @@ impl Directory {
         let shown = || -> io::Result<()> {
             hidden.file.sync_all()?;
             let path = hidden.path.as_ref().ok_or(io::ErrorKind::InvalidInput)?;
+            if let Some((folder, _)) = name.rsplit_once('/') {
+                fs::create_dir_all(self.path.join(folder))?;
+            }
             fs::rename(path, self.path.join(name))?;
-            File::open(&self.path)?.sync_all()
+            self.sync_folders(name)
         };
         shown().map_err(self.failed(name))
+    }
+
+    /// Syncs each folder from the file's up to the partition's.
+    fn sync_folders(&self, name: &str) -> io::Result<()> {
+        Path::new(name)
+            .ancestors()
+            .skip(1)
+            .try_for_each(|folder| File::open(self.path.join(folder))?.sync_all())
     }
 
     /// Removes a file; one that is gone already is as well.
     pub fn remove(&self, name: &str) -> Result<(), StoreError> {
         match fs::remove_file(self.path.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            outcome => outcome.map_err(self.failed(name)),
+            outcome => outcome.and_then(|()| self.sync_folders(name)).map_err(self.failed(name)),
         }
     }
 }

@@ -3,13 +3,18 @@
 //! A file is *declared* in the manifest before it becomes visible, and *committed* after. So whatever kills a run,
 //! at most one file is in doubt, and everybody knows which offsets it holds: the next run sees whether it's there, or
 //! makes it again. Two runs that both believe that a partition is theirs can't make two files of the same records: the
-//! manifest is changed by compare-and-set, and the one that loses stops. Called by `drain`.
+//! manifest is changed by compare-and-set, and the one that loses stops. With folders by time, a declared span
+//! has one file of the same name in each folder that its records belong to. Called by `drain`.
 
 use loggos_protocol::ids::Offset;
 use serde::{Deserialize, Serialize};
 
-/// The layout of a manifest that is written now.
-const VERSION: u32 = 1;
+use super::layout::{Layout, Period};
+
+/// The version of a manifest with the default layout.
+const PLAIN_VERSION: u32 = 1;
+/// The version with any other layout, so that a program that knows no layouts refuses to add files.
+const VERSION: u32 = 2;
 
 /// The offsets that one file covers, and the turn in which it was declared: no name is given twice, so that a run that
 /// is late in removing a file can't remove another one.
@@ -47,9 +52,9 @@ impl Span {
         format!("{:020}-{:020}-{}.{extension}", self.first.raw(), self.next.raw(), self.turn)
     }
 
-    /// Reads a name; `None` for files that are not ours.
+    /// Reads a name, which may have folders in front; `None` for files that are not ours.
     pub fn parse(name: &str, extension: &str) -> Option<Self> {
-        let stem = name.strip_suffix(extension)?.strip_suffix('.')?;
+        let stem = name.rsplit('/').next()?.strip_suffix(extension)?.strip_suffix('.')?;
         let [first, next, turn] = stem.split('-').collect::<Vec<&str>>().try_into().ok()?;
         let offset = |text: &str| {
             let digits = text.len() == 20 && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -70,6 +75,11 @@ pub struct Subject {
     pub partition: i32,
     /// How files' names end.
     pub format: String,
+    /// Folders and column types.
+    #[serde(default)]
+    pub layout: Layout,
+    /// How many partitions the topic had at the first load. `--since` doesn't skip records of later ones.
+    pub initial_partitions: Option<i32>,
 }
 
 /// How far a partition is loaded.
@@ -110,7 +120,7 @@ impl Manifest {
     pub fn begun(subject: Subject, run: &str, start: Offset) -> Self {
         let (run, next) = (run.to_owned(), start.raw());
         Self {
-            version: VERSION,
+            version: if subject.layout == Layout::default() { PLAIN_VERSION } else { VERSION },
             subject,
             run,
             turn: 0,
@@ -125,7 +135,7 @@ impl Manifest {
     /// Reads one; the error says what is wrong with it.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let manifest: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-        if manifest.version != VERSION {
+        if !(PLAIN_VERSION..=VERSION).contains(&manifest.version) {
             return Err(format!("it has version {}, and this program knows {VERSION}", manifest.version));
         }
         let behind = manifest.pending.is_some_and(|pending| pending.first.raw() < manifest.next);
@@ -151,12 +161,27 @@ impl Manifest {
         let another =
             !ours.topic_id.is_empty() && !subject.topic_id.is_empty() && ours.topic_id != subject.topic_id;
         if another || ours.topic != subject.topic || ours.partition != subject.partition {
+            return Err(another_topic(&subject.topic));
+        }
+        if ours.layout != subject.layout {
+            let flag =
+                if ours.layout.text == subject.layout.text { "--partition-by" } else { "--column-type" };
             return Err(format!(
-                "was loaded from another topic (or one that has been deleted and made again): load {} elsewhere",
-                subject.topic
+                "was loaded with another {flag}: leave the flag out, or load into another directory"
             ));
         }
         Ok(())
+    }
+
+    /// Which records it speaks of.
+    pub const fn subject(&self) -> &Subject {
+        &self.subject
+    }
+
+    /// With the number of partitions filled in, if it had none.
+    pub fn with_initial_partitions(mut self, count: Option<i32>) -> Self {
+        self.subject.initial_partitions = self.subject.initial_partitions.or(count);
+        self
     }
 
     /// Where it goes on.
@@ -222,8 +247,11 @@ impl Manifest {
             .filter(|span| span.next > self.next() && Some(*span) != self.pending)
             .collect();
         remove.sort_unstable();
+        remove.dedup();
         remove.reverse();
-        let commit = self.pending.is_some_and(|pending| files.contains(&pending));
+        // With folders by time, one visible file doesn't prove that the span's others are visible.
+        let commit = self.subject.layout.partition_by == Period::None
+            && self.pending.is_some_and(|pending| files.contains(&pending));
         Mending { remove, commit, repeat: self.pending.filter(|_| !commit) }
     }
 
@@ -233,6 +261,14 @@ impl Manifest {
         let visible = files.iter().chain(&self.pending);
         visible.filter(|span| span.next > offset).map(|span| span.first).min()
     }
+}
+
+/// Why a folder takes no records of a topic that was created again, and the choices; the end of a sentence.
+pub fn another_topic(topic: &str) -> String {
+    format!(
+        "was loaded from another topic (or one that has been deleted and made again): load with another --to, or move \
+         the folder {topic} away to begin again"
+    )
 }
 
 #[cfg(test)]

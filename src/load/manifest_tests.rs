@@ -8,7 +8,14 @@ use proptest::prelude::*;
 use super::*;
 
 fn subject() -> Subject {
-    Subject { topic: "t".to_owned(), topic_id: "id".to_owned(), partition: 0, format: "jsonl".to_owned() }
+    Subject {
+        topic: "t".to_owned(),
+        topic_id: "id".to_owned(),
+        partition: 0,
+        format: "jsonl".to_owned(),
+        layout: Layout::default(),
+        initial_partitions: None,
+    }
 }
 
 fn span(first: i64, next: i64) -> Span {
@@ -36,7 +43,7 @@ fn a_manifest_is_read_back_and_a_broken_one_is_refused() {
     assert_eq!(Manifest::parse(&manifest.to_bytes()), Ok(manifest.clone()));
     let text = String::from_utf8(manifest.to_bytes()).expect("JSON");
     for broken in [
-        text.replace("\"version\":1", "\"version\":2"),
+        text.replace("\"version\":1", "\"version\":3"),
         text.replace("[5,9,", "[9,5,"),
         text.replace("[5,9,", "[1,9,"),
         text.replace("\"next\":3", "\"next\":-3"),

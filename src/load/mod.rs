@@ -4,6 +4,9 @@
 //! |---|---|
 //! | `manifest` (P) | what is loaded, what is in doubt after a kill, what a rewind takes back |
 //! | `cut` (P) | where a file ends |
+//! | `layout` (P), `dataset` | folders by time and column types; which of them a dataset has |
+//! | `staging` | the files of one range of offsets, before they are visible |
+//! | `environment` (P) | the variables that configure an object store |
 //! | `drain` | one partition, from its manifest's offset on |
 //! | `crew` | several runs as members of a group |
 //! | `store`, `local`, `object` | a partition's place: in a directory, in a bucket |
@@ -14,15 +17,20 @@
 mod columns;
 mod crew;
 mod cut;
+mod dataset;
 mod drain;
+#[cfg(any(test, feature = "cloud"))]
+mod environment;
 mod format;
+mod layout;
 mod local;
 mod manifest;
 #[cfg(feature = "cloud")]
 mod object;
+mod staging;
 mod store;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,10 +44,14 @@ use tokio::task::JoinSet;
 use self::cut::Limits;
 use self::drain::{Failure, Job, Loaded};
 use self::format::Format;
+use self::layout::{ColumnType, Period};
 use self::store::Root;
 use crate::mirror::Share;
 use crate::tools::instant;
 use crate::{ops, telemetry};
+
+/// How often a follower looks for new partitions.
+const DISCOVERY: Duration = Duration::from_secs(2);
 
 /// Options of `loggos load`.
 #[derive(Args, Clone, Debug)]
@@ -54,6 +66,14 @@ pub struct Options {
     /// What files look like
     #[arg(long, value_enum, default_value = "parquet")]
     format: Format,
+
+    /// Whether Parquet's keys, values and headers are text or bytes; fixed by the first run
+    #[arg(long, value_enum, value_name = "TYPE", default_value = "auto")]
+    column_type: ColumnType,
+
+    /// Folders by the records' date in UTC, as Hive, Spark and DuckDB read them; fixed by the first run
+    #[arg(long, value_enum, value_name = "PERIOD")]
+    partition_by: Option<Period>,
 
     /// A file is cut when its keys, values and headers have this size
     #[arg(long, value_name = "BYTES", default_value_t = 128 * 1024 * 1024, value_parser = clap::value_parser!(u64).range(1..))]
@@ -136,8 +156,10 @@ async fn load(options: &Options, root: Root) -> Result<Vec<Loaded>, Failure> {
         ..ConsumerConfig::default()
     };
     let age = options.follow.then(|| Duration::from_secs(options.max_seconds));
+    let consumer = SimpleConsumer::new(config);
     let job = Job {
-        consumer: SimpleConsumer::new(config),
+        subject: dataset::describe(options, &consumer, &root).await?,
+        consumer,
         root,
         format: options.format,
         limits: Limits { bytes: options.max_bytes, records: options.max_records, age },
@@ -161,34 +183,55 @@ async fn load(options: &Options, root: Root) -> Result<Vec<Loaded>, Failure> {
         .collect();
     match &options.group {
         Some(group) => crew::load(&job, group, goals, options.parallel as usize, stopped).await,
-        None => alone(&job, goals, options.parallel as usize, stopped).await,
+        None => alone(&job, goals, options, stopped).await,
     }
 }
 
-/// Loads partitions, so many side by side; a follower all of them.
+/// Loads partitions, so many side by side; a follower all of them, and those that are added later.
 async fn alone(
     job: &Arc<Job>,
     goals: BTreeMap<TopicPartition, Offset>,
-    parallel: usize,
-    stopped: watch::Receiver<bool>,
+    options: &Options,
+    mut stopped: watch::Receiver<bool>,
 ) -> Result<Vec<Loaded>, Failure> {
-    let side_by_side = if job.follow { goals.len().max(1) } else { parallel };
+    let side_by_side = if job.follow { Semaphore::MAX_PERMITS } else { options.parallel as usize };
+    let mut begun: BTreeSet<TopicPartition> = goals.keys().cloned().collect();
     let mut goals: Vec<_> = goals.into_iter().collect();
     // Runs that begin together begin with different ones.
     let turn = std::process::id() as usize % goals.len().max(1);
     goals.rotate_left(turn);
     let places = Arc::new(Semaphore::new(side_by_side));
     let mut running = JoinSet::new();
-    for (place, goal) in goals {
-        let (job, places, stopped) = (Arc::clone(job), Arc::clone(&places), stopped.clone());
-        running.spawn(async move {
-            let _turn = places.acquire().await.expect("nobody closes the semaphore");
-            job.drain(&place, goal, stopped).await
-        });
+    let (stop, mut done) = (watch::Sender::new(false), Vec::new());
+    loop {
+        for (place, goal) in goals.drain(..) {
+            let (job, places, stopped) = (Arc::clone(job), Arc::clone(&places), stop.subscribe());
+            running.spawn(async move {
+                let _turn = places.acquire().await.expect("nobody closes the semaphore");
+                if *stopped.borrow() { Ok(Loaded::default()) } else { job.drain(&place, goal, stopped).await }
+            });
+        }
+        let goes_on = !*stop.borrow();
+        // A follower whose share is still empty waits for the topic to grow.
+        let waits = job.follow && goes_on && begun.is_empty();
+        let discovery = async {
+            tokio::time::sleep(DISCOVERY).await;
+            job.partitions().await
+        };
+        tokio::select! {
+            ended = running.join_next(), if !waits => {
+                let Some(ended) = ended else { return done.into_iter().collect() };
+                let outcome = ended.map_err(std::io::Error::other)?;
+                // After a failure the other partitions commit what they have.
+                stop.send_modify(|stop| *stop |= outcome.is_err());
+                done.push(outcome);
+            }
+            mut found = discovery, if job.follow && goes_on => {
+                found.retain(|place| options.share.is_none_or(|share| share.has(&place.topic, place.partition)));
+                found.retain(|place| begun.insert(place.clone()));
+                goals.extend(found.into_iter().map(|place| (place, Offset::ZERO)));
+            }
+            _ = stopped.wait_for(|stop| *stop), if goes_on => stop.send_modify(|stop| *stop = true),
+        }
     }
-    let mut done = Vec::new();
-    while let Some(ended) = running.join_next().await {
-        done.push(ended.map_err(std::io::Error::other)??);
-    }
-    Ok(done)
 }

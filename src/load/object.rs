@@ -5,12 +5,13 @@ use std::fs::File;
 use std::io::Read;
 use std::sync::Arc;
 
-use loggos_protocol::ids::TopicPartition;
+use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, UpdateVersion};
 use object_store::{WriteMultipart, parse_url_opts};
 
-use super::store::{Hidden, MANIFEST, StoreError, blocking};
+use super::environment::{staging_directories, store_options};
+use super::store::{Hidden, MANIFEST, StoreError, blocking, is_data};
 
 /// What is larger goes in pieces of this size.
 const PIECE: usize = 8 * 1024 * 1024;
@@ -32,17 +33,29 @@ impl Bucket {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let failed = |error: &dyn std::fmt::Display| format!("--to {url}: {error}");
         let parsed = url::Url::parse(url).map_err(|error| failed(&error))?;
-        let environment = std::env::vars().map(|(name, value)| (name.to_ascii_lowercase(), value));
+        let environment = store_options(std::env::vars_os());
         let (store, prefix) = parse_url_opts(&parsed, environment).map_err(|error| failed(&error))?;
         Ok(Self { store: Arc::from(store), prefix })
     }
 
-    /// A partition's objects.
-    pub fn place(&self, place: &TopicPartition) -> Place {
-        let partition = format!("partition={}", place.partition);
-        let prefix = self.prefix.clone().join(place.topic.as_str()).join(partition);
-        Place { store: Arc::clone(&self.store), prefix, seen: None }
+    /// The objects in a folder.
+    pub fn place(&self, folder: &str) -> Place {
+        Place { store: Arc::clone(&self.store), prefix: below(&self.prefix, folder), seen: None }
     }
+}
+
+/// Joins part by part, because `Path::join` escapes a slash.
+fn below(prefix: &Path, name: &str) -> Path {
+    name.split('/').fold(prefix.clone(), Path::join)
+}
+
+/// A file without a name in `directory`.
+fn unnamed_file(directory: &std::path::Path) -> Result<Hidden, StoreError> {
+    let failed = || StoreError::disk(format!("a temporary file in {} (TMPDIR)", directory.display()));
+    let path = directory.join(format!("loggos-load-{:016x}", rand::random::<u64>()));
+    let file = File::options().read(true).write(true).create_new(true).open(&path).map_err(failed())?;
+    std::fs::remove_file(&path).map_err(failed())?;
+    Ok(Hidden { path: None, file })
 }
 
 /// One partition's objects.
@@ -56,7 +69,7 @@ pub struct Place {
 
 impl Place {
     fn failed(&self, name: &str) -> impl FnOnce(Error) -> StoreError {
-        let what = format!("object {}", self.prefix.clone().join(name));
+        let what = format!("object {}", below(&self.prefix, name));
         move |source| StoreError::Object { what, source }
     }
 
@@ -99,24 +112,23 @@ impl Place {
 
     /// The names of all visible files.
     pub async fn names(&self) -> Result<Vec<String>, StoreError> {
-        let found = self.store.list_with_delimiter(Some(&self.prefix)).await.map_err(self.failed(""))?;
-        let names = found.objects.iter().filter_map(|object| object.location.filename());
-        Ok(names.filter(|name| !name.starts_with('_')).map(str::to_owned).collect())
+        let found: Vec<_> =
+            self.store.list(Some(&self.prefix)).try_collect().await.map_err(self.failed(""))?;
+        let prefix = format!("{}/", self.prefix);
+        let names = found.iter().filter_map(|object| object.location.as_ref().strip_prefix(&prefix));
+        Ok(names.filter(|name| is_data(name)).map(str::to_owned).collect())
     }
 
     /// A file on this machine's disk without a name: it goes with the process.
     pub fn begin(&self) -> Result<Hidden, StoreError> {
-        let directory = std::env::temp_dir();
-        let failed = || StoreError::disk(format!("a temporary file in {}", directory.display()));
-        let path = directory.join(format!("loggos-load-{:016x}", rand::random::<u64>()));
-        let file = File::options().read(true).write(true).create_new(true).open(&path).map_err(failed())?;
-        std::fs::remove_file(&path).map_err(failed())?;
-        Ok(Hidden { path: None, file })
+        let directories = staging_directories(std::env::var_os("TMPDIR"));
+        let (first, others) = directories.split_first().expect("there is always one");
+        others.iter().fold(unnamed_file(first), |begun, other| begun.or_else(|_| unnamed_file(other)))
     }
 
     /// Puts a file, in pieces if it's large: it's visible when all of them are there.
     pub async fn publish(&self, mut hidden: Hidden, name: &str) -> Result<(), StoreError> {
-        let path = self.prefix.clone().join(name);
+        let path = below(&self.prefix, name);
         let unreadable = || StoreError::disk("reading a temporary file back");
         std::io::Seek::rewind(&mut hidden.file).map_err(unreadable())?;
         let length = hidden.file.metadata().map_err(unreadable())?.len();
@@ -143,7 +155,7 @@ impl Place {
 
     /// Removes a file; one that is gone already is as well.
     pub async fn remove(&self, name: &str) -> Result<(), StoreError> {
-        match self.store.delete(&self.prefix.clone().join(name)).await {
+        match self.store.delete(&below(&self.prefix, name)).await {
             Err(Error::NotFound { .. }) => Ok(()),
             outcome => outcome.map_err(self.failed(name)),
         }

@@ -16,6 +16,22 @@ use super::object;
 /// The manifest's name.
 pub const MANIFEST: &str = "_manifest.json";
 
+/// A partition's folder below the root.
+pub fn folder_of(place: &TopicPartition) -> String {
+    format!("{}/partition={}", place.topic, place.partition)
+}
+
+/// Whether a name in a partition's folder may be a file of a load: other folders and hidden files are somebody else's.
+pub fn is_data(name: &str) -> bool {
+    let mut parts = name.rsplit('/');
+    parts.next().is_some_and(|file| !file.starts_with(['_', '.'])) && parts.all(is_time_folder)
+}
+
+/// Whether a folder is one of `--partition-by`.
+pub fn is_time_folder(name: &str) -> bool {
+    name.starts_with("date=") || name.starts_with("hour=")
+}
+
 /// Why a store can't.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -65,6 +81,13 @@ pub struct Hidden {
     pub file: File,
 }
 
+impl Hidden {
+    /// Removes the file.
+    pub fn discard(self) -> io::Result<()> {
+        self.path.map_or(Ok(()), std::fs::remove_file)
+    }
+}
+
 impl Root {
     /// Reads a directory's path or a URL; the error is a sentence.
     pub fn parse(text: &str) -> Result<Self, String> {
@@ -82,21 +105,21 @@ impl Root {
         ))
     }
 
-    /// A partition's manifest, whoever it belongs to.
-    pub async fn peek(&self, place: &TopicPartition) -> Result<Option<Vec<u8>>, StoreError> {
+    /// A folder's manifest, whoever it belongs to.
+    pub async fn peek(&self, folder: &str) -> Result<Option<Vec<u8>>, StoreError> {
         match self {
-            Self::Local(path) => local::read_manifest(&local::path_of(path, place)),
+            Self::Local(path) => local::read_manifest(&path.join(folder)),
             #[cfg(feature = "cloud")]
-            Self::Object(bucket) => bucket.place(place).manifest().await,
+            Self::Object(bucket) => bucket.place(folder).manifest().await,
         }
     }
 
-    /// A partition's place; `None` while another run on this machine has it.
-    pub fn claim(&self, place: &TopicPartition) -> Result<Option<Store>, StoreError> {
+    /// A folder to write to; `None` while another run on this machine has it.
+    pub fn claim(&self, folder: &str) -> Result<Option<Store>, StoreError> {
         match self {
-            Self::Local(path) => Ok(local::Directory::claim(path, place)?.map(Store::Local)),
+            Self::Local(path) => Ok(local::Directory::claim(path.join(folder))?.map(Store::Local)),
             #[cfg(feature = "cloud")]
-            Self::Object(bucket) => Ok(Some(Store::Object(bucket.place(place)))),
+            Self::Object(bucket) => Ok(Some(Store::Object(bucket.place(folder)))),
         }
     }
 }
@@ -130,7 +153,7 @@ impl Store {
         }
     }
 
-    /// The names of all visible files.
+    /// The names of all visible files, with their folders by time.
     pub async fn names(&self) -> Result<Vec<String>, StoreError> {
         match self {
             Self::Local(directory) => directory.names(),

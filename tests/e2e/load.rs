@@ -84,13 +84,13 @@ fn create(bootstrap: &str, topic: &str) {
 }
 
 /// Visible files, those that a pattern like `*.jsonl` finds.
-fn visible(root: &Path, extension: &str) -> Vec<PathBuf> {
+pub fn visible(root: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for partition in fs::read_dir(root).into_iter().flatten().flatten() {
-        for file in fs::read_dir(partition.path()).expect("there").flatten() {
-            if file.path().extension().is_some_and(|ending| ending == extension) {
-                found.push(file.path());
-            }
+    for path in fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path()) {
+        if path.is_dir() {
+            found.extend(visible(&path, extension));
+        } else if path.extension().is_some_and(|ending| ending == extension) {
+            found.push(path);
         }
     }
     found.sort();
@@ -164,13 +164,13 @@ fn load(arguments: &[&str]) -> String {
     said
 }
 
-fn python() -> PathBuf {
+pub fn python() -> PathBuf {
     let target = std::env::var_os("CARGO_TARGET_DIR")
         .map_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("target"), PathBuf::from);
     target.join("peers/python/bin/python")
 }
 
-fn has_module(module: &str) -> bool {
+pub fn has_module(module: &str) -> bool {
     let found = Command::new(python())
         .args(["-c", &format!("import {module}")])
         .output()
@@ -454,6 +454,8 @@ fn an_object_store_holds_each_record_once_too() {
         "jsonl",
         "--max-records",
         "800",
+        "--partition-by",
+        "hour",
         "--bootstrap",
         &bootstrap,
     ];

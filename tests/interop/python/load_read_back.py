@@ -32,7 +32,9 @@ with open(expected_file) as file:
 
 def row_of(partition, row, millis):
     headers = [(header["key"], header["value"]) for header in row["headers"]]
-    return (partition, row["offset"], millis, repr(row["key"]), repr(row["value"]), repr(headers))
+    # The keys are all text, the values and headers are not.
+    key = None if row["key"] is None else row["key"].encode()
+    return (partition, row["offset"], millis, repr(key), repr(row["value"]), repr(headers))
 
 
 found = []
