@@ -97,10 +97,11 @@ mod tests {
     fn every_encoding_and_spelling_gives_the_same_options() {
         let plain = "poll-ms = 1000\nname = '7'\non = true\n[[files]]\npaths = ['ü']\nfrom = 'end'\n";
         let marked = format!("\u{feff}{}", plain.replace('\n', "\r\n"));
-        let variants: [Vec<u8>; 7] = [
+        let variants: [Vec<u8>; 8] = [
             marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
             plain.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            format!("# a\n{marked}").into(),
             marked.into(),
             plain.replace('\n', "\r").into(),
             [b"# Gr\xfc\xdfe\n", plain.as_bytes()].concat(),

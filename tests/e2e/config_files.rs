@@ -36,6 +36,8 @@ fn every_command_names_the_line_and_the_key_of_a_mistake() {
             "[[lines]]\nlisten = 'unix:a'\n[[lines]]\nlisten = 514",
             "line 4: lines.listen: expected tcp:",
         ),
+        ("mirror", "[source]\ntopics = ['a', '*(']", "line 2: source.topics: expected a regular"),
+        ("mirror", "\n[[source]]\nname = 1", "line 2: source: the key 'from' is missing"),
         ("agent", "[stdin]\ntopic = 'a b'", "line 2: stdin.topic: 'a b' is not"),
     ];
     for (command, text, expected) in cases {

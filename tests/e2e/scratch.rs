@@ -58,6 +58,13 @@ impl Scratch {
         self.start(line).ends(code, words);
     }
 
+    /// Produces the lines of `input`, with the topic and flags in `arguments`.
+    #[track_caller]
+    pub fn produce(&self, arguments: &str, input: impl AsRef<[u8]>) {
+        self.write("input", input);
+        self.ok(&format!("produce {arguments} input"));
+    }
+
     /// Runs a command that must succeed.
     #[track_caller]
     pub fn ok(&self, line: &str) {
