@@ -1,6 +1,7 @@
 //! The clients against a broker that is a few hundred lines, in the same process: what crosses the wire, and what
 //! happens when it's cut.
 
+mod coordinated;
 mod members;
 mod stub;
 

@@ -21,7 +21,7 @@ use crate::{DEADLINE, cluster, producer, topic};
 /// Commits nothing by itself while a test lasts, and yet counts what is asked beyond as done with.
 const LATER: Option<Duration> = Some(Duration::from_secs(3600));
 
-fn config(stub: &Stub, auto_commit: Option<Duration>) -> GroupConfig {
+pub fn config(stub: &Stub, auto_commit: Option<Duration>) -> GroupConfig {
     let fetch = ConsumerConfig { cluster: cluster(stub), ..ConsumerConfig::default() };
     let config = GroupConfig::new(&stub.address, "g");
     GroupConfig { fetch, auto_commit, reset: OffsetReset::Earliest, ..config }
@@ -37,7 +37,7 @@ async fn subscribed(consumer: GroupConsumer) -> GroupConsumer {
 }
 
 /// A broker with so many records in its partitions, and a group with these shares.
-async fn broker(partitions: i32, records: u64, shares: &[&[i32]]) -> Arc<Stub> {
+pub async fn broker(partitions: i32, records: u64, shares: &[&[i32]]) -> Arc<Stub> {
     let stub = Stub::start(partitions).await;
     let producer = producer(&stub, ProducerConfig { batch_bytes: 150, ..ProducerConfig::default() });
     for (number, partition) in (0..records).zip((0..partitions).cycle()) {
@@ -59,7 +59,7 @@ async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-fn partition(number: i32) -> TopicPartition {
+pub fn partition(number: i32) -> TopicPartition {
     TopicPartition::new(TOPIC, PartitionId::new(number))
 }
 
@@ -320,4 +320,16 @@ async fn an_error_stops_one_partition_and_a_seek_mends_it() {
         from.push(next(&mut consumer).await.offset().raw());
     }
     assert_eq!(from, (20..30).collect::<Vec<_>>());
+}
+
+#[tokio::test]
+async fn a_revoked_partition_that_never_had_a_position_commits_nothing() {
+    let stub = broker(1, 10, &[&[0]]).await;
+    let config = GroupConfig { reset: OffsetReset::Fail, ..config(&stub, LATER) };
+    let mut consumer = subscribed(GroupConsumer::new(config)).await;
+    let first = timeout(DEADLINE, consumer.recv()).await.expect("in time");
+    assert!(matches!(first, Err(ConsumerError::Client(ClientError::NoOffset { .. }))));
+    stub.group.lock().assign(&[&[]]);
+    eventually("the partition is revoked", || consumer.assignment().is_empty()).await;
+    assert_eq!(stub.group.lock().offsets.get(&0), None);
 }

@@ -43,7 +43,7 @@ pub const TOPIC: &str = "t";
 const FETCH_PAUSE: Duration = Duration::from_millis(1);
 
 /// The topic's identity.
-fn topic_id() -> uuid::Uuid {
+pub fn topic_id() -> uuid::Uuid {
     uuid::Uuid::from_u128(7)
 }
 

@@ -1,0 +1,89 @@
+//! Locks and message streams, which need a coordinator. A real one runs in the test's process.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use futures::StreamExt;
+use loggos_client::lock::{LeaseState, LockOptions, LockService, Mode};
+use loggos_client::registry::{NewTopic, Registry};
+use loggos_client::{ConsumerConnector, MessageStream, StreamsConfig};
+use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
+use tempfile::TempDir;
+use tokio::time::timeout;
+
+use crate::members::{broker, config, partition};
+use crate::stub::{Stub, TOPIC, topic_id};
+use crate::{DEADLINE, topic};
+
+struct Server {
+    address: String,
+    _running: (CoordinatorHandle, TempDir),
+}
+
+impl Server {
+    /// Starts a coordinator whose registry has the stub's topic, with two partitions.
+    async fn start() -> Self {
+        let dir = TempDir::new().expect("a directory");
+        let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let options = CoordinatorOptions {
+            data_dir: dir.path().to_owned(),
+            client_listen: any_port,
+            peer_listen: any_port,
+            ..CoordinatorOptions::default()
+        };
+        let coordinator = Coordinator::start(options).await.expect("a coordinator");
+        let address = coordinator.client_addr().to_string();
+        let registry = Registry::connect(&address, DEADLINE).await.expect("a session");
+        registry.ensure_roots("cluster").await.expect("a new tree");
+        let replicas = (0..2).map(|id| (PartitionId::new(id), vec![BrokerId::new(1)])).collect();
+        let topic = NewTopic { name: topic(), id: TopicId::new(topic_id()), replicas, configs: BTreeMap::new() };
+        let fence = registry.current_fence().await.expect("a fence");
+        registry.create_topic(&topic, &fence).await.expect("a topic");
+        Self { address, _running: (coordinator, dir) }
+    }
+
+    async fn stream(&self, stub: &Stub) -> (ConsumerConnector, MessageStream) {
+        let defaults = StreamsConfig::new(&stub.address, &self.address, "g");
+        let config = StreamsConfig { group: config(stub, None), session_timeout: DEADLINE, ..defaults };
+        let connector = ConsumerConnector::connect(config).await.expect("a member");
+        let stream = connector.create_message_streams(TOPIC, 1).await.expect("a stream").remove(0);
+        (connector, stream)
+    }
+}
+
+async fn next(stream: &mut MessageStream) -> loggos_client::Received {
+    timeout(DEADLINE, stream.next()).await.expect("in time").expect("an open stream").expect("a record")
+}
+
+#[test]
+fn a_holder_that_was_suspended_does_not_trust_its_lock() {
+    let awake = tokio::runtime::Runtime::new().expect("a runtime");
+    let server = awake.block_on(Server::start());
+    let acquire = async || {
+        let options = LockOptions { session_timeout: Duration::from_secs(3), ..LockOptions::default() };
+        let service = LockService::connect(&server.address, options).await.expect("a service");
+        let lock = service.lock("/lock").expect("a lock");
+        (lock.acquire(Mode::Exclusive, b"", DEADLINE).await.expect("acquired"), service)
+    };
+    // No task of this runtime runs outside `block_on`, while the clock goes on.
+    let suspended = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let (first, service) = suspended.block_on(acquire());
+    let _second = awake.block_on(acquire());
+    assert!(!first.is_held(), "two holders of an exclusive lock");
+    assert_ne!(service.lease().borrow().state, LeaseState::Safe);
+}
+
+#[tokio::test]
+async fn an_unresponsive_leader_delays_only_its_own_partition_of_a_stream() {
+    let (server, stub) = (Server::start().await, broker(2, 2, &[]).await);
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let port = i32::from(silent.local_addr().expect("an address").port());
+    *stub.elsewhere.lock() = (BTreeSet::from([1]), port);
+    let (_connector, mut stream) = server.stream(&stub).await;
+    assert_eq!(next(&mut stream).await.partition, partition(0));
+    *stub.elsewhere.lock() = (BTreeSet::new(), 0);
+    drop(silent);
+    assert_eq!(next(&mut stream).await.partition, partition(1));
+}
