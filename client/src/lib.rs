@@ -29,7 +29,6 @@ pub mod message;
 pub mod metadata;
 pub mod producer;
 pub mod reader;
-pub mod registry;
 pub mod simple;
 
 pub use admin::Admin;
@@ -46,3 +45,10 @@ pub use message::Message;
 pub use producer::{Delivery, MessageSet, Partitioner, Producer, RecordMeta, SetDelivery};
 pub use reader::Reader;
 pub use simple::{Fetched, OffsetSpec, SimpleConsumer};
+
+/// The former path of the crate `loggos-registry`.
+#[deprecated(note = "depend on the crate `loggos-registry`")]
+pub mod registry {
+    #[doc(no_inline)]
+    pub use loggos_registry::*;
+}

@@ -26,7 +26,7 @@ use super::rebalance::{Action, Claims, Event, Rebalance};
 use super::stream::MessageStream;
 use crate::config::StreamsConfig;
 use crate::error::ClientError;
-use crate::registry::{Membership, Registry};
+use loggos_registry::{Membership, Registry};
 use crate::simple::OffsetSpec;
 
 /// Changes that come together are looked at together.

@@ -15,7 +15,7 @@ use super::error::ConsumerError;
 use super::prefetch::Prefetch;
 use super::stream::MessageStream;
 use crate::config::StreamsConfig;
-use crate::registry::Registry;
+use loggos_registry::Registry;
 use crate::simple::{OffsetSpec, SimpleConsumer};
 
 /// Requests to the balancer that wait.
@@ -169,7 +169,7 @@ impl ConsumerConnector {
         // If it's gone already, so be it.
         let _ = self.commands.send(Command::Close).await;
         let ended = timeout(CLOSE_DEADLINE, self.balancer).await;
-        ended.map(|_| ()).map_err(|_| ConsumerError::from(crate::registry::RegistryError::Timeout))
+        ended.map(|_| ()).map_err(|_| ConsumerError::from(loggos_registry::RegistryError::Timeout))
     }
 
     async fn ask<T>(

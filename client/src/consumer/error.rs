@@ -7,7 +7,7 @@ use loggos_protocol::registry::group::RunBy;
 use thiserror::Error;
 
 use crate::error::ClientError;
-use crate::registry::RegistryError;
+use loggos_registry::RegistryError;
 
 /// Why a consumer didn't get what it asked for.
 #[derive(Clone, Debug, Error)]

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::registry::{RegistryError, Session};
+use loggos_registry::{RegistryError, Session};
 
 /// Paths that are remembered; after that everything counts as changed.
 const PATHS_MAX: usize = 1000;

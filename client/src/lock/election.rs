@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::holder::{Held, Lock};
 use super::order::{Mode, queue};
 use super::{LockError, LockService};
-use crate::registry::RegistryError;
+use loggos_registry::RegistryError;
 
 /// How long a look at the leader lasts before it is taken anew.
 const LOOK: Duration = Duration::from_secs(3600);

@@ -11,7 +11,7 @@ use super::order::{Mode, predecessor};
 use super::own::Own;
 use super::sequencer::{Sequencer, TEXT_MAX};
 use super::{LockError, LockService};
-use crate::registry::{RegistryError, Session};
+use loggos_registry::{RegistryError, Session};
 
 /// What a sequencer takes beside its lock's path, in bytes.
 const SEQUENCER_REST: usize = 112;

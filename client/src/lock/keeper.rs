@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 use super::LeaseView;
 use super::lease::Lease;
-use crate::registry::{RegistryError, Session};
+use loggos_registry::{RegistryError, Session};
 
 /// A session's time-out is as long as so many questions.
 const QUESTIONS: u32 = 6;

@@ -44,7 +44,7 @@ pub use order::Mode;
 pub use semaphore::{Place, Semaphore};
 pub use sequencer::{Highest, Sequencer, SequencerError};
 
-use crate::registry::{RegistryError, Session};
+use loggos_registry::{RegistryError, Session};
 
 /// Why there is no lock.
 #[derive(Debug, Error)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use crate::registry::{RegistryError, Session};
+use loggos_registry::{RegistryError, Session};
 
 /// Pause before the first further attempt; the next ones wait twice as long each.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);

@@ -11,7 +11,7 @@ use super::lease::LeaseState;
 use super::order::Mode;
 use super::own::Own;
 use super::{LockError, LockService};
-use crate::registry::RegistryError;
+use loggos_registry::RegistryError;
 
 /// A semaphore, named by a path.
 #[derive(Clone)]

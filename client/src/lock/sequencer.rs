@@ -14,7 +14,7 @@ use loggos_protocol::ids::Zxid;
 use thiserror::Error;
 
 use super::order::Mode;
-use crate::registry::Op;
+use loggos_registry::Op;
 
 /// The longest sequencer as text, in bytes.
 pub(super) const TEXT_MAX: usize = 256;

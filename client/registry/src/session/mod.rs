@@ -5,9 +5,9 @@
 //! by `lock`, whose own calls stand in `session/passing.rs`; how sessions begin and end stands in `session/life.rs`, where
 //! the servers are in `session/servers.rs`, and what an older ZooKeeper can't do in `session/abilities.rs`.
 
-mod abilities;
-mod life;
-mod passing;
+mod capabilities;
+mod lifecycle;
+mod ephemeral;
 mod servers;
 
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use zookeeper_client as zk;
 
 use super::RegistryError;
-use abilities::{Abilities, Ability};
+use capabilities::{Capabilities, Capability};
 use servers::Servers;
 
 /// How long a call may take before it is given up: longer than a fail-over of the ensemble.
@@ -117,7 +117,7 @@ struct Shared {
     /// Counts the clients that there were.
     connection: AtomicU64,
     generation: watch::Sender<u64>,
-    abilities: Abilities,
+    capabilities: Capabilities,
 }
 
 impl Shared {
@@ -166,9 +166,9 @@ impl Session {
     ) -> Result<Self, RegistryError> {
         let servers = Servers::parse(cluster)
             .map_err(|reason| RegistryError::Unreachable { cluster: cluster.to_owned(), reason })?;
-        let client = life::first(&servers, near.as_deref(), timeout).await?;
-        let abilities = Abilities::default();
-        abilities.learn(&client).await;
+        let client = lifecycle::first(&servers, near.as_deref(), timeout).await?;
+        let capabilities = Capabilities::default();
+        capabilities.learn(&client).await;
         let shared = Arc::new(Shared {
             servers,
             near,
@@ -178,9 +178,9 @@ impl Session {
             client: RwLock::new(client),
             connection: AtomicU64::new(0),
             generation: watch::Sender::new(0),
-            abilities,
+            capabilities,
         });
-        tokio::spawn(life::replace_expired(Arc::downgrade(&shared)));
+        tokio::spawn(lifecycle::replace_expired(Arc::downgrade(&shared)));
         Ok(Self { shared })
     }
 
@@ -229,7 +229,7 @@ impl Session {
         let (id, timeout) = (client.session_id().0, client.session_timeout());
         // An answer that comes later than this renews nothing.
         let answer = tokio::time::timeout(timeout, client.sync("/")).await;
-        answer.map_err(|_| RegistryError::Timeout)?.map_err(|error| of(&error))?;
+        answer.map_err(|_| RegistryError::Timeout)?.map_err(|error| error_of(&error))?;
         Ok((id, timeout))
     }
 
@@ -288,7 +288,7 @@ impl Session {
             paths.iter().try_for_each(|path| reader.add_get_data(path))?;
             reader.commit().await
         };
-        let Some(read) = self.shared.abilities.unless_refused(Ability::ReadMany, &client, read).await? else {
+        let Some(read) = self.shared.capabilities.unless_refused(Capability::ReadMany, &client, read).await? else {
             // They are asked for side by side, and may be of different times.
             let reads = paths.iter().cloned().map(|path| async move { self.get(&path).await });
             return futures::stream::iter(reads).buffered(READS).try_collect().await;
@@ -296,7 +296,7 @@ impl Session {
         let found = read.into_iter().map(|one| match one {
             zk::MultiReadResult::Data { data, stat } => Ok(Some(znode(data, &stat))),
             zk::MultiReadResult::Error { err: zk::Error::NoNode } => Ok(None),
-            zk::MultiReadResult::Error { err } => Err(of(&err)),
+            zk::MultiReadResult::Error { err } => Err(error_of(&err)),
             _ => Err(RegistryError::Other { reason: "names for data that was asked for".to_owned() }),
         });
         found.collect()
@@ -323,7 +323,7 @@ impl Session {
     /// # Errors
     /// As `get`; `Absent` without a parent.
     pub async fn create_if_absent(&self, path: &str, data: &[u8]) -> Result<(), RegistryError> {
-        stand(&self.client(), path, data).await
+        ensure_node(&self.client(), path, data).await
     }
 
     /// Makes a node whose name gets the parent's next number.
@@ -363,7 +363,7 @@ impl Session {
     /// `Refused` names the part that failed and why; else as `get`.
     pub async fn multi(&self, ops: &[Op]) -> Result<Vec<Done>, RegistryError> {
         let client = self.client();
-        let (lasting, passing) = (
+        let (persistent, with_session) = (
             zk::CreateMode::Persistent.with_acls(zk::Acls::anyone_all()),
             zk::CreateMode::Ephemeral.with_acls(zk::Acls::anyone_all()),
         );
@@ -373,7 +373,7 @@ impl Session {
                 match op {
                     Op::Check { path, version } => writer.add_check_version(path, *version)?,
                     Op::Create { path, data, ephemeral } => {
-                        writer.add_create(path, data, if *ephemeral { &passing } else { &lasting })?;
+                        writer.add_create(path, data, if *ephemeral { &with_session } else { &persistent })?;
                     }
                     Op::Set { path, data, version } => writer.add_set_data(path, data, *version)?,
                     Op::Delete { path, version } => writer.add_delete(path, *version)?,
@@ -396,9 +396,9 @@ impl Session {
                 })
                 .collect()),
             Err(zk::MultiWriteError::OperationFailed { index, source }) => {
-                Err(RegistryError::Refused { part: index, source: Box::new(of(&source)) })
+                Err(RegistryError::Refused { part: index, source: Box::new(error_of(&source)) })
             }
-            Err(zk::MultiWriteError::RequestFailed { source }) => Err(of(&source)),
+            Err(zk::MultiWriteError::RequestFailed { source }) => Err(error_of(&source)),
         }
     }
 
@@ -419,7 +419,7 @@ impl Session {
         let client = self.client();
         let watch = || client.watch(path, zk::AddWatchMode::PersistentRecursive);
         // Where there are no such watches we look again and again instead.
-        let watcher = self.shared.abilities.unless_refused(Ability::ReadMany, &client, watch).await?;
+        let watcher = self.shared.capabilities.unless_refused(Capability::ReadMany, &client, watch).await?;
         Ok(TreeWatch { watcher, lost: false })
     }
 
@@ -482,14 +482,14 @@ async fn read(client: &zk::Client, path: &str) -> Result<Option<Znode>, Registry
 }
 
 /// Sees to it that a lasting node stands.
-async fn stand(client: &zk::Client, path: &str, data: &[u8]) -> Result<(), RegistryError> {
+async fn ensure_node(client: &zk::Client, path: &str, data: &[u8]) -> Result<(), RegistryError> {
     let options = zk::CreateMode::Persistent.with_acls(zk::Acls::anyone_all());
-    made_or_there(client, path, ask(|| client.create(path, data, &options)).await?).await
+    created_or_exists(client, path, ask(|| client.create(path, data, &options)).await?).await
 }
 
 /// The end of a create that is as well served by a node that is there already. A ZooKeeper asks whether we may create
 /// anything here before it looks for the node.
-async fn made_or_there<T>(
+async fn created_or_exists<T>(
     client: &zk::Client,
     path: &str,
     made: Result<T, zk::Error>,
@@ -501,7 +501,7 @@ async fn made_or_there<T>(
     if refused == zk::Error::NoAuth && call(|| client.check_stat(path)).await?.is_some() {
         return Ok(());
     }
-    Err(of(&refused))
+    Err(error_of(&refused))
 }
 
 fn znode(data: Vec<u8>, stat: &zk::Stat) -> Znode {
@@ -519,7 +519,7 @@ fn znode(data: Vec<u8>, stat: &zk::Stat) -> Znode {
 async fn call<T, F: Future<Output = Result<T, zk::Error>>>(
     work: impl FnMut() -> F,
 ) -> Result<T, RegistryError> {
-    ask(work).await?.map_err(|error| of(&error))
+    ask(work).await?.map_err(|error| error_of(&error))
 }
 
 /// The same, with the answer in the client library's words.
@@ -540,7 +540,7 @@ async fn ask<T, F: Future<Output = Result<T, zk::Error>>>(
     tokio::time::timeout(CALL_DEADLINE, asking).await.map_err(|_| RegistryError::Timeout)
 }
 
-fn of(error: &zk::Error) -> RegistryError {
+fn error_of(error: &zk::Error) -> RegistryError {
     match error {
         zk::Error::NoNode => RegistryError::Absent,
         zk::Error::NodeExists => RegistryError::Exists,

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Ability, Session, ask, call, made_or_there, of, zk};
-use crate::registry::RegistryError;
+use super::{Capability, Session, ask, call, created_or_exists, error_of, zk};
+use crate::RegistryError;
 
 /// Where a session tells Loggos' coordinator how long its nodes shall linger when it expires.
 const LINGER: &str = "/zookeeper/loggos/linger";
@@ -46,8 +46,8 @@ impl Session {
                 other => Ok(other),
             }
         };
-        match self.shared.abilities.unless_refused(Ability::Containers, &client, create).await? {
-            Some(made) => made_or_there(&client, path, made).await,
+        match self.shared.capabilities.unless_refused(Capability::Containers, &client, create).await? {
+            Some(made) => created_or_exists(&client, path, made).await,
             None => self.create_if_absent(path, b"").await,
         }
     }
@@ -99,7 +99,7 @@ impl Session {
             // The session is looked at first: whatever is said of the node proves that it is there. Where nobody may delete,
             // that is what is said.
             Ok(()) | Err(zk::Error::NoNode | zk::Error::NoAuth) => Ok(()),
-            Err(error) => Err(of(&error)),
+            Err(error) => Err(error_of(&error)),
         }
     }
 

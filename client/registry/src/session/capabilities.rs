@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::{call, zk};
-use crate::registry::RegistryError;
+use crate::RegistryError;
 
 /// A server that has refused an operation closes the connection at once; the client library has another one soon.
 const NEXT_CONNECTION: Duration = Duration::from_secs(5);
 
 /// Operations that some ZooKeepers don't have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ability {
+pub(super) enum Capability {
     /// multiRead and persistent watches: since 3.6.
     ReadMany,
     /// Containers: since 3.5.1.
@@ -24,23 +24,23 @@ pub(super) enum Ability {
 
 /// What was refused.
 #[derive(Debug, Default)]
-pub(super) struct Abilities {
+pub(super) struct Capabilities {
     no_read_many: AtomicBool,
     no_containers: AtomicBool,
 }
 
-impl Abilities {
-    fn lacks(&self, ability: Ability) -> &AtomicBool {
+impl Capabilities {
+    fn lacks(&self, ability: Capability) -> &AtomicBool {
         match ability {
-            Ability::ReadMany => &self.no_read_many,
-            Ability::Containers => &self.no_containers,
+            Capability::ReadMany => &self.no_read_many,
+            Capability::Containers => &self.no_containers,
         }
     }
 
     /// Does `work`, which needs an ability; `None` where a server has refused it, now or before.
     pub async fn unless_refused<T, F: Future<Output = Result<T, zk::Error>>>(
         &self,
-        ability: Ability,
+        ability: Capability,
         client: &zk::Client,
         work: impl FnMut() -> F,
     ) -> Result<Option<T>, RegistryError> {
@@ -71,7 +71,7 @@ impl Abilities {
             reader.commit().await
         };
         // Any other error says nothing of the operation, and will be met again.
-        let _ = self.unless_refused(Ability::ReadMany, client, read).await;
+        let _ = self.unless_refused(Capability::ReadMany, client, read).await;
     }
 }
 

@@ -6,8 +6,8 @@ use loggos_protocol::zookeeper::meant_session_ms;
 use zookeeper_client as zk;
 
 use super::servers::Servers;
-use super::{CALL_DEADLINE, Session, Shared, call, of, stand};
-use crate::registry::RegistryError;
+use super::{CALL_DEADLINE, Session, Shared, call, error_of, ensure_node};
+use crate::RegistryError;
 
 /// How long the server that is to be preferred may take, before any other will do.
 const NEAR_DEADLINE: Duration = Duration::from_secs(1);
@@ -107,9 +107,9 @@ async fn make_chroot(client: &zk::Client, chroot: &str) -> Result<(), RegistryEr
         return Ok(());
     }
     for (end, _) in chroot.match_indices('/').skip(1) {
-        stand(&whole, &chroot[..end], b"").await?;
+        ensure_node(&whole, &chroot[..end], b"").await?;
     }
-    stand(&whole, chroot, b"").await
+    ensure_node(&whole, chroot, b"").await
 }
 
 /// The time-out to ask for: Loggos' coordinator gives a short session to nobody who doesn't say that it's meant.
@@ -134,7 +134,7 @@ async fn resume(shared: &Shared) -> Result<zk::Client, RegistryError> {
     let connector = zk::Client::connector().with_session_timeout(meant(timeout)).with_session(session);
     let servers = shared.servers.rooted().await;
     let client = tokio::time::timeout(CONNECT_DEADLINE, connector.connect(&servers));
-    client.await.map_err(|_| RegistryError::Timeout)?.map_err(|error| of(&error))
+    client.await.map_err(|_| RegistryError::Timeout)?.map_err(|error| error_of(&error))
 }
 
 /// Waits for the session's end and begins a new one, as long as anybody uses it.
@@ -154,18 +154,18 @@ pub(super) async fn replace_expired(shared: std::sync::Weak<Shared>) {
             }
         }
         let lost = Instant::now();
-        let mut hope = true;
+        let mut resumable = true;
         let mut failed = 0;
         loop {
             let Some(held) = shared.upgrade() else { return };
-            if hope && lost.elapsed() < held.grace {
+            if resumable && lost.elapsed() < held.grace {
                 match resume(&held).await {
                     Ok(client) => {
                         tracing::info!("the session with the coordinator goes on");
                         held.replace(client);
                         break;
                     }
-                    Err(RegistryError::Expired) => hope = false,
+                    Err(RegistryError::Expired) => resumable = false,
                     Err(error) => tracing::debug!(%error, "the session is not taken up yet"),
                 }
                 drop(held);

@@ -7,7 +7,7 @@ use loggos_protocol::ids::MemberId;
 use loggos_protocol::registry::path;
 
 use super::{ABSENT, GroupNodes, Place};
-use crate::registry::{Op, Registry, RegistryError};
+use crate::{Op, Registry, RegistryError};
 
 /// Nodes that one change touches at most: an ensemble's requests are bounded.
 const OPS_MAX: usize = 500;

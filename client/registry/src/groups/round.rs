@@ -6,7 +6,7 @@ use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::registry::path;
 
 use super::Place;
-use crate::registry::{Op, Registry, RegistryError};
+use crate::{Op, Registry, RegistryError};
 
 /// One offset of a round of commits.
 #[derive(Clone, Debug)]
