@@ -59,9 +59,6 @@ pub enum RegistryError {
     /// No answer in time: the change may have happened or not.
     #[error("the coordinator didn't answer in time")]
     Timeout,
-    /// It has too much to do, and did nothing.
-    #[error("the coordinator is too busy; nothing was done")]
-    Busy,
     /// The session has expired, and with it what depended on it.
     #[error("the session with the coordinator has expired")]
     Expired,
@@ -108,7 +105,7 @@ pub enum RegistryError {
 impl RegistryError {
     /// Whether the same may succeed later.
     pub const fn retriable(&self) -> bool {
-        matches!(self, Self::Unreachable { .. } | Self::Lost | Self::Timeout | Self::Busy | Self::Expired)
+        matches!(self, Self::Unreachable { .. } | Self::Lost | Self::Timeout | Self::Expired)
     }
 
     /// What a change's failing part said, or the error itself.

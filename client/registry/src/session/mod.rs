@@ -547,7 +547,7 @@ fn error_of(error: &zk::Error) -> RegistryError {
         zk::Error::BadVersion => RegistryError::Conflict,
         zk::Error::NotEmpty => RegistryError::NotEmpty,
         zk::Error::Unimplemented => RegistryError::Unsupported,
-        zk::Error::Throttled => RegistryError::Busy,
+        zk::Error::Throttled => RegistryError::Timeout,
         zk::Error::SessionExpired | zk::Error::SessionMoved => RegistryError::Expired,
         zk::Error::ConnectionLoss | zk::Error::Timeout | zk::Error::NoHosts => RegistryError::Lost,
         // A socket's own error, such as a reset, or no sign of life on it: the library's words for a lost connection too.
