@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `session` | a session with the ensemble; the one user of the crate `zookeeper-client` |
 //! | `ensemble` | its servers, their leader, how far each is |
+//! | `lease`, `stalls` | how long a session can be trusted, and how long the next should last (pure) |
+//! | `keep_alive`, `clock` | the probes that renew a lease, on a clock that counts suspension |
 //! | `brokers` | registration, broker ids, the cluster's id |
 //! | `topics` | topics, their partitions, configs |
 //! | `states` | who leads a partition and who is in sync: many changes at once |
@@ -11,17 +13,20 @@
 //! | `groups` | consumer groups: who runs one, members, holders, offsets |
 //! | `consumers`, `owners`, `offsets` | member-run groups: who is in them, who reads what, how far they are |
 //!
-//! Nothing here knows whether the ensemble is ours (decision D1). Called by the broker's metadata and controller,
-//! and by the consumer's rebalancing.
+//! The ensemble may be Loggos' coordinator or a ZooKeeper. Brokers, message streams and locks use this crate.
 
 mod brokers;
+pub mod clock;
 mod consumers;
 mod controller;
 mod ensemble;
 mod groups;
+pub mod keep_alive;
+pub mod lease;
 mod offsets;
 mod owners;
 mod session;
+pub mod stalls;
 mod states;
 mod topics;
 

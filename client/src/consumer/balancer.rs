@@ -26,8 +26,8 @@ use super::rebalance::{Action, Claims, Event, Rebalance};
 use super::stream::MessageStream;
 use crate::config::StreamsConfig;
 use crate::error::ClientError;
-use loggos_registry::{Membership, Registry};
 use crate::simple::OffsetSpec;
+use loggos_registry::{Membership, Registry};
 
 /// Changes that come together are looked at together.
 const GATHER: Duration = Duration::from_millis(20);

@@ -15,8 +15,8 @@ use super::error::ConsumerError;
 use super::prefetch::Prefetch;
 use super::stream::MessageStream;
 use crate::config::StreamsConfig;
-use loggos_registry::Registry;
 use crate::simple::{OffsetSpec, SimpleConsumer};
+use loggos_registry::Registry;
 
 /// Requests to the balancer that wait.
 const COMMANDS: usize = 16;

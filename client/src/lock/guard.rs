@@ -5,7 +5,6 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::holder::watch_node;
-use super::lease::LeaseState;
 use super::sequencer::Sequencer;
 use super::{LockError, LockService};
 
@@ -31,16 +30,15 @@ impl Guard {
         if found.is_none_or(|node| node.created != sequencer.generation) {
             return Ok(None);
         }
-        let (tell, gone) = watch::channel(false);
-        let watching = tokio::spawn(watch_node(session.clone(), sequencer.path(), tell));
+        let (sender, gone) = watch::channel(false);
+        let watching = tokio::spawn(watch_node(session.clone(), sequencer.path(), sender));
         Ok(Some(Self { service: service.clone(), sequencer, generation, gone, watching }))
     }
 
     /// Whether the holder's node still stands, as far as we know, and our lease is safe, so that we would know. An
     /// event may be on its way: pair it with [`Highest`](super::Highest) where that matters.
     pub fn holds(&self) -> bool {
-        let view = self.service.view();
-        view.generation == self.generation && view.state == LeaseState::Safe && !*self.gone.borrow()
+        self.service.is_safe(self.generation) && !*self.gone.borrow()
     }
 
     /// The sequencer that it watches over.

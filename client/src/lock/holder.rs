@@ -6,9 +6,9 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use uuid::Uuid;
 
-use super::lease::LeaseState;
+use super::jeopardy::LeaseState;
 use super::order::{Mode, predecessor};
-use super::own::Own;
+use super::owned_node::OwnedNode;
 use super::sequencer::{Sequencer, TEXT_MAX};
 use super::{LockError, LockService};
 use loggos_registry::{RegistryError, Session};
@@ -63,18 +63,18 @@ impl Lock {
         let (session, generation) = (self.service.session(), self.service.view().generation);
         let token = Uuid::new_v4().simple().to_string();
         // Before anything is sent: whoever drops this future leaves the queue too.
-        let mut queued = Own::below(session, &self.path, &token);
+        let mut queued = OwnedNode::below(session, &self.path, &token);
         let contender = Contender { lock: self, mode, token, identifier };
         // What is asked as the patience ends may still be answered; an ensemble that is silent isn't waited for.
-        let taking = tokio::time::timeout(patience + LAST_ANSWER, contender.persist(deadline, generation));
+        let taking = tokio::time::timeout(patience + LAST_ANSWER, contender.acquire(deadline, generation));
         match taking.await.unwrap_or(Err(LockError::Timeout)) {
             Ok(sequencer) => {
                 let held = Held::new(self.service.clone(), sequencer, generation);
-                queued.hand_over();
+                queued.disarm();
                 Ok(held)
             }
             Err(error) => {
-                queued.leave(WITHDRAW_PATIENCE).await;
+                queued.delete(WITHDRAW_PATIENCE).await;
                 Err(error)
             }
         }
@@ -92,7 +92,7 @@ struct Contender<'a> {
 
 impl Contender<'_> {
     /// Tries until it is our turn, through broken connections, as long as the session lives.
-    async fn persist(&self, deadline: Instant, generation: u64) -> Result<Sequencer, LockError> {
+    async fn acquire(&self, deadline: Instant, generation: u64) -> Result<Sequencer, LockError> {
         let mut taken = self.take(deadline).await;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -174,15 +174,15 @@ pub struct Held {
     /// Whether the holder's node has gone.
     gone: watch::Receiver<bool>,
     watching: JoinHandle<()>,
-    node: Own,
+    node: OwnedNode,
 }
 
 impl Held {
     fn new(service: LockService, sequencer: Sequencer, generation: u64) -> Self {
-        let (tell, gone) = watch::channel(false);
+        let (sender, gone) = watch::channel(false);
         let session = service.session().clone();
-        let node = Own::at(&session, sequencer.path());
-        let watching = tokio::spawn(watch_node(session, sequencer.path(), tell));
+        let node = OwnedNode::at(&session, sequencer.path());
+        let watching = tokio::spawn(watch_node(session, sequencer.path(), sender));
         Self { service, sequencer, generation, gone, watching, node }
     }
 
@@ -194,8 +194,7 @@ impl Held {
     /// Whether the lock is ours for sure: the lease is safe, and nobody removed our node. What the answer is
     /// worth a moment later, a sequencer's check alone can tell.
     pub fn is_held(&self) -> bool {
-        let view = self.service.view();
-        view.generation == self.generation && view.state == LeaseState::Safe && !*self.gone.borrow()
+        self.service.is_safe(self.generation) && !*self.gone.borrow()
     }
 
     /// Waits until the lock is lost. Jeopardy is no loss yet: see [`LockService::lease`].
@@ -214,7 +213,7 @@ impl Held {
     /// Gives the lock back, and waits until others can have it; where the ensemble doesn't answer for long, that comes later.
     pub async fn release(mut self) {
         self.watching.abort();
-        self.node.leave(RELEASE_PATIENCE).await;
+        self.node.delete(RELEASE_PATIENCE).await;
     }
 }
 
@@ -225,12 +224,12 @@ impl Drop for Held {
 }
 
 /// Tells when a node has gone.
-pub(super) async fn watch_node(session: Session, path: String, tell: watch::Sender<bool>) {
+pub(super) async fn watch_node(session: Session, path: String, sender: watch::Sender<bool>) {
     loop {
         match session.wait_gone(&path, WATCH).await {
             Ok(()) => {
                 // Nobody may listen any more.
-                let _ = tell.send(true);
+                let _ = sender.send(true);
                 return;
             }
             Err(_) => tokio::time::sleep(RETRY_PAUSE).await,

@@ -1,18 +1,15 @@
 //! Chubby's services on the coordinator's tree (Burrows 2006): locks, semaphores, elections, sequencers, and a lease
 //! that says how far a session can be trusted.
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
-//! | `mod` | the service: one session, its lease, its lock-delay |
-//! | `lease` | safe, in jeopardy, expired: from answered calls and the clock (P) |
-//! | `keeper` | the task that asks, and tells of the lease's state |
-//! | `order` | names of contenders, and who waits for whom (P) |
-//! | `holder` | acquiring, holding, losing and giving back a lock |
-//! | `own` | nodes of ours, removed for certain |
-//! | `semaphore` | a number of places |
-//! | `election` | one of many leads, and all find it |
-//! | `sequencer` | what a holder shows to what it changes, and its check (P) |
-//! | `guard` | a check that knows of a holder's end without asking |
+//! | `jeopardy` | the lease's states: safe, in jeopardy, expired (pure) |
+//! | `monitor` | the task that renews the lease and publishes its state |
+//! | `order` | contenders' names and their order (pure) |
+//! | `holder` | acquires, holds and releases a lock |
+//! | `owned_node` | guaranteed deletion of this client's nodes |
+//! | `semaphore`, `election` | counting semaphores and leader election |
+//! | `sequencer`, `guard` | fencing tokens, checked by comparison (pure) or by a watch |
 //!
 //! Locks are advisory and coarse: they conflict with other acquisitions of the same lock, never with reads or writes
 //! of the node that they name. The nodes are kazoo's, so that its locks, semaphores and elections take part, on our
@@ -24,13 +21,14 @@
 mod election;
 mod guard;
 mod holder;
-mod keeper;
-mod lease;
+mod jeopardy;
+mod monitor;
 mod order;
-mod own;
+mod owned_node;
 mod semaphore;
 mod sequencer;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use thiserror::Error;
@@ -39,7 +37,7 @@ use tokio::sync::watch;
 pub use election::{Election, Leader};
 pub use guard::Guard;
 pub use holder::{Held, Lock};
-pub use lease::LeaseState;
+pub use jeopardy::{LeaseState, LeaseView};
 pub use order::Mode;
 pub use semaphore::{Place, Semaphore};
 pub use sequencer::{Highest, Sequencer, SequencerError};
@@ -99,22 +97,11 @@ impl Default for LockOptions {
     }
 }
 
-/// What the lease's keeper says.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaseView {
-    /// Counts sessions: a new number is a new session, and what was held under an old one is lost.
-    pub generation: u64,
-    /// How far this session can be trusted.
-    pub state: LeaseState,
-}
-
 /// A session with its lease. Clones are the same.
 #[derive(Clone)]
 pub struct LockService {
     session: Session,
-    lease: watch::Receiver<LeaseView>,
-    /// Stops the keeper with the last clone.
-    _keeper: std::sync::Arc<keeper::Keeper>,
+    monitor: Arc<monitor::Monitor>,
 }
 
 impl LockService {
@@ -125,8 +112,8 @@ impl LockService {
     pub async fn connect(cluster: &str, options: LockOptions) -> Result<Self, LockError> {
         let LockOptions { session_timeout, grace, linger } = options;
         let session = Session::connect_with_grace(cluster, session_timeout, grace).await?;
-        let (keeper, lease) = keeper::Keeper::start(session.clone(), grace, linger).await;
-        Ok(Self { session, lease, _keeper: std::sync::Arc::new(keeper) })
+        let monitor = Arc::new(monitor::Monitor::start(session.clone(), grace, linger).await);
+        Ok(Self { session, monitor })
     }
 
     /// The session underneath.
@@ -135,9 +122,10 @@ impl LockService {
     }
 
     /// The lease's state, and each change of it: in jeopardy, an application stops what only a holder may do; safe
-    /// again, it goes on; expired, what it held is lost.
+    /// again, it goes on; expired, its locks are lost. A receiver that is kept learns of a suspension with
+    /// the next probe; a new call, like [`Held::is_held`], checks the clock at once.
     pub fn lease(&self) -> watch::Receiver<LeaseView> {
-        self.lease.clone()
+        self.monitor.subscribe()
     }
 
     /// A lock, named by a path. Its node is made when it is first taken.
@@ -165,12 +153,17 @@ impl LockService {
     }
 
     fn view(&self) -> LeaseView {
-        *self.lease.borrow()
+        *self.lease().borrow()
+    }
+
+    /// Whether the session is still that of `generation`, and its lease is safe.
+    fn is_safe(&self, generation: u64) -> bool {
+        self.view() == LeaseView { generation, state: LeaseState::Safe }
     }
 
     /// Waits until the lease is safe, at most for `left`; false if the session is another one than `generation`.
     async fn wait_safe(&self, generation: u64, left: Duration) -> bool {
-        let mut lease = self.lease.clone();
+        let mut lease = self.monitor.subscribe();
         let settled = lease.wait_for(|view| view.generation != generation || view.state == LeaseState::Safe);
         // Too late is as good as any answer: the caller looks at its deadline.
         let _ = tokio::time::timeout(left, settled).await;

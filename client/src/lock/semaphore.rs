@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::holder::{Lock, RELEASE_PATIENCE, RETRY_PAUSE};
-use super::lease::LeaseState;
 use super::order::Mode;
-use super::own::Own;
+use super::owned_node::OwnedNode;
 use super::{LockError, LockService};
 use loggos_registry::RegistryError;
 
@@ -34,7 +33,7 @@ impl Semaphore {
     /// `Timeout`; `Places` if others count otherwise; `SessionLost`; what the ensemble says.
     pub async fn acquire(&self, identifier: &[u8], patience: Duration) -> Result<Place, LockError> {
         let deadline = Instant::now() + patience;
-        self.agree().await?;
+        self.check_capacity().await?;
         let turn = self.lock.acquire(Mode::Exclusive, identifier, patience).await?;
         let taken = self.take(identifier, deadline).await;
         turn.release().await;
@@ -45,11 +44,12 @@ impl Semaphore {
         let (session, generation) = (self.service.session(), self.service.view().generation);
         let path = format!("{}/{}", self.path, Uuid::new_v4().simple());
         // Before it is made: whatever becomes of the answer, or of this future, no place is lost.
-        let place = Place { service: self.service.clone(), node: Own::at(session, path.clone()), generation };
+        let place =
+            Place { service: self.service.clone(), node: OwnedNode::at(session, path.clone()), generation };
         // Whether it may have been made already, and only the answer was lost.
-        let mut doubt = false;
+        let mut maybe_created = false;
         loop {
-            let error = match self.take_free(&path, identifier, deadline, doubt).await {
+            let error = match self.take_free(&path, identifier, deadline, maybe_created).await {
                 Ok(()) => return Ok(place),
                 Err(error) => error,
             };
@@ -59,7 +59,7 @@ impl Semaphore {
                 _ if left.is_zero() => return Err(LockError::Timeout),
                 _ => {}
             }
-            doubt = true;
+            maybe_created = true;
             tokio::time::sleep(RETRY_PAUSE.min(left)).await;
             if !self.service.wait_safe(generation, left).await {
                 return Err(LockError::SessionLost);
@@ -73,10 +73,10 @@ impl Semaphore {
         path: &str,
         identifier: &[u8],
         deadline: Instant,
-        doubt: bool,
+        maybe_created: bool,
     ) -> Result<(), RegistryError> {
         let session = self.service.session();
-        if doubt && session.get_latest(path).await?.is_some() {
+        if maybe_created && session.get_latest(path).await?.is_some() {
             return Ok(());
         }
         session.wait_children(&self.path, deadline, |taken| taken.len() < self.places).await?;
@@ -84,7 +84,7 @@ impl Semaphore {
     }
 
     /// All count the same number of places.
-    async fn agree(&self) -> Result<(), LockError> {
+    async fn check_capacity(&self) -> Result<(), LockError> {
         let session = self.service.session();
         let wanted = self.places.to_string();
         let found = session.get(&self.path).await?;
@@ -105,15 +105,14 @@ impl Semaphore {
 /// A place that is taken, until it is given back. Dropped, it is given back in the background.
 pub struct Place {
     service: LockService,
-    node: Own,
+    node: OwnedNode,
     generation: u64,
 }
 
 impl Place {
     /// Whether it is ours for sure: the lease is safe.
     pub fn is_held(&self) -> bool {
-        let view = self.service.view();
-        view.generation == self.generation && view.state == LeaseState::Safe
+        self.service.is_safe(self.generation)
     }
 
     /// Gives it back, and waits until others can have it.
@@ -121,6 +120,6 @@ impl Place {
     /// # Errors
     /// `Registry`: the ensemble doesn't answer, and it is given back as soon as it does; or it forbids it.
     pub async fn release(mut self) -> Result<(), LockError> {
-        if self.node.leave(RELEASE_PATIENCE).await { Ok(()) } else { Err(RegistryError::Timeout.into()) }
+        if self.node.delete(RELEASE_PATIENCE).await { Ok(()) } else { Err(RegistryError::Timeout.into()) }
     }
 }

@@ -38,7 +38,8 @@ impl Server {
         let registry = Registry::connect(&address, DEADLINE).await.expect("a session");
         registry.ensure_roots("cluster").await.expect("a new tree");
         let replicas = (0..2).map(|id| (PartitionId::new(id), vec![BrokerId::new(1)])).collect();
-        let topic = NewTopic { name: topic(), id: TopicId::new(topic_id()), replicas, configs: BTreeMap::new() };
+        let topic =
+            NewTopic { name: topic(), id: TopicId::new(topic_id()), replicas, configs: BTreeMap::new() };
         let fence = registry.current_fence().await.expect("a fence");
         registry.create_topic(&topic, &fence).await.expect("a topic");
         Self { address, _running: (coordinator, dir) }

@@ -6,7 +6,7 @@ use loggos_protocol::zookeeper::meant_session_ms;
 use zookeeper_client as zk;
 
 use super::servers::Servers;
-use super::{CALL_DEADLINE, Session, Shared, call, error_of, ensure_node};
+use super::{CALL_DEADLINE, Session, Shared, call, ensure_node, error_of};
 use crate::RegistryError;
 
 /// How long the server that is to be preferred may take, before any other will do.
@@ -130,7 +130,8 @@ async fn reach(timeout: Duration, cluster: &str) -> Result<zk::Client, String> {
 /// Takes the session up again that the client library has given up.
 async fn resume(shared: &Shared) -> Result<zk::Client, RegistryError> {
     let session = shared.client.read().session().clone();
-    let timeout = *shared.timeout.read();
+    // The time-out is negotiated again, and must not become shorter than the lease assumes.
+    let timeout = shared.client.read().session_timeout();
     let connector = zk::Client::connector().with_session_timeout(meant(timeout)).with_session(session);
     let servers = shared.servers.rooted().await;
     let client = tokio::time::timeout(CONNECT_DEADLINE, connector.connect(&servers));

@@ -1,14 +1,22 @@
-//! A session with the ensemble, Loggos' own or ZooKeeper's: the only file that names `zookeeper_client`.
+//! A session with the ensemble, Loggos' own or ZooKeeper's. No other module uses `zookeeper_client`.
 //!
-//! An expired session is replaced by a new one; whoever keeps something under the old one watches
-//! [`Session::generation`] and does it again. Every call has a deadline. Called by the registry's other files, and
-//! by `lock`, whose own calls stand in `session/passing.rs`; how sessions begin and end stands in `session/life.rs`, where
-//! the servers are in `session/servers.rs`, and what an older ZooKeeper can't do in `session/abilities.rs`.
+//! | file | job |
+//! |---|---|
+//! | `lifecycle` | connects, resumes, replaces and closes sessions |
+//! | `servers` | parses and resolves the connection string |
+//! | `capabilities` | detects operations that an older ZooKeeper lacks |
+//! | `node`, `tree_watch` | nodes, operations and watches |
+//! | `ephemeral` | the calls that locks and leases need |
+//!
+//! An expired session is replaced by a new one. Owners of ephemeral nodes watch [`Session::generation`] and create
+//! them again. Every call has a deadline.
 
 mod capabilities;
-mod lifecycle;
 mod ephemeral;
+mod lifecycle;
+mod node;
 mod servers;
+mod tree_watch;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +30,9 @@ use zookeeper_client as zk;
 
 use super::RegistryError;
 use capabilities::{Capabilities, Capability};
+pub use node::{Done, Op, Znode};
 use servers::Servers;
+pub use tree_watch::TreeWatch;
 
 /// How long a call may take before it is given up: longer than a fail-over of the ensemble.
 const CALL_DEADLINE: Duration = Duration::from_secs(15);
@@ -30,72 +40,8 @@ const CALL_DEADLINE: Duration = Duration::from_secs(15);
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 /// up to this.
 const BUSY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How often a server that can't watch subtrees is looked at again.
-const POLL: Duration = Duration::from_secs(1);
 /// Reads under way at the same time, where each is a question of its own.
 const READS: usize = 64;
-
-/// A node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Znode {
-    /// Its data.
-    pub data: Vec<u8>,
-    /// Changes of its data: what a compare-and-set names.
-    pub version: i32,
-    /// What created it.
-    pub created: Zxid,
-    /// What changed its data last.
-    pub modified: Zxid,
-    /// The session that it goes with; 0 if none.
-    pub owner: i64,
-}
-
-/// One part of a change that happens as a whole or not at all.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Op {
-    /// The node must have this version.
-    Check {
-        /// Which.
-        path: String,
-        /// The version.
-        version: i32,
-    },
-    /// Make a node.
-    Create {
-        /// Which.
-        path: String,
-        /// Its data.
-        data: Vec<u8>,
-        /// Whether it goes with the session.
-        ephemeral: bool,
-    },
-    /// Replace a node's data.
-    Set {
-        /// Which.
-        path: String,
-        /// The new data.
-        data: Vec<u8>,
-        /// The version that it must have.
-        version: Option<i32>,
-    },
-    /// Remove a node.
-    Delete {
-        /// Which.
-        path: String,
-        /// The version that it must have.
-        version: Option<i32>,
-    },
-}
-
-impl Op {
-    /// A node that stays.
-    pub fn create(path: impl Into<String>, data: Vec<u8>) -> Self {
-        Self::Create { path: path.into(), data, ephemeral: false }
-    }
-}
-
-/// What a part of a change gave: the zxid of its node's creation and its version, where there is a node.
-pub type Done = Option<(Zxid, i32)>;
 
 /// A session that replaces itself.
 #[derive(Clone)]
@@ -288,7 +234,8 @@ impl Session {
             paths.iter().try_for_each(|path| reader.add_get_data(path))?;
             reader.commit().await
         };
-        let Some(read) = self.shared.capabilities.unless_refused(Capability::ReadMany, &client, read).await? else {
+        let Some(read) = self.shared.capabilities.unless_refused(Capability::ReadMany, &client, read).await?
+        else {
             // They are asked for side by side, and may be of different times.
             let reads = paths.iter().cloned().map(|path| async move { self.get(&path).await });
             return futures::stream::iter(reads).buffered(READS).try_collect().await;
@@ -373,7 +320,11 @@ impl Session {
                 match op {
                     Op::Check { path, version } => writer.add_check_version(path, *version)?,
                     Op::Create { path, data, ephemeral } => {
-                        writer.add_create(path, data, if *ephemeral { &with_session } else { &persistent })?;
+                        writer.add_create(
+                            path,
+                            data,
+                            if *ephemeral { &with_session } else { &persistent },
+                        )?;
                     }
                     Op::Set { path, data, version } => writer.add_set_data(path, data, *version)?,
                     Op::Delete { path, version } => writer.add_delete(path, *version)?,
@@ -439,37 +390,6 @@ impl Session {
             }
         };
         tokio::time::timeout(deadline, gone).await.map_err(|_| RegistryError::Timeout)?
-    }
-}
-
-/// Changes below a node.
-pub struct TreeWatch {
-    watcher: Option<zk::PersistentWatcher>,
-    /// Whether the connection has gone since the last change that was told.
-    lost: bool,
-}
-
-impl TreeWatch {
-    /// The path that changed next. `None` when the watch has ended, with its session or with its connection: what
-    /// changed while there was none is told by nobody, and `zookeeper_client` doesn't set persistent watches again.
-    /// Watch anew, and then read everything.
-    pub async fn changed(&mut self) -> Option<String> {
-        let Some(watcher) = &mut self.watcher else {
-            tokio::time::sleep(POLL).await;
-            return None;
-        };
-        loop {
-            let event = watcher.changed().await;
-            if event.event_type != zk::EventType::Session {
-                return Some(event.path);
-            }
-            match event.session_state {
-                state if state.is_terminated() => return None,
-                zk::SessionState::Disconnected => self.lost = true,
-                _ if self.lost => return None,
-                _ => {}
-            }
-        }
     }
 }
 

@@ -18,7 +18,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// What stands in the tree, or may.
 #[derive(Clone, Debug)]
-enum Traces {
+enum Target {
     /// The node at this path.
     At(String),
     /// Whatever begins with this token among the children of a node: the rest of the name is the ensemble's, and isn't
@@ -27,59 +27,59 @@ enum Traces {
 }
 
 /// A node of ours. Dropped, it is removed in the background.
-pub(super) struct Own {
+pub(super) struct OwnedNode {
     session: Session,
-    traces: Option<Traces>,
+    target: Option<Target>,
 }
 
-impl Own {
+impl OwnedNode {
     /// The node at `path`.
     pub fn at(session: &Session, path: String) -> Self {
-        Self { session: session.clone(), traces: Some(Traces::At(path)) }
+        Self { session: session.clone(), target: Some(Target::At(path)) }
     }
 
     /// The children of `parent` whose names begin with `token`.
     pub fn below(session: &Session, parent: &str, token: &str) -> Self {
-        let traces = Traces::Below(parent.to_owned(), token.to_owned());
-        Self { session: session.clone(), traces: Some(traces) }
+        let target = Target::Below(parent.to_owned(), token.to_owned());
+        Self { session: session.clone(), target: Some(target) }
     }
 
     /// Somebody else sees to it from now on.
-    pub fn hand_over(mut self) {
-        self.traces = None;
+    pub fn disarm(mut self) {
+        self.target = None;
     }
 
     /// Removes it, and waits for that for so long at most; true if it is gone.
-    pub async fn leave(&mut self, patience: Duration) -> bool {
-        let Some(traces) = self.traces.take() else { return true };
+    pub async fn delete(&mut self, patience: Duration) -> bool {
+        let Some(target) = self.target.take() else { return true };
         // A task of its own: it goes on when nobody waits for it any more.
-        let leaving = tokio::spawn(remove(self.session.clone(), traces));
+        let leaving = tokio::spawn(remove(self.session.clone(), target));
         matches!(tokio::time::timeout(patience, leaving).await, Ok(Ok(true)))
     }
 }
 
-impl Drop for Own {
+impl Drop for OwnedNode {
     fn drop(&mut self) {
         // Without a runtime there is nobody to do it: the session's end will.
-        if let Some(traces) = self.traces.take()
+        if let Some(target) = self.target.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(remove(self.session.clone(), traces));
+            runtime.spawn(remove(self.session.clone(), target));
         }
     }
 }
 
 /// Whether it is gone in the end: the ensemble may forbid it.
-async fn remove(session: Session, traces: Traces) -> bool {
+async fn remove(session: Session, target: Target) -> bool {
     // Whatever we sent belongs to this session, or to one before it.
     let generation = *session.generation().borrow();
     let mut pause = RETRY_PAUSE;
     loop {
-        match attempt(&session, &traces).await {
+        match attempt(&session, &target).await {
             Ok(()) | Err(RegistryError::Expired) => return true,
-            Err(error) if error.retriable() => tracing::debug!(%error, ?traces, "not given back yet"),
+            Err(error) if error.retriable() => tracing::debug!(%error, ?target, "not given back yet"),
             Err(error) => {
-                tracing::warn!(%error, ?traces, "this can't be given back; its session's end will");
+                tracing::warn!(%error, ?target, "this can't be given back; its session's end will");
                 return false;
             }
         }
@@ -91,10 +91,10 @@ async fn remove(session: Session, traces: Traces) -> bool {
     }
 }
 
-async fn attempt(session: &Session, traces: &Traces) -> Result<(), RegistryError> {
-    match traces {
-        Traces::At(path) => session.delete(path).await,
-        Traces::Below(parent, token) => {
+async fn attempt(session: &Session, target: &Target) -> Result<(), RegistryError> {
+    match target {
+        Target::At(path) => session.delete(path).await,
+        Target::Below(parent, token) => {
             let names = session.latest_children(parent).await?;
             for name in names.iter().filter(|name| name.starts_with(token.as_str())) {
                 session.delete(&format!("{parent}/{name}")).await?;

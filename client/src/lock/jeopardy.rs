@@ -1,0 +1,190 @@
+//! The states of a lock service's lease: safe, in jeopardy, expired (pure; Burrows 2006 §2.8, figure 2).
+//!
+//! A session whose lease has run out is in jeopardy. It becomes safe again with a renewal, and expires when the
+//! ensemble says so or the grace period has passed.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use loggos_registry::lease::{Lease, Moment};
+
+/// The clock rates of two machines differ by at most one part in this many.
+const RATE_BOUND: u32 = 100;
+/// A ZooKeeper follower reports its active sessions to the leader at least this often per session time-out.
+pub const ZOOKEEPER_REPORTS: u32 = 4;
+
+/// How far a session can be trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseState {
+    /// No other client can hold this session's locks.
+    Safe,
+    /// Another client may hold them: stop all work that needs a lock.
+    Jeopardy,
+    /// The locks are lost.
+    Expired,
+}
+
+/// The state of the current session's lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseView {
+    /// Counts sessions: a new number is a new session, and what was held under an old one is lost.
+    pub generation: u64,
+    /// How far this session can be trusted.
+    pub state: LeaseState,
+}
+
+/// A session's lease with its grace period.
+#[derive(Debug)]
+pub struct GracedLease {
+    lease: Lease,
+    length: Duration,
+    grace: Duration,
+    expired: bool,
+}
+
+impl GracedLease {
+    /// The lease of a session that the leader heard of at `heard` or later.
+    pub fn new(timeout: Duration, grace: Duration, heard: Moment) -> Self {
+        let new =
+            Self { lease: Lease::default(), length: timeout - timeout / RATE_BOUND, grace, expired: false };
+        new.renew(heard);
+        new
+    }
+
+    /// Notes that the leader heard of the session at `heard` or later.
+    pub fn renew(&self, heard: Moment) {
+        self.lease.extend(heard.plus(self.length));
+    }
+
+    /// Notes that the ensemble has ended the session.
+    pub const fn expire(&mut self) {
+        self.expired = true;
+    }
+
+    /// The state at `now`, and when it ends without a renewal. An expired lease stays expired.
+    pub fn state(&mut self, now: Moment) -> (LeaseState, Option<Moment>) {
+        let end_of_grace = self.lease.expiry().plus(self.grace);
+        self.expired |= now >= end_of_grace;
+        match (self.expired, self.lease.holds(now)) {
+            (true, _) => (LeaseState::Expired, None),
+            (false, true) => (LeaseState::Safe, Some(self.lease.expiry())),
+            (false, false) => (LeaseState::Jeopardy, Some(end_of_grace)),
+        }
+    }
+}
+
+/// The send times of recent answered probes. A follower reports activity to the leader with a delay, so an answer only
+/// proves that the leader knows of an *earlier* probe.
+#[derive(Debug)]
+pub struct Probes(VecDeque<Moment>);
+
+impl Probes {
+    /// Starts with the beginning of the session, which the leader knows.
+    pub fn since(began: Moment) -> Self {
+        Self(VecDeque::from([began]))
+    }
+
+    /// Adds an answered probe, and returns the newest earlier one that is at least `delay` older.
+    pub fn answered(&mut self, sent: Moment, delay: Duration) -> Moment {
+        while self.0.get(1).is_some_and(|next| next.plus(delay) <= sent) {
+            self.0.pop_front();
+        }
+        self.0.push_back(sent);
+        self.0[0]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    fn moment(millis: u64) -> Moment {
+        Moment::new(0).plus(ms(millis))
+    }
+
+    #[test]
+    fn jeopardy_ends_well_or_after_the_grace() {
+        let mut lease = GracedLease::new(ms(1000), ms(5000), moment(100));
+        assert_eq!(lease.state(moment(1089)), (LeaseState::Safe, Some(moment(1090))));
+        assert_eq!(lease.state(moment(1090)), (LeaseState::Jeopardy, Some(moment(6090))));
+        // An answer to an old probe proves nothing now.
+        lease.renew(moment(150));
+        assert_eq!(lease.state(moment(1200)).0, LeaseState::Jeopardy);
+        lease.renew(moment(1150));
+        assert_eq!(lease.state(moment(1200)), (LeaseState::Safe, Some(moment(2140))));
+        assert_eq!(lease.state(moment(7140)), (LeaseState::Expired, None));
+        lease.renew(moment(7139));
+        assert_eq!(lease.state(moment(7140)).0, LeaseState::Expired);
+    }
+
+    #[test]
+    fn a_clock_that_jumps_over_a_suspension_ends_the_lease_at_the_first_check() {
+        for (awake, state) in [(2000, LeaseState::Jeopardy), (3_600_000, LeaseState::Expired)] {
+            assert_eq!(GracedLease::new(ms(1000), ms(5000), moment(0)).state(moment(awake)).0, state);
+        }
+    }
+
+    proptest! {
+        /// Safe means that the ensemble heard of us less than a time-out ago, by any
+        /// clock that is right to one in a hundred.
+        #[test]
+        fn safe_is_always_true(steps in prop::collection::vec((1u64..400, any::<bool>()), 1..60)) {
+            let timeout = ms(1000);
+            let mut lease = GracedLease::new(timeout, ms(2000), moment(0));
+            let (mut now, mut heard) = (0, 0);
+            for (pause, answered) in steps {
+                let sent = now;
+                now += pause;
+                if answered {
+                    // Heard at the earliest when it was sent.
+                    heard = sent;
+                    lease.renew(moment(sent));
+                }
+                if lease.state(moment(now)).0 == LeaseState::Safe {
+                    // Their clock may be faster than ours.
+                    prop_assert!((now - heard) * 101 / 100 < 1000);
+                }
+            }
+        }
+
+        /// A ZooKeeper's follower tells the leader of its sessions when it is asked, every half tick, and dies at the worst
+        /// moment: right behind an answer. As long as the lease is safe the leader hasn't ended the session.
+        #[test]
+        fn a_zookeepers_leader_knows_late_whom_a_follower_heard(
+            tick in 100u64..3000,
+            ticks in 2u64..12,
+            phase in 0u64..1500,
+            pauses in prop::collection::vec(1u64..4000, 1..20),
+        ) {
+            let timeout = tick * ticks;
+            let mut lease = GracedLease::new(ms(timeout), ms(60_000), moment(0));
+            let mut probes = Probes::since(moment(0));
+            let mut sent = 0;
+            let mut heard = vec![0];
+            for pause in pauses {
+                // The last question is answered before the next one is sent, and at once.
+                sent += pause.min(timeout / 2);
+                heard.push(sent);
+                lease.renew(probes.answered(moment(sent), ms(timeout) / ZOOKEEPER_REPORTS));
+            }
+            // The leader asked last before the answer; what the follower had heard by then counts from that moment.
+            let half = tick / 2;
+            let asked = (0..).map(|n| phase % half + n * half).take_while(|at| *at <= sent);
+            let mut deadline = timeout;
+            let mut previous = 0;
+            for at in asked {
+                if heard.iter().any(|heard| (previous..=at).contains(heard)) {
+                    deadline = at + timeout;
+                }
+                previous = at;
+            }
+            prop_assert_ne!(lease.state(moment(deadline)).0, LeaseState::Safe);
+        }
+    }
+}

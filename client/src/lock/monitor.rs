@@ -1,0 +1,121 @@
+//! The task that renews a lock service's lease and publishes its state.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_registry::keep_alive::KeepAlive;
+use loggos_registry::{RegistryError, Session, clock};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::jeopardy::{GracedLease, LeaseState, LeaseView, Probes, ZOOKEEPER_REPORTS};
+
+/// The shortest pause between probes. A Loggos follower has reported the previous probe to its leader by then.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+
+/// The task's handle. Dropping it stops the task.
+pub(super) struct Monitor {
+    current: Arc<Mutex<Current>>,
+    _task: JoinSet<()>,
+}
+
+/// The lease of the current session.
+struct Current {
+    generation: u64,
+    lease: GracedLease,
+    view: watch::Sender<LeaseView>,
+}
+
+impl Monitor {
+    /// Starts the task for a session that was just established.
+    pub async fn start(session: Session, grace: Duration, linger: Duration) -> Self {
+        let (mut generation, mut began) = (*session.generation().borrow(), clock::moment());
+        let mut delay = configure(&session, linger).await;
+        let view = watch::Sender::new(LeaseView { generation, state: LeaseState::Safe });
+        let lease = GracedLease::new(session.timeout(), grace, began);
+        let current = Arc::new(Mutex::new(Current { generation, lease, view }));
+        let (shared, mut task) = (Arc::clone(&current), JoinSet::new());
+        let mut id = session.id();
+        task.spawn(async move {
+            let (mut keep_alive, mut generations) = (KeepAlive::new(session.clone()), session.generation());
+            loop {
+                tokio::select! {
+                    biased;
+                    _ = generations.wait_for(|newest| *newest != generation) => {}
+                    () = renew(&shared, &mut keep_alive, id, Probes::since(began), delay) => {}
+                }
+                shared.lock().lease.expire();
+                shared.lock().publish();
+                (generation, id, began) = (*generations.borrow(), session.id(), clock::moment());
+                keep_alive.restart();
+                delay = configure(&session, linger).await;
+                let mut current = shared.lock();
+                (current.generation, current.lease) =
+                    (generation, GracedLease::new(session.timeout(), grace, began));
+            }
+        });
+        Self { current, _task: task }
+    }
+
+    /// Subscribes to the state. It is checked against the clock first: the task may not have run since a suspension.
+    pub fn subscribe(&self) -> watch::Receiver<LeaseView> {
+        let mut current = self.current.lock();
+        current.publish();
+        current.view.subscribe()
+    }
+}
+
+impl Current {
+    /// Publishes the present state, and returns how long it lasts without a renewal.
+    fn publish(&mut self) -> Duration {
+        let (now, generation) = (clock::moment(), self.generation);
+        let (state, until) = self.lease.state(now);
+        let view = LeaseView { generation, state };
+        if self.view.send_if_modified(|published| std::mem::replace(published, view) != view) {
+            tracing::info!(?state, generation, "the lock service's lease changed state");
+        }
+        until.map_or(Duration::MAX, |until| Duration::from_millis(until.since(now).unsigned_abs()))
+    }
+}
+
+/// Renews the lease of session `id` until the future is dropped.
+async fn renew(
+    current: &Mutex<Current>,
+    keep_alive: &mut KeepAlive,
+    id: i64,
+    mut probes: Probes,
+    delay: Duration,
+) {
+    loop {
+        if let Ok(Some((sent, _))) = publishing(current, keep_alive.probe(id)).await {
+            current.lock().lease.renew(probes.answered(sent, delay));
+        }
+        publishing(current, keep_alive.pause(PAUSE_MIN)).await;
+    }
+}
+
+/// Waits for `work`, and meanwhile publishes each change of state on time.
+async fn publishing<T>(current: &Mutex<Current>, work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    loop {
+        let unchanged = current.lock().publish();
+        if let Ok(output) = tokio::time::timeout(unchanged, &mut work).await {
+            return output;
+        }
+    }
+}
+
+/// Sets the lock-delay, which only Loggos' coordinator has. Returns how late this kind of ensemble reports a probe to
+/// its leader, beyond `PAUSE_MIN`.
+async fn configure(session: &Session, linger: Duration) -> Duration {
+    match session.set_linger(linger).await {
+        Ok(()) => return Duration::ZERO,
+        Err(_) if linger.is_zero() => {}
+        Err(RegistryError::Absent) => {
+            tracing::warn!("the ensemble does not support lock-delay; continuing without it")
+        }
+        Err(error) => tracing::warn!(%error, "failed to set the session's lock-delay; continuing without it"),
+    }
+    session.timeout() / ZOOKEEPER_REPORTS
+}
