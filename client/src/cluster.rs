@@ -442,5 +442,9 @@ impl Cluster {
 
 /// A topic's name as the message structs carry it.
 pub(crate) fn wire_name(topic: &TopicName) -> messages::TopicName {
-    messages::TopicName::from(StrBytes::from_string(topic.as_str().to_owned()))
+    messages::TopicName::from(wire_text(topic.as_str()))
+}
+
+pub(crate) fn wire_text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
 }

@@ -172,7 +172,7 @@ impl ClientError {
 
     /// The same for whoever only reads: a broker may say `UNKNOWN_SERVER_ERROR` of trouble that passes, as with storage that
     /// is far away, and nothing is done twice by asking again.
-    pub(crate) const fn passes_for_readers(&self) -> bool {
+    pub(crate) const fn retriable_read(&self) -> bool {
         self.retriable() || matches!(self, Self::Refused { code: ErrorCode::UNKNOWN_SERVER_ERROR, .. })
     }
 

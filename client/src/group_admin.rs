@@ -19,7 +19,7 @@ use loggos_protocol::kafka::{ApiKey, ErrorCode, KafkaRequest, StrBytes};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::Admin;
-use crate::cluster::{Lane, wire_name};
+use crate::cluster::{Lane, wire_name, wire_text};
 use crate::error::ClientError;
 
 /// The first version of FindCoordinator, and of OffsetFetch, that asks for many at once.
@@ -94,7 +94,7 @@ impl Admin {
     /// The broker that runs a group.
     async fn runner(&self, group: &GroupId) -> Result<BrokerId, ClientError> {
         let connection = self.cluster().any().await?;
-        let name = text(group.as_str());
+        let name = wire_text(group.as_str());
         let many = connection.version_of(ApiKey::FindCoordinator).is_some_and(|version| version >= MANY[0]);
         let request = if many {
             FindCoordinatorRequest::default().with_coordinator_keys(vec![name])
@@ -158,7 +158,7 @@ impl Admin {
     /// `Refused` with `GROUP_ID_NOT_FOUND`.
     pub async fn describe_group(&self, group: &GroupId) -> Result<GroupDescription, ClientError> {
         let what = format!("describing group '{group}'");
-        let name = messages::GroupId(text(group.as_str()));
+        let name = messages::GroupId(wire_text(group.as_str()));
         let newer = self.cluster().any().await?.version_of(ApiKey::ConsumerGroupDescribe).is_some();
         if newer {
             let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![name.clone()]);
@@ -211,7 +211,7 @@ impl Admin {
             return Err(ClientError::refused(what, ErrorCode::UNSUPPORTED_VERSION));
         }
         let asked = OffsetFetchRequestGroup::default()
-            .with_group_id(messages::GroupId(text(group.as_str())))
+            .with_group_id(messages::GroupId(wire_text(group.as_str())))
             .with_topics(None);
         let request = OffsetFetchRequest::default().with_groups(vec![asked]);
         let code = |response: &messages::OffsetFetchResponse| {
@@ -252,7 +252,7 @@ impl Admin {
             OffsetCommitRequestTopic::default().with_name(wire_name(name)).with_partitions(partitions)
         });
         let request = OffsetCommitRequest::default()
-            .with_group_id(messages::GroupId(text(group.as_str())))
+            .with_group_id(messages::GroupId(wire_text(group.as_str())))
             .with_generation_id_or_member_epoch(-1)
             .with_topics(topics.collect());
         let code = |response: &messages::OffsetCommitResponse| {
@@ -268,17 +268,13 @@ impl Admin {
     /// # Errors
     /// `Refused` with `GROUP_ID_NOT_FOUND`, `NON_EMPTY_GROUP`.
     pub async fn delete_group(&self, group: &GroupId) -> Result<(), ClientError> {
-        let names = vec![messages::GroupId(text(group.as_str()))];
+        let names = vec![messages::GroupId(wire_text(group.as_str()))];
         let request = DeleteGroupsRequest::default().with_groups_names(names);
         let code = |response: &messages::DeleteGroupsResponse| {
             response.results.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |result| result.error_code)
         };
         self.ask_runner(group, &format!("deleting group '{group}'"), &request, code).await.map(|_| ())
     }
-}
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }
 
 fn of_consumer(group: &GroupId, broker: BrokerId, told: DescribedConsumerGroup) -> GroupDescription {

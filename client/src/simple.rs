@@ -54,6 +54,14 @@ pub struct Fetched {
     pub log_start: Offset,
 }
 
+impl Fetched {
+    pub(crate) fn decode(mut batches: FetchedBatches) -> Result<Self, ClientError> {
+        let records = batches.by_ref().collect::<Result<_, _>>()?;
+        let FetchedBatches { next, high_watermark, log_start, .. } = batches;
+        Ok(Self { records, next, high_watermark, log_start })
+    }
+}
+
 /// One partition in a fetch of several.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchFrom {
@@ -125,15 +133,7 @@ impl SimpleConsumer {
         max_wait: Duration,
     ) -> Result<Vec<(TopicPartition, Result<Fetched, ClientError>)>, ClientError> {
         let outcomes = self.fetch_batches_from(broker, wanted, max_wait).await?;
-        let unfolded = |(partition, outcome): (TopicPartition, Result<FetchedBatches, ClientError>)| {
-            let outcome = outcome.and_then(|mut batches| {
-                let records = batches.by_ref().collect::<Result<Vec<Record>, ClientError>>()?;
-                let FetchedBatches { next, high_watermark, log_start, .. } = batches;
-                Ok(Fetched { records, next, high_watermark, log_start })
-            });
-            (partition, outcome)
-        };
-        Ok(outcomes.into_iter().map(unfolded).collect())
+        Ok(outcomes.into_iter().map(|(at, outcome)| (at, outcome.and_then(Fetched::decode))).collect())
     }
 
     /// The same without taking the batches apart.
@@ -371,7 +371,7 @@ impl SimpleConsumer {
             };
             failures += 1;
             let pause = self.cluster.backoff(failures);
-            if !error.passes_for_readers() || Instant::now() + pause >= deadline {
+            if !error.retriable_read() || Instant::now() + pause >= deadline {
                 return Err(error);
             }
             sleep(pause).await;
@@ -395,6 +395,6 @@ fn clamp(bytes: usize) -> i32 {
     i32::try_from(bytes).unwrap_or(i32::MAX)
 }
 
-fn millis(duration: Duration) -> i32 {
+pub(crate) fn millis(duration: Duration) -> i32 {
     i32::try_from(duration.as_millis()).unwrap_or(i32::MAX)
 }

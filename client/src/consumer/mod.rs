@@ -1,40 +1,25 @@
-//! Consuming in groups: message streams of groups that their members run (the 2011 API), and the everyday consumer of
-//! groups that brokers run (KIP-848).
+//! Consumers in groups. Brokers run the groups of [`GroupConsumer`] and [`Membership`] (KIP-848); the members of a
+//! [`ConsumerConnector`]'s group run it themselves (the 2011 API).
 //!
-//! | file | what it does |
+//! | file | job |
 //! |---|---|
-//! | `connector`, `stream` | the 2011 API: a connector, its streams, their messages |
-//! | `assignment`, `rebalance` (P) | Algorithm 1: who reads what, and in which order of steps that changes |
-//! | `balancer`, `listen` | one member's task, and what wakes it |
-//! | `group`, `member`, `group_broker` | the everyday consumer, its task, and its questions to the broker that runs the group |
-//! | `membership` | a member that reads by itself: who of several does which partitions |
-//! | `prefetch`, `lane`, `queue`, `intake` | fetching ahead into bounded queues; positions; records out of them |
-//! | `error` | why a consumer can't |
-//!
-//! Called by whoever embeds this crate, and by the tools.
+//! | `group` | members of broker-run groups, on one heartbeat task |
+//! | `streams` | members of member-run groups |
+//! | `prefetch` | positions, and bounded queues of records that were fetched ahead |
+//! | `fetcher` | fetch requests to partition leaders, also for [`Reader`](crate::Reader) |
+//! | `mailbox` | commands to a member's task |
+//! | `received`, `error` | the records and errors that consumers return |
 
-mod assignment;
-mod balancer;
-mod connector;
 mod error;
+pub(crate) mod fetcher;
 mod group;
-mod group_broker;
-mod intake;
-mod lane;
-mod listen;
-mod member;
-mod membership;
+mod mailbox;
 mod prefetch;
-mod queue;
-mod rebalance;
-mod stream;
+mod received;
+mod streams;
 
-#[cfg(test)]
-mod rebalance_sim;
-
-pub use balancer::Offsets;
-pub use connector::ConsumerConnector;
 pub use error::ConsumerError;
-pub use group::{GroupConsumer, Subscription};
-pub use membership::Membership;
-pub use stream::{MessageStream, Messages, Received};
+pub use group::{GroupConsumer, Membership, Subscription};
+pub use prefetch::Offsets;
+pub use received::Received;
+pub use streams::{ConsumerConnector, MessageStream, Messages};

@@ -9,10 +9,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::assignment::{Registries, Subscription};
-use super::rebalance::{Action, Claims, Event, Patience, Rebalance};
+use super::rebalance::{Action, Claims, Event, Rebalance, Timing};
 
-const PATIENCE: Patience =
-    Patience { backoff: Duration::from_millis(200), attempts: 4, recheck: Duration::from_secs(10) };
+const PATIENCE: Timing =
+    Timing { backoff: Duration::from_millis(200), attempts: 4, recheck: Duration::from_secs(10) };
 /// How long the ensemble waits for a sign of a session.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
 const STEP: Duration = Duration::from_millis(10);
@@ -268,7 +268,7 @@ impl World {
     /// As the connector does it; with a failure before or after.
     fn perform(&mut self, member: &mut Member, action: Action, storm: bool) -> Option<Event> {
         let local = matches!(action, Action::Abandon(_) | Action::WarnCrowded(..) | Action::WarnContended(_));
-        if let Action::GiveUp(partitions) | Action::Abandon(partitions) = &action {
+        if let Action::Revoke(partitions) | Action::Abandon(partitions) = &action {
             // Reading ends at once, whatever happens to the rest.
             for partition in partitions {
                 if matches!(action, Action::Abandon(_)) {
@@ -306,7 +306,7 @@ impl World {
                 member.generation = self.tree.generation;
                 Event::Read(Registries { consumers: consumers.collect(), topics: self.tree.topics.clone() })
             }
-            Action::GiveUp(partitions) => {
+            Action::Revoke(partitions) => {
                 if fenced {
                     return Some(Event::Failed);
                 }
@@ -320,7 +320,7 @@ impl World {
                     }
                 }
                 self.wake_all();
-                Event::GivenUp
+                Event::Revoked
             }
             Action::Claim(claims) => {
                 if fenced {
@@ -328,12 +328,14 @@ impl World {
                 }
                 Event::Claimed(self.claim(member, &claims))
             }
-            Action::Begin(claims) => {
-                for partition in claims.into_keys() {
+            Action::Begin(mut claims) => {
+                // Some partitions have no leader.
+                claims.retain(|_, _| !storm || self.rng.random_bool(0.9));
+                for partition in claims.keys().cloned() {
                     let from = self.tree.offsets.get(&partition).copied().unwrap_or(0);
                     member.at.insert(partition, (from, from));
                 }
-                Event::Begun
+                Event::Begun(claims)
             }
             Action::Deregister => {
                 self.tree.expire(member.session);

@@ -59,11 +59,11 @@ pub fn assign(registries: &Registries, consumer: &MemberId) -> BTreeMap<TopicPar
     for topic in subscription.keys() {
         let Some(partitions) = registries.topics.get(topic) else { continue };
         let threads = threads(registries, topic);
-        let (share, more) =
+        let (status, more) =
             (partitions.len() / threads.len().max(1), partitions.len() % threads.len().max(1));
         let mut left = partitions.iter();
         for (index, (owner, number)) in threads.into_values().enumerate() {
-            let count = share + usize::from(index < more);
+            let count = status + usize::from(index < more);
             for partition in left.by_ref().take(count) {
                 if owner == consumer {
                     mine.insert(TopicPartition::new(topic.clone(), *partition), number);

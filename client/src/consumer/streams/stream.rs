@@ -14,55 +14,11 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use bytes::Bytes;
 use futures::Stream;
-use loggos_protocol::batch::{Record, RecordHeader};
-use loggos_protocol::ids::{Offset, Timestamp, TopicPartition};
 
-use super::error::ConsumerError;
-use super::intake::Intake;
-use super::queue::Popped;
-
-/// A message as a consumer gets it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Received {
-    /// The partition that it is from.
-    pub partition: TopicPartition,
-    /// The record: offset, time, key, value, headers.
-    pub record: Record,
-}
-
-impl Received {
-    /// The bytes that were sent; empty for a tombstone.
-    pub fn payload(&self) -> &[u8] {
-        self.record.value.as_deref().unwrap_or_default()
-    }
-
-    /// The value, which shares the memory of what was fetched; `None` is a tombstone.
-    pub const fn value(&self) -> Option<&Bytes> {
-        self.record.value.as_ref()
-    }
-
-    /// The key.
-    pub const fn key(&self) -> Option<&Bytes> {
-        self.record.key.as_ref()
-    }
-
-    /// The headers in order.
-    pub fn headers(&self) -> &[RecordHeader] {
-        &self.record.headers
-    }
-
-    /// Its place in its partition.
-    pub const fn offset(&self) -> Offset {
-        self.record.offset
-    }
-
-    /// When it was made, or appended where the topic says so.
-    pub const fn timestamp(&self) -> Timestamp {
-        self.record.timestamp
-    }
-}
+use crate::consumer::error::ConsumerError;
+use crate::consumer::prefetch::Receiver;
+use crate::consumer::received::Received;
 
 /// A stream of one topic's messages: those of the partitions that this stream has at the time, each in order.
 ///
@@ -70,27 +26,18 @@ impl Received {
 /// read on until it is rewound; the stream goes on with the others.
 #[derive(Debug)]
 pub struct MessageStream {
-    intake: Intake,
+    receiver: Receiver,
 }
 
 impl MessageStream {
-    pub(super) const fn new(intake: Intake) -> Self {
-        Self { intake }
+    pub(super) const fn new(receiver: Receiver) -> Self {
+        Self { receiver }
     }
 
     /// Waits for the next message; blocks the thread. `None` when the connector is closed.
     fn next_blocking(&mut self) -> Option<Result<Received, ConsumerError>> {
-        self.intake.ask();
-        loop {
-            if let Some(next) = self.intake.next_ready() {
-                return Some(next.map_err(ConsumerError::from));
-            }
-            match self.intake.queue().pop_blocking(None) {
-                Popped::Chunk(chunk) => self.intake.begin(chunk),
-                Popped::Nothing => {}
-                Popped::Closed => return None,
-            }
-        }
+        self.receiver.acknowledge();
+        Some(self.receiver.next_blocking()?.map_err(ConsumerError::from))
     }
 }
 
@@ -98,8 +45,8 @@ impl Stream for MessageStream {
     type Item = Result<Received, ConsumerError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.intake.ask();
-        self.intake.poll_next(context).map_err(ConsumerError::from)
+        self.receiver.acknowledge();
+        self.receiver.poll_next(context).map_err(ConsumerError::from)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Changes in the tree that a member waits for, gathered until it has time for them. Called by `balancer`.
+//! Changes in the tree that a member waits for, gathered until it has time for them. Called by `member`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,23 +18,23 @@ const PATHS_MAX: usize = 1000;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Watches, and what they have told.
-pub struct Ear {
-    teller: Teller,
+pub struct Watches {
+    notifier: Notifier,
     watched: BTreeSet<String>,
     watches: JoinSet<()>,
 }
 
 /// Tells an ear that something has changed.
 #[derive(Clone)]
-pub struct Teller {
+pub struct Notifier {
     /// The paths that have changed; `None` stands for any.
     paths: Arc<Mutex<Option<BTreeSet<String>>>>,
     notify: Arc<Notify>,
 }
 
-impl Teller {
+impl Notifier {
     /// Tells that `path` has changed.
-    pub fn tell(&self, path: String) {
+    pub fn notify(&self, path: String) {
         {
             let mut paths = self.paths.lock();
             if let Some(known) = &mut *paths {
@@ -48,12 +48,12 @@ impl Teller {
     }
 }
 
-impl Ear {
+impl Watches {
     /// Nothing is watched yet.
     pub fn new() -> Self {
-        let teller =
-            Teller { paths: Arc::new(Mutex::new(Some(BTreeSet::new()))), notify: Arc::new(Notify::new()) };
-        Self { teller, watched: BTreeSet::new(), watches: JoinSet::new() }
+        let notifier =
+            Notifier { paths: Arc::new(Mutex::new(Some(BTreeSet::new()))), notify: Arc::new(Notify::new()) };
+        Self { notifier, watched: BTreeSet::new(), watches: JoinSet::new() }
     }
 
     /// Watches `path`, unless it does already: the node alone, or everything below it too.
@@ -66,12 +66,12 @@ impl Ear {
         }
         let mut watch = session.watch_tree(path).await?;
         self.watched.insert(path.to_owned());
-        let (teller, path, session) = (self.teller.clone(), path.to_owned(), session.clone());
+        let (notifier, path, session) = (self.notifier.clone(), path.to_owned(), session.clone());
         self.watches.spawn(async move {
             loop {
                 while let Some(changed) = watch.changed().await {
                     if !alone || changed == path {
-                        teller.tell(changed);
+                        notifier.notify(changed);
                     }
                 }
                 // The connection was lost: whatever happened meanwhile, nobody tells it.
@@ -82,25 +82,25 @@ impl Ear {
                     }
                     sleep(RETRY_PAUSE).await;
                 };
-                teller.tell(path.clone());
+                notifier.notify(path.clone());
             }
         });
         Ok(())
     }
 
     /// What may tell this ear.
-    pub fn teller(&self) -> Teller {
-        self.teller.clone()
+    pub fn notifier(&self) -> Notifier {
+        self.notifier.clone()
     }
 
     /// Waits until something has changed.
-    pub async fn heard(&self) {
-        self.teller.notify.notified().await;
+    pub async fn changed(&self) {
+        self.notifier.notify.notified().await;
     }
 
     /// The paths that have changed since the last call; `None` stands for any.
     pub fn take(&self) -> Option<BTreeSet<String>> {
-        self.teller.paths.lock().replace(BTreeSet::new())
+        self.notifier.paths.lock().replace(BTreeSet::new())
     }
 
     /// Watches nothing any more.

@@ -1,4 +1,17 @@
-//! The 2011 API: a connector to a group that its members run among themselves, and its streams of messages.
+//! The 2011 API: a connector to a group that its members run themselves, and its message streams.
+//!
+//! | file | job |
+//! |---|---|
+//! | `assignment`, `rebalance` | the paper's Algorithm 1: the range assignment, and the steps of a rebalance (pure) |
+//! | `member` | the task that performs those steps |
+//! | `watches` | the registry changes that wake it |
+//! | `stream` | a stream, for threads and for tasks |
+
+mod assignment;
+mod member;
+mod rebalance;
+mod stream;
+mod watches;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,20 +19,20 @@ use std::time::Duration;
 use futures::Stream;
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_protocol::registry::group::RunBy;
-use tokio::sync::{mpsc, oneshot, watch};
+use loggos_registry::Registry;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::balancer::{Balancer, Command, Offsets, Share};
+use self::member::{Command, Member, Status};
 use super::error::ConsumerError;
-use super::prefetch::Prefetch;
-use super::stream::MessageStream;
+use super::mailbox::Mailbox;
+use super::prefetch::{Offsets, Prefetch};
 use crate::config::StreamsConfig;
-use crate::simple::{OffsetSpec, SimpleConsumer};
-use loggos_registry::Registry;
+use crate::simple::OffsetSpec;
 
-/// Requests to the balancer that wait.
-const COMMANDS: usize = 16;
+pub use self::stream::{MessageStream, Messages};
+
 /// How long leaving may take: a few attempts at a commit and at letting partitions go.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -46,10 +59,10 @@ const CLOSE_DEADLINE: Duration = Duration::from_secs(30);
 /// ```
 #[derive(Debug)]
 pub struct ConsumerConnector {
-    commands: mpsc::Sender<Command>,
-    share: watch::Receiver<Share>,
+    commands: Mailbox<Command>,
+    status: watch::Receiver<Status>,
     prefetch: Arc<Prefetch>,
-    balancer: JoinHandle<()>,
+    member: JoinHandle<()>,
 }
 
 impl ConsumerConnector {
@@ -64,13 +77,12 @@ impl ConsumerConnector {
         if run_by != RunBy::Members {
             return Err(ConsumerError::OtherKind { group, run_by });
         }
-        let fetch = SimpleConsumer::new(config.group.fetch.clone());
-        let prefetch = Arc::new(Prefetch::start(fetch, config.group.prefetch_bytes, config.group.reset));
-        let (sender, commands) = mpsc::channel(COMMANDS);
-        let (told, share) = watch::channel(Share::default());
-        let balancer = Balancer::new(config, registry, Arc::clone(&prefetch), told);
-        let balancer = tokio::spawn(balancer.run(commands));
-        Ok(Self { commands: sender, share, prefetch, balancer })
+        let prefetch = Prefetch::start(&config.group);
+        let (sender, commands) = Mailbox::new();
+        let (publisher, status) = watch::channel(Status::default());
+        let member = Member::new(config, registry, Arc::clone(&prefetch), publisher);
+        let member = tokio::spawn(member.run(commands));
+        Ok(Self { commands: sender, status, prefetch, member })
     }
 
     /// Joins the readers of `topic`, with `count` streams, among which this member's share is divided. Once per topic.
@@ -83,27 +95,27 @@ impl ConsumerConnector {
         count: usize,
     ) -> Result<Vec<MessageStream>, ConsumerError> {
         let topic = topic.into();
-        self.ask(|reply| Command::Subscribe(topic, count, reply)).await
+        self.commands.call(|reply| Command::Subscribe(topic, count, reply)).await
     }
 
     /// The partitions that this member reads now, each with the number of its stream.
     pub fn assignment(&self) -> Vec<(TopicPartition, usize)> {
-        self.share.borrow().partitions.clone().into_iter().collect()
+        self.status.borrow().partitions.clone().into_iter().collect()
     }
 
     /// The same, anew whenever it changes; changes that come together may come as one. Nothing is handed out any more of
     /// a partition that has gone.
     pub fn assignments(&self) -> impl Stream<Item = Vec<(TopicPartition, usize)>> + Send + Unpin + use<> {
-        Box::pin(futures::stream::unfold(self.share.clone(), |mut share| async move {
-            share.changed().await.ok()?;
-            let now = share.borrow_and_update().partitions.clone().into_iter().collect();
-            Some((now, share))
+        Box::pin(futures::stream::unfold(self.status.clone(), |mut status| async move {
+            status.changed().await.ok()?;
+            let now = status.borrow_and_update().partitions.clone().into_iter().collect();
+            Some((now, status))
         }))
     }
 
     /// Whether the group is balanced, as far as this member knows.
     pub fn is_settled(&self) -> bool {
-        self.share.borrow().settled
+        self.status.borrow().settled
     }
 
     /// Waits until the group is balanced, as far as this member knows. It may change in the next moment.
@@ -111,14 +123,14 @@ impl ConsumerConnector {
     /// # Errors
     /// `Closed`.
     pub async fn settled(&self) -> Result<(), ConsumerError> {
-        let mut share = self.share.clone();
-        share.wait_for(|share| share.settled).await.map_err(|_| ConsumerError::Closed)?;
+        let mut status = self.status.clone();
+        status.wait_for(|status| status.settled).await.map_err(|_| ConsumerError::Closed)?;
         Ok(())
     }
 
     /// The offset that is handed out next.
     pub fn position(&self, partition: &TopicPartition) -> Option<Offset> {
-        self.prefetch.lane(partition).map(|lane| lane.progress().position)
+        Some(self.prefetch.cursor(partition).ok()?.progress().position.0)
     }
 
     /// Commits everything that was handed out, the last messages too: call it when you are done with them. The
@@ -128,10 +140,17 @@ impl ConsumerConnector {
     /// `Registry`, and the next commit includes this one; `Closed`.
     pub async fn commit(&self) -> Result<(), ConsumerError> {
         // At once, and not in its turn: a rebalance that is under way commits it too.
-        for lane in self.prefetch.lanes() {
-            lane.settle();
-        }
-        self.ask(Command::Commit).await
+        self.prefetch.mark_processed();
+        self.commands.call(|reply| Command::Commit(None, reply)).await
+    }
+
+    /// Commits exactly these offsets. Each is that of the *next* record to read: `record.offset().next()`. Reading
+    /// positions do not move. Set `auto_commit` to `None`, or automatic commits overwrite them.
+    ///
+    /// # Errors
+    /// `NotAssigned` or `Invalid` (a negative offset), and nothing is committed; those of [`commit`](Self::commit).
+    pub async fn commit_offsets(&self, offsets: Offsets) -> Result<(), ConsumerError> {
+        self.commands.call(|reply| Command::Commit(Some(offsets), reply)).await
     }
 
     /// Goes back, or forward, to `place` in all partitions of `topic` that this member reads: to an offset, a time, the
@@ -147,9 +166,9 @@ impl ConsumerConnector {
         place: OffsetSpec,
     ) -> Result<Offsets, ConsumerError> {
         let topic = topic.into();
-        let mine = self.share.borrow().partitions.clone().into_keys();
+        let mine = self.status.borrow().partitions.clone().into_keys();
         let mine = mine.filter(|partition| partition.topic == topic).collect();
-        self.ask(|reply| Command::Rewind(mine, place, reply)).await
+        self.commands.call(|reply| Command::Rewind(mine, place, reply)).await
     }
 
     /// The same for one partition.
@@ -157,7 +176,8 @@ impl ConsumerConnector {
     /// # Errors
     /// `NotAssigned`; those of [`rewind`](Self::rewind).
     pub async fn seek(&self, partition: TopicPartition, place: OffsetSpec) -> Result<Offset, ConsumerError> {
-        let offsets = self.ask(|reply| Command::Rewind(vec![partition.clone()], place, reply)).await?;
+        let offsets =
+            self.commands.call(|reply| Command::Rewind(vec![partition.clone()], place, reply)).await?;
         offsets.get(&partition).copied().ok_or(ConsumerError::NotAssigned { partition })
     }
 
@@ -168,16 +188,10 @@ impl ConsumerConnector {
     pub async fn close(self) -> Result<(), ConsumerError> {
         // If it's gone already, so be it.
         let _ = self.commands.send(Command::Close).await;
-        let ended = timeout(CLOSE_DEADLINE, self.balancer).await;
+        let ended = timeout(CLOSE_DEADLINE, self.member).await;
         ended.map(|_| ()).map_err(|_| ConsumerError::from(loggos_registry::RegistryError::Timeout))
     }
-
-    async fn ask<T>(
-        &self,
-        command: impl FnOnce(oneshot::Sender<Result<T, ConsumerError>>) -> Command,
-    ) -> Result<T, ConsumerError> {
-        let (reply, answer) = oneshot::channel();
-        self.commands.send(command(reply)).await.map_err(|_| ConsumerError::Closed)?;
-        answer.await.map_err(|_| ConsumerError::Closed)?
-    }
 }
+
+#[cfg(test)]
+mod rebalance_sim;

@@ -1,12 +1,10 @@
-//! Questions to the broker that runs a group: who it is, heartbeats, commits, committed offsets. Called by `member`.
+//! Requests to the broker that runs a group: discovery, heartbeats, commits and committed offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::ids::{
-    BrokerId, GroupId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName, TopicPartition,
-};
+use loggos_protocol::ids::{BrokerId, GroupId, Offset, PartitionId, TopicId, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::consumer_group_heartbeat_request::TopicPartitions;
 use loggos_protocol::kafka::messages::consumer_group_heartbeat_response::Assignment;
 use loggos_protocol::kafka::messages::offset_commit_request::{
@@ -21,9 +19,9 @@ use loggos_protocol::kafka::messages::{
 };
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
 
-use super::balancer::Offsets;
-use crate::cluster::{Cluster, Lane, wire_name};
+use crate::cluster::{Cluster, Lane, wire_name, wire_text};
 use crate::connection::Connection;
+use crate::consumer::prefetch::{Offsets, Positions};
 use crate::error::ClientError;
 use crate::metadata::Metadata;
 
@@ -32,37 +30,32 @@ const FIND_VERSION: i16 = 4;
 /// The version of OffsetCommit and OffsetFetch that knows member epochs and still names topics.
 const OFFSETS_VERSION: i16 = 9;
 
-/// A heartbeat is answered at once. Who waits longer for a broker that stands still is counted out before another
-/// broker hears of it.
+/// A heartbeat is answered at once. A member that waits longer for a stalled broker expires before it reaches the next.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Who asks.
-#[derive(Clone, Debug)]
-pub struct Identity {
-    /// The group.
-    pub group: GroupId,
-    /// The member, as it named itself.
-    pub member: String,
-    /// The instance that outlives processes, if it has one.
-    pub instance: Option<String>,
-}
+/// The member epoch that asks to join.
+pub const JOIN_EPOCH: i32 = 0;
+/// The member epoch that asks to leave.
+const LEAVE_EPOCH: i32 = -1;
+/// The member epoch with which a static member leaves and keeps its partitions.
+const STATIC_LEAVE_EPOCH: i32 = -2;
 
-/// The broker that runs a group, as far as is known.
+/// One member's link to the broker that runs its group.
 #[derive(Debug)]
 pub struct GroupBroker {
-    cluster: Cluster,
-    identity: Identity,
+    pub cluster: Cluster,
+    pub group: GroupId,
+    pub member: String,
+    pub epoch: i32,
+    /// The name of a static member.
+    instance: Option<String>,
     known: Option<BrokerId>,
 }
 
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
-}
-
 impl GroupBroker {
-    /// Nobody is asked yet.
-    pub const fn new(cluster: Cluster, identity: Identity) -> Self {
-        Self { cluster, identity, known: None }
+    pub fn new(cluster: Cluster, group: GroupId, instance: Option<String>) -> Self {
+        let member = uuid::Uuid::new_v4().to_string();
+        Self { cluster, group, member, epoch: JOIN_EPOCH, instance, known: None }
     }
 
     /// Another broker may run the group by now: it's looked for before the next question.
@@ -76,9 +69,9 @@ impl GroupBroker {
             None => {
                 let request = FindCoordinatorRequest::default()
                     .with_key_type(0)
-                    .with_coordinator_keys(vec![text(self.identity.group.as_str())]);
+                    .with_coordinator_keys(vec![wire_text(self.group.as_str())]);
                 let response = self.cluster.ask_any(&request, Some(FIND_VERSION)).await?;
-                let what = || format!("finding the broker of group '{}'", self.identity.group);
+                let what = || format!("finding the broker of group '{}'", self.group);
                 let found = response.coordinators.into_iter().next();
                 let found = found
                     .ok_or_else(|| ClientError::refused(what(), ErrorCode::COORDINATOR_NOT_AVAILABLE))?;
@@ -118,29 +111,33 @@ impl GroupBroker {
         &mut self,
         mut request: ConsumerGroupHeartbeatRequest,
     ) -> Result<ConsumerGroupHeartbeatResponse, ClientError> {
-        request.group_id = messages::GroupId(text(self.identity.group.as_str()));
-        request.member_id = text(&self.identity.member);
-        request.instance_id = self.identity.instance.as_deref().map(text);
+        request.group_id = messages::GroupId(wire_text(self.group.as_str()));
+        request.member_id = wire_text(&self.member);
+        request.instance_id = self.instance.as_deref().map(wire_text);
         let timeout = self.cluster.config().request_timeout.min(HEARTBEAT_TIMEOUT);
         let response = self.ask(&request, None, timeout).await?;
         let code = ErrorCode::new(response.error_code);
         code.ok().map_err(|code| ClientError::Refused {
-            what: format!("taking part in group '{}'", self.identity.group),
+            what: format!("taking part in group '{}'", self.group),
             code,
             message: response.error_message.as_ref().map(ToString::to_string),
         })?;
         Ok(response)
     }
 
-    /// Commits offsets, in a member epoch; gives the partitions whose topics are gone, which have none.
+    pub async fn leave(&mut self) -> Result<(), ClientError> {
+        let request = ConsumerGroupHeartbeatRequest::default()
+            .with_member_epoch(if self.instance.is_some() { STATIC_LEAVE_EPOCH } else { LEAVE_EPOCH })
+            .with_rebalance_timeout_ms(-1)
+            .with_topic_partitions(None);
+        self.heartbeat(request).await.map(drop)
+    }
+
+    /// Commits offsets, and returns the partitions that were skipped because their topics are deleted.
     ///
     /// # Errors
     /// The code of the first partition that has another one.
-    pub async fn commit(
-        &mut self,
-        epoch: i32,
-        offsets: &BTreeMap<TopicPartition, (Offset, LeaderEpoch)>,
-    ) -> Result<BTreeSet<TopicPartition>, ClientError> {
+    pub async fn commit(&mut self, offsets: &Positions) -> Result<BTreeSet<TopicPartition>, ClientError> {
         let mut gone = BTreeSet::new();
         if offsets.is_empty() {
             return Ok(gone);
@@ -158,10 +155,10 @@ impl GroupBroker {
             OffsetCommitRequestTopic::default().with_name(wire_name(name)).with_partitions(partitions)
         };
         let request = OffsetCommitRequest::default()
-            .with_group_id(messages::GroupId(text(self.identity.group.as_str())))
-            .with_generation_id_or_member_epoch(epoch)
-            .with_member_id(text(&self.identity.member))
-            .with_group_instance_id(self.identity.instance.as_deref().map(text))
+            .with_group_id(messages::GroupId(wire_text(self.group.as_str())))
+            .with_generation_id_or_member_epoch(self.epoch)
+            .with_member_id(wire_text(&self.member))
+            .with_group_instance_id(self.instance.as_deref().map(wire_text))
             .with_topics(topics.into_iter().map(topic).collect());
         let timeout = self.cluster.config().request_timeout;
         let response = self.ask(&request, Some(OFFSETS_VERSION), timeout).await?;
@@ -174,7 +171,7 @@ impl GroupBroker {
                         gone.insert(TopicPartition::new(topic.name.as_str(), number));
                     }
                     code => {
-                        let what = format!("committing offsets of group '{}'", self.identity.group);
+                        let what = format!("committing offsets of group '{}'", self.group);
                         return Err(ClientError::refused(what, code));
                     }
                 }
@@ -187,11 +184,7 @@ impl GroupBroker {
     ///
     /// # Errors
     /// The broker's code; what concerns connections.
-    pub async fn committed(
-        &mut self,
-        epoch: i32,
-        partitions: &BTreeSet<TopicPartition>,
-    ) -> Result<Offsets, ClientError> {
+    pub async fn committed(&mut self, partitions: &BTreeSet<TopicPartition>) -> Result<Offsets, ClientError> {
         if partitions.is_empty() {
             return Ok(Offsets::new());
         }
@@ -203,16 +196,16 @@ impl GroupBroker {
             OffsetFetchRequestTopics::default().with_name(wire_name(name)).with_partition_indexes(partitions)
         };
         // Before it has joined, it asks as anybody may.
-        let member = (epoch > 0).then(|| text(&self.identity.member));
+        let member = (self.epoch > JOIN_EPOCH).then(|| wire_text(&self.member));
         let group = OffsetFetchRequestGroup::default()
-            .with_group_id(messages::GroupId(text(self.identity.group.as_str())))
-            .with_member_epoch(if member.is_some() { epoch } else { -1 })
+            .with_group_id(messages::GroupId(wire_text(self.group.as_str())))
+            .with_member_epoch(if member.is_some() { self.epoch } else { -1 })
             .with_member_id(member)
             .with_topics(Some(topics.into_iter().map(topic).collect()));
         let request = OffsetFetchRequest::default().with_groups(vec![group]).with_require_stable(true);
         let timeout = self.cluster.config().request_timeout;
         let response = self.ask(&request, Some(OFFSETS_VERSION), timeout).await?;
-        let what = || format!("asking for offsets of group '{}'", self.identity.group);
+        let what = || format!("asking for offsets of group '{}'", self.group);
         let mut offsets = Offsets::new();
         for group in response.groups {
             ErrorCode::new(group.error_code).ok().map_err(|code| ClientError::refused(what(), code))?;
@@ -235,7 +228,7 @@ impl GroupBroker {
 }
 
 /// Partitions as a heartbeat carries them; those whose topic has no known identity are left out.
-pub fn on_the_wire(cluster: &Cluster, partitions: &BTreeSet<TopicPartition>) -> Vec<TopicPartitions> {
+pub fn encode_partitions(cluster: &Cluster, partitions: &BTreeSet<TopicPartition>) -> Vec<TopicPartitions> {
     let known = cluster.known();
     let mut topics: BTreeMap<&TopicName, Vec<i32>> = BTreeMap::new();
     for partition in partitions {
@@ -252,7 +245,7 @@ pub fn on_the_wire(cluster: &Cluster, partitions: &BTreeSet<TopicPartition>) -> 
 ///
 /// # Errors
 /// A topic that nobody knows yet; it is in a later answer's metadata. What concerns connections.
-pub async fn named(
+pub async fn decode_assignment(
     cluster: &Cluster,
     assignment: &Assignment,
 ) -> Result<BTreeSet<TopicPartition>, ClientError> {
@@ -278,21 +271,22 @@ pub async fn named(
     Ok(named)
 }
 
-/// Whether the group counts the member out.
+/// Whether the group has removed the member.
 pub fn is_fenced(error: &ClientError) -> bool {
     matches!(error.code(), Some(ErrorCode::FENCED_MEMBER_EPOCH | ErrorCode::UNKNOWN_MEMBER_ID))
 }
 
-/// Whether another broker, or another epoch, is the right one by now.
-pub fn is_moved(error: &ClientError) -> bool {
-    matches!(
-        error.code(),
-        Some(
-            ErrorCode::NOT_COORDINATOR
-                | ErrorCode::COORDINATOR_NOT_AVAILABLE
-                | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
-                | ErrorCode::STALE_MEMBER_EPOCH
-                | ErrorCode::UNKNOWN_TOPIC_ID
+/// Whether a retry may succeed, perhaps with another broker or epoch.
+pub fn is_transient(error: &ClientError) -> bool {
+    error.retriable()
+        || matches!(
+            error.code(),
+            Some(
+                ErrorCode::NOT_COORDINATOR
+                    | ErrorCode::COORDINATOR_NOT_AVAILABLE
+                    | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
+                    | ErrorCode::STALE_MEMBER_EPOCH
+                    | ErrorCode::UNKNOWN_TOPIC_ID
+            )
         )
-    )
 }

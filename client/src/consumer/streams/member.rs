@@ -1,64 +1,56 @@
-//! The task of a member of a member-run group: does what `rebalance` decides, on the registries and with the fetcher.
+//! The task of a member of a member-run group: it performs the actions that `rebalance` decides.
 //!
-//! One thing at a time, in order: a commit never overtakes a partition that is given up, and what a user asks for
-//! waits for the step that is under way. Started by `connector`.
+//! It does one thing at a time, so a commit never overtakes a revocation, and a command waits for the current step.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures::StreamExt;
-use loggos_protocol::ids::{LeaderEpoch, MemberId, Offset, Timestamp, TopicId, TopicName, TopicPartition};
+use loggos_protocol::ids::{LeaderEpoch, MemberId, TopicId, TopicName, TopicPartition};
 use loggos_protocol::registry::group::{ConsumerRecord, OffsetRecord};
 use loggos_protocol::registry::path;
-use tokio::sync::{mpsc, oneshot, watch};
+use loggos_registry::clock::now;
+use loggos_registry::{Membership, Registry};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::assignment::{Registries, Subscription, ThreadId};
-use super::error::ConsumerError;
-use super::intake::Intake;
-use super::lane::Lane;
-use super::listen::Ear;
-use super::prefetch::Prefetch;
-use super::queue::{Chunk, Queue};
 use super::rebalance::{Action, Claims, Event, Rebalance};
 use super::stream::MessageStream;
+use super::watches::Watches;
 use crate::config::StreamsConfig;
-use crate::error::ClientError;
+use crate::consumer::error::ConsumerError;
+use crate::consumer::mailbox::{Reply, commit_timer};
+use crate::consumer::prefetch::{Chunks, Cursor, Offsets, Positions, Prefetch};
 use crate::simple::OffsetSpec;
-use loggos_registry::{Membership, Registry};
 
 /// Changes that come together are looked at together.
 const GATHER: Duration = Duration::from_millis(20);
-/// How long brokers are asked where a partition begins, before the step is tried again as a whole.
+/// How long a step may take to look up offsets.
 const OFFSETS_DEADLINE: Duration = Duration::from_secs(5);
-/// Reads of consumers' nodes, and questions about offsets, under way at the same time.
+/// Reads of consumers' nodes under way at the same time.
 const READS: usize = 64;
 /// How long an owner's node is waited for before the claim is tried again.
 const OWNER_DEADLINE: Duration = Duration::from_secs(60);
-/// How long a partition that begins without an offset, and may not choose one, counts in its queue: nothing.
-const NO_BYTES: usize = 0;
 
 /// What the connector asks for.
 #[derive(Debug)]
 pub enum Command {
     /// Read a topic with so many streams.
-    Subscribe(TopicName, usize, oneshot::Sender<Result<Vec<MessageStream>, ConsumerError>>),
-    /// Commit what is done with.
-    Commit(oneshot::Sender<Result<(), ConsumerError>>),
+    Subscribe(TopicName, usize, Reply<Vec<MessageStream>>),
+    /// Commit the chosen offsets, or else the processed ones.
+    Commit(Option<Offsets>, Reply<()>),
     /// Go on from there, in these partitions.
-    Rewind(Vec<TopicPartition>, OffsetSpec, oneshot::Sender<Result<Offsets, ConsumerError>>),
+    Rewind(Vec<TopicPartition>, OffsetSpec, Reply<Offsets>),
     /// Leave the group.
     Close,
 }
 
-/// Offsets by partition.
-pub type Offsets = BTreeMap<TopicPartition, Offset>;
-
 /// What a consumer is told of its part.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Share {
+pub struct Status {
     /// The partitions that are read, each with the number of its stream.
     pub partitions: BTreeMap<TopicPartition, usize>,
     /// Whether nothing is about to change, as far as this member knows.
@@ -66,7 +58,7 @@ pub struct Share {
 }
 
 /// The task's state.
-pub struct Balancer {
+pub struct Member {
     config: StreamsConfig,
     registry: Registry,
     prefetch: Arc<Prefetch>,
@@ -74,36 +66,36 @@ pub struct Balancer {
     member: Membership,
     actions: VecDeque<Action>,
     subscription: Subscription,
-    queues: BTreeMap<(TopicName, usize), Arc<Queue>>,
+    queues: BTreeMap<(TopicName, usize), Chunks>,
     /// What other consumers read; a consumer's node that changes is forgotten.
     known: BTreeMap<MemberId, Subscription>,
     topics: BTreeMap<TopicName, TopicId>,
     /// Offsets of partitions that are read no more, and not committed yet.
-    unsaved: BTreeMap<TopicPartition, (Offset, LeaderEpoch)>,
-    ear: Ear,
+    revoked: Positions,
+    watches: Watches,
     /// Names of earlier sessions. One may have been registered in the newer session, by a call that didn't know of it.
     former: Vec<MemberId>,
     /// Waits for others to let go what is ours.
     waiting: JoinSet<()>,
-    share: watch::Sender<Share>,
+    status: watch::Sender<Status>,
 }
 
-impl Balancer {
+impl Member {
     /// A member that reads nothing yet.
     pub fn new(
         config: StreamsConfig,
         registry: Registry,
         prefetch: Arc<Prefetch>,
-        share: watch::Sender<Share>,
+        status: watch::Sender<Status>,
     ) -> Self {
         let member = Membership { group: config.group.group.clone(), consumer: fresh_id(&config) };
-        let patience = super::rebalance::Patience {
+        let timing = super::rebalance::Timing {
             backoff: config.rebalance_backoff,
             attempts: config.rebalance_attempts,
             recheck: config.session_timeout.saturating_mul(5),
         };
         Self {
-            machine: Rebalance::new(member.consumer.clone(), patience),
+            machine: Rebalance::new(member.consumer.clone(), timing),
             config,
             registry,
             prefetch,
@@ -113,11 +105,11 @@ impl Balancer {
             queues: BTreeMap::new(),
             known: BTreeMap::new(),
             topics: BTreeMap::new(),
-            unsaved: BTreeMap::new(),
-            ear: Ear::new(),
+            revoked: BTreeMap::new(),
+            watches: Watches::new(),
             former: Vec::new(),
             waiting: JoinSet::new(),
-            share,
+            status,
         }
     }
 
@@ -125,9 +117,7 @@ impl Balancer {
     pub async fn run(mut self, mut commands: mpsc::Receiver<Command>) {
         let mut sessions = self.registry.generation();
         sessions.mark_unchanged();
-        let period = self.config.group.auto_commit.unwrap_or(Duration::MAX / 4);
-        let mut commits = tokio::time::interval_at(Instant::now() + period.min(YEAR), period.min(YEAR));
-        commits.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut commits = commit_timer(self.config.group.auto_commit);
         loop {
             while !sessions.has_changed().unwrap_or(true) {
                 let Some(action) = self.actions.pop_front() else { break };
@@ -146,12 +136,12 @@ impl Balancer {
                     Err(_) => break,
                 },
                 command = commands.recv() => match command {
-                    Some(command) => self.obey(command).await,
+                    Some(command) => self.handle(command).await,
                     None => break,
                 },
-                () = self.ear.heard() => self.listen().await,
+                () = self.watches.changed() => self.apply_changes().await,
                 _ = commits.tick() => {
-                    if let Err(error) = self.save().await {
+                    if let Err(error) = self.commit(None).await {
                         tracing::warn!(%error, group = %self.member.group, "offsets are not committed yet");
                     }
                 }
@@ -169,10 +159,11 @@ impl Balancer {
         let mut actions = Vec::new();
         self.machine.step(std::time::Instant::now(), event, &mut actions);
         self.actions.extend(actions);
-        let share = Share { partitions: self.machine.reading().clone(), settled: self.machine.is_settled() };
-        self.share.send_if_modified(|known| {
-            let modified = *known != share;
-            *known = share;
+        let status =
+            Status { partitions: self.machine.reading().clone(), settled: self.machine.is_settled() };
+        self.status.send_if_modified(|known| {
+            let modified = *known != status;
+            *known = status;
             modified
         });
     }
@@ -182,7 +173,7 @@ impl Balancer {
         self.actions.retain(|action| matches!(action, Action::Abandon(_)));
         let former = std::mem::replace(&mut self.member.consumer, fresh_id(&self.config));
         self.former.push(former);
-        self.ear.forget();
+        self.watches.forget();
         self.waiting.abort_all();
         self.known.clear();
         if !self.subscription.is_empty() {
@@ -190,10 +181,10 @@ impl Balancer {
         }
     }
 
-    async fn listen(&mut self) {
+    async fn apply_changes(&mut self) {
         sleep(GATHER).await;
         let members = path::members(&self.member.group);
-        match self.ear.take() {
+        match self.watches.take() {
             None => self.known.clear(),
             Some(paths) => {
                 for path in paths {
@@ -209,15 +200,14 @@ impl Balancer {
             }
         }
         // Leaders may have moved.
-        self.prefetch.wake().notify_one();
+        self.prefetch.wake();
         self.step(Event::Changed);
     }
 
-    async fn obey(&mut self, command: Command) {
-        // Whoever gave up isn't interested in the answer.
+    async fn handle(&mut self, command: Command) {
         match command {
             Command::Subscribe(topic, count, reply) => drop(reply.send(self.subscribe(topic, count))),
-            Command::Commit(reply) => drop(reply.send(self.save().await)),
+            Command::Commit(chosen, reply) => drop(reply.send(self.commit(chosen).await)),
             Command::Rewind(partitions, spec, reply) => {
                 drop(reply.send(self.rewind(partitions, spec).await));
             }
@@ -234,12 +224,10 @@ impl Balancer {
         }
         let first = self.subscription.is_empty();
         self.subscription.insert(topic.clone(), count);
-        let low = self.config.group.prefetch_bytes / 2;
-        let asking_settles = self.config.group.auto_commit.is_some();
         let streams = (0..count).map(|number| {
-            let queue = Arc::new(Queue::default());
-            self.queues.insert((topic.clone(), number), Arc::clone(&queue));
-            MessageStream::new(Intake::new(queue, self.prefetch.wake(), low, asking_settles))
+            let receiver = self.prefetch.receiver();
+            self.queues.insert((topic.clone(), number), Arc::clone(&receiver.queue));
+            MessageStream::new(receiver)
         });
         let streams = streams.collect();
         let me = self.member.consumer.clone();
@@ -252,16 +240,14 @@ impl Balancer {
         let done = match action {
             Action::Register => self.register().await.map(|()| Event::Registered),
             Action::Read => self.read().await.map(Event::Read),
-            Action::GiveUp(partitions) => self.give_up(&partitions).await.map(|()| Event::GivenUp),
+            Action::Revoke(partitions) => self.revoke(&partitions).await.map(|()| Event::Revoked),
             Action::Abandon(partitions) => {
-                for partition in &partitions {
-                    self.unsaved.remove(partition);
-                    self.prefetch.remove(partition).and_then(|lane| lane.end());
-                }
+                self.revoked.retain(|partition, _| !partitions.contains(partition));
+                self.prefetch.revoke(&partitions);
                 return None;
             }
             Action::Claim(claims) => self.claim(claims).await.map(Event::Claimed),
-            Action::Begin(claims) => self.begin(claims).await.map(|()| Event::Begun),
+            Action::Begin(claims) => self.begin(claims).await.map(Event::Begun),
             Action::WarnCrowded(topic, streams, partitions) => {
                 tracing::warn!(
                     group = %self.member.group, %topic, streams, partitions,
@@ -291,10 +277,10 @@ impl Balancer {
     async fn register(&mut self) -> Result<(), ConsumerError> {
         let group = &self.member.group;
         let session = self.registry.session();
-        self.ear.watch(session, &path::members(group), false).await?;
-        self.ear.watch(session, path::BROKER_IDS, false).await?;
+        self.watches.watch(session, &path::members(group), false).await?;
+        self.watches.watch(session, path::BROKER_IDS, false).await?;
         for topic in self.subscription.keys() {
-            self.ear.watch(session, &path::topic(topic), true).await?;
+            self.watches.watch(session, &path::topic(topic), true).await?;
         }
         let topics = self.subscription.iter();
         let topics =
@@ -333,17 +319,11 @@ impl Balancer {
     }
 
     /// Reading ends at once, then the offsets are committed, then the partitions are free.
-    async fn give_up(&mut self, partitions: &BTreeSet<TopicPartition>) -> Result<(), ConsumerError> {
-        for partition in partitions {
-            let lane = self.prefetch.remove(partition);
-            if let Some(uncommitted) = lane.and_then(|lane| lane.end()) {
-                self.unsaved.insert(partition.clone(), uncommitted);
-            }
-        }
-        let records = self.records(self.unsaved.iter().map(|(partition, at)| (partition.clone(), *at)));
-        self.registry.commit_as(&self.member, &records).await?;
+    async fn revoke(&mut self, partitions: &BTreeSet<TopicPartition>) -> Result<(), ConsumerError> {
+        self.revoked.extend(self.prefetch.revoke(partitions));
+        self.write_offsets(&self.revoked).await?;
         // Once committed, never again: after the release somebody else may have come further.
-        self.unsaved.clear();
+        self.revoked.clear();
         Ok(self.registry.release(&self.member, partitions).await?)
     }
 
@@ -356,131 +336,74 @@ impl Balancer {
         self.waiting.abort_all();
         if let Some(partition) = threads.keys().find(|partition| !got.contains(*partition)) {
             let owner = path::owner(&self.member.group, &partition.topic, partition.partition);
-            let (registry, heard) = (self.registry.clone(), self.ear.teller());
+            let (registry, changed) = (self.registry.clone(), self.watches.notifier());
             self.waiting.spawn(async move {
                 if registry.session().wait_gone(&owner, OWNER_DEADLINE).await.is_ok() {
-                    heard.tell(owner);
+                    changed.notify(owner);
                 }
             });
         }
         Ok(got)
     }
 
-    async fn begin(&mut self, claims: Claims) -> Result<(), ConsumerError> {
-        let committed = self.registry.committed_of(&self.member.group, claims.keys()).await?;
-        let is_of = |partition: &TopicPartition, record: &OffsetRecord| {
-            self.topics.get(&partition.topic).is_none_or(|id| record.is_of(*id))
-        };
-        let (mut starts, mut unknown) = (Offsets::new(), Vec::new());
-        for partition in claims.keys() {
-            match committed.get(partition).filter(|record| is_of(partition, record)) {
-                Some(record) => drop(starts.insert(partition.clone(), record.offset)),
-                None => unknown.push(partition.clone()),
+    /// Starts reading the claimed partitions whose start offsets can be found, and returns them.
+    async fn begin(&mut self, claims: Claims) -> Result<Claims, ConsumerError> {
+        let mut records = self.registry.committed_of(&self.member.group, claims.keys()).await?;
+        records
+            .retain(|partition, record| self.topics.get(&partition.topic).is_none_or(|id| record.is_of(*id)));
+        let committed: Offsets = records.into_iter().map(|(at, record)| (at, record.offset)).collect();
+        let partitions = claims.keys().cloned().collect();
+        let starts = self.prefetch.start_offsets(partitions, &committed, OFFSETS_DEADLINE).await?;
+        // A new start offset is committed at once: if this member dies, the next owner skips nothing.
+        let new = starts.iter().filter(|(partition, _)| !committed.contains_key(partition));
+        let new = new.filter_map(|(at, start)| Some((at.clone(), ((*start)?, LeaderEpoch::NONE)))).collect();
+        self.write_offsets(&new).await?;
+        for (partition, start) in &starts {
+            if let Some(queue) = self.queues.get(&(partition.topic.clone(), claims[partition])) {
+                self.prefetch.assign(Cursor::new(partition.clone(), Arc::clone(queue), *start, *start));
             }
         }
-        let fresh = match self.config.group.reset.begins() {
-            Some(spec) => self.offsets(&unknown, spec).await?,
-            None => Offsets::new(),
-        };
-        // Where a group begins is committed at once: if this member dies, its heir misses nothing.
-        let records = fresh.iter().map(|(partition, at)| (partition.clone(), (*at, LeaderEpoch::NONE)));
-        self.registry.commit_as(&self.member, &self.records(records)).await?;
-        starts.extend(fresh);
-        for (partition, stream) in claims {
-            let Some(queue) = self.queues.get(&(partition.topic.clone(), stream)) else { continue };
-            let start = starts.get(&partition).copied();
-            let lane = Lane::new(partition.clone(), Arc::clone(queue), start.unwrap_or_default(), start);
-            if start.is_none() {
-                lane.progress().failed = true;
-                let content = Err(ClientError::NoOffset { partition });
-                queue.push(Chunk { lane: Arc::clone(&lane), life: 0, content, bytes: NO_BYTES });
-            }
-            self.prefetch.add(lane);
-        }
-        Ok(())
-    }
-
-    async fn offsets(
-        &self,
-        partitions: &[TopicPartition],
-        spec: OffsetSpec,
-    ) -> Result<Offsets, ConsumerError> {
-        let consumer = self.prefetch.consumer();
-        let each = partitions.iter().cloned().map(|partition| async move {
-            consumer.offset(&partition, spec).await.map(|offset| (partition, offset))
-        });
-        let all = async {
-            let found: Vec<_> = futures::stream::iter(each).buffer_unordered(READS).collect().await;
-            found.into_iter().collect::<Result<Offsets, ClientError>>()
-        };
-        let late =
-            |_| ClientError::Timeout { what: "where partitions begin".to_owned(), after: OFFSETS_DEADLINE };
-        Ok(timeout(OFFSETS_DEADLINE, all).await.map_err(late)??)
+        Ok(claims.into_iter().filter(|(partition, _)| starts.contains_key(partition)).collect())
     }
 
     async fn rewind(
-        &mut self,
+        &self,
         partitions: Vec<TopicPartition>,
         spec: OffsetSpec,
     ) -> Result<Offsets, ConsumerError> {
-        for partition in &partitions {
-            if self.prefetch.lane(partition).is_none() {
-                return Err(ConsumerError::NotAssigned { partition: partition.clone() });
-            }
+        let cursors = partitions.iter().map(|at| self.prefetch.cursor(at)).collect::<Result<Vec<_>, _>>()?;
+        let mut offsets = Offsets::new();
+        for (partition, offset) in self.prefetch.consumer.offsets_of(partitions, spec, OFFSETS_DEADLINE).await
+        {
+            offsets.insert(partition, offset?);
         }
-        let offsets = self.offsets(&partitions, spec).await?;
-        for (partition, offset) in &offsets {
-            if let Some(lane) = self.prefetch.lane(partition) {
-                self.prefetch.seek(&lane, *offset);
-            }
-        }
-        // A rewind that isn't committed would be forgotten by the next rebalance.
-        self.save().await?;
+        cursors.iter().for_each(|cursor| cursor.seek(offsets[&cursor.partition]));
+        self.prefetch.wake();
+        // The next rebalance would undo a rewind that is not committed.
+        self.commit(None).await?;
         Ok(offsets)
     }
 
-    /// Commits what is done with.
-    async fn save(&self) -> Result<(), ConsumerError> {
-        let lanes = self.prefetch.lanes();
-        let uncommitted = |lane: &Arc<Lane>| {
-            let progress = lane.progress();
-            let at =
-                if progress.failed && progress.committed.is_none() { None } else { progress.uncommitted() };
-            at.map(|at| (lane.partition.clone(), at))
-        };
-        let done: Vec<_> = lanes.iter().filter_map(uncommitted).collect();
-        self.registry.commit_as(&self.member, &self.records(done.iter().cloned())).await?;
-        for (partition, (offset, _)) in done {
-            if let Some(lane) = self.prefetch.lane(&partition) {
-                lane.progress().committed = Some(offset);
-            }
-        }
+    async fn commit(&self, chosen: Option<Offsets>) -> Result<(), ConsumerError> {
+        let positions = self.prefetch.to_commit(chosen)?;
+        self.write_offsets(&positions).await?;
+        self.prefetch.mark_committed(&positions);
         Ok(())
     }
 
-    /// Offsets as they stand in the registry; a topic that has gone has none.
-    fn records(
-        &self,
-        offsets: impl Iterator<Item = (TopicPartition, (Offset, LeaderEpoch))>,
-    ) -> BTreeMap<TopicPartition, OffsetRecord> {
-        let record = |(partition, at): (TopicPartition, _)| {
+    /// Writes offsets to the registry, except those of deleted topics.
+    async fn write_offsets(&self, positions: &Positions) -> Result<(), ConsumerError> {
+        let records = positions.iter().filter_map(|(partition, at)| {
             let topic = *self.topics.get(&partition.topic)?;
-            Some((partition, OffsetRecord::new(topic, at, String::new(), now())))
-        };
-        offsets.filter_map(record).collect()
+            Some((partition.clone(), OffsetRecord::new(topic, *at, String::new(), now())))
+        });
+        let records = records.collect();
+        Ok(self.registry.commit_as(&self.member, &records).await?)
     }
 }
-
-/// A year: the period of what never happens.
-const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// `<group>_<client>-<ms>-<8 hex>`, as Kafka 0.8's; a new one for each session.
 fn fresh_id(config: &StreamsConfig) -> MemberId {
     let (group, client) = (&config.group.group, &config.group.fetch.cluster.client_id);
     MemberId::new(format!("{group}_{client}-{}-{:08x}", now().raw(), rand::random::<u32>()))
-}
-
-fn now() -> Timestamp {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timestamp::new(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX))
 }

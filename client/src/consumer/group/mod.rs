@@ -1,4 +1,16 @@
-//! The everyday consumer: a member of a group that brokers run by KIP-848, with the assignment made by the broker.
+//! Members of groups that brokers run (KIP-848), and among them the usual consumer.
+//!
+//! | file | job |
+//! |---|---|
+//! | `heartbeat` | the task of every member |
+//! | `reconciler` | starts, revokes and commits a [`GroupConsumer`]'s partitions |
+//! | `membership` | a member that fetches its own records |
+//! | `requests` | requests to the group's broker |
+
+mod heartbeat;
+mod membership;
+mod reconciler;
+mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -7,45 +19,26 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::Stream;
-use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
-use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::AbortHandle;
+use loggos_protocol::ids::{Offset, TopicPartition};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::balancer::Offsets;
+use self::heartbeat::{Command, Heartbeat};
+use self::reconciler::{Reconciler, Request};
+use self::requests::GroupBroker;
 use super::error::ConsumerError;
-use super::intake::Intake;
-use super::member::{Command, Member};
-use super::prefetch::Prefetch;
-use super::queue::Queue;
-use super::stream::Received;
+use super::prefetch::{Offsets, Prefetch, Receiver};
+use super::received::Received;
 use crate::config::GroupConfig;
-use crate::simple::{OffsetSpec, SimpleConsumer};
+use crate::simple::OffsetSpec;
 
-/// Requests to the member's task that wait.
-const COMMANDS: usize = 16;
+pub use self::heartbeat::Subscription;
+pub use self::membership::Membership;
 
-/// What a member reads.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Subscription {
-    /// These topics.
-    Topics(Vec<TopicName>),
-    /// All topics that match, those of later too; in the syntax of RE2, which brokers evaluate.
-    Pattern(String),
-}
-
-impl Subscription {
-    /// These topics.
-    pub fn topics<T: Into<TopicName>>(names: impl IntoIterator<Item = T>) -> Self {
-        Self::Topics(names.into_iter().map(Into::into).collect())
-    }
-}
-
-/// A member of a broker-run group. Records come from [`poll`](Self::poll) and [`recv`](Self::recv), or from it as a
-/// `futures::Stream`; asking for more says that one is done with what came before, which is what the automatic commit
-/// commits. Adapters that ask ahead of their caller (`ready_chunks`, `buffered`) should therefore be used with commits by
-/// hand.
+/// A consumer in a broker-run group. Read it with [`poll`](Self::poll), [`recv`](Self::recv), or as a `futures::Stream`.
+///
+/// Asking for more marks the earlier records as processed, and the automatic commit commits those. Use manual commits
+/// with adapters that read ahead (`ready_chunks`, `buffered`).
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), loggos_client::ConsumerError> {
@@ -62,13 +55,11 @@ impl Subscription {
 #[derive(Debug)]
 pub struct GroupConsumer {
     prefetch: Arc<Prefetch>,
-    intake: Intake,
-    commands: mpsc::Sender<Command>,
-    share: watch::Receiver<BTreeSet<TopicPartition>>,
-    fatal: Arc<Mutex<Option<ConsumerError>>>,
+    receiver: Receiver,
+    heartbeat: Heartbeat<Request>,
+    assignment: watch::Receiver<BTreeSet<TopicPartition>>,
     /// Whether the stream has said why it ends.
     ended: bool,
-    task: AbortHandle,
 }
 
 impl GroupConsumer {
@@ -83,17 +74,13 @@ impl GroupConsumer {
     }
 
     fn start(config: GroupConfig, instance: Option<String>) -> Self {
-        let fetch = SimpleConsumer::new(config.fetch.clone());
-        let prefetch = Arc::new(Prefetch::start(fetch, config.prefetch_bytes, config.reset));
-        let queue = Arc::new(Queue::default());
-        let settles = config.auto_commit.is_some();
-        let intake = Intake::new(Arc::clone(&queue), prefetch.wake(), config.prefetch_bytes / 2, settles);
-        let (commands, asked) = mpsc::channel(COMMANDS);
-        let (told, share) = watch::channel(BTreeSet::new());
-        let fatal = Arc::new(Mutex::new(None));
-        let member = Member::new(config, instance, Arc::clone(&prefetch), queue, told, Arc::clone(&fatal));
-        let task = tokio::spawn(member.run(asked)).abort_handle();
-        Self { prefetch, intake, commands, share, fatal, ended: false, task }
+        let prefetch = Prefetch::start(&config);
+        let receiver = prefetch.receiver();
+        let (sender, assignment) = watch::channel(BTreeSet::new());
+        let reconciler = Reconciler::new(Arc::clone(&prefetch), Arc::clone(&receiver.queue), sender);
+        let broker = GroupBroker::new(prefetch.consumer.cluster().clone(), config.group, instance);
+        let heartbeat = Heartbeat::start(broker, config.rebalance_timeout, config.auto_commit, reconciler);
+        Self { prefetch, receiver, heartbeat, assignment, ended: false }
     }
 
     /// Joins the group as a reader of these topics, or reads others from now on.
@@ -101,7 +88,7 @@ impl GroupConsumer {
     /// # Errors
     /// `Closed`.
     pub async fn subscribe(&self, subscription: Subscription) -> Result<(), ConsumerError> {
-        self.tell(Command::Subscribe(subscription)).await
+        self.heartbeat.mailbox.send(Command::Subscribe(Some(subscription))).await
     }
 
     /// The next record; waits for it.
@@ -110,10 +97,10 @@ impl GroupConsumer {
     /// `Client` with what stopped a partition, which is read on after a seek, or with what ended the membership;
     /// `Closed`.
     pub async fn recv(&mut self) -> Result<Received, ConsumerError> {
-        self.intake.ask();
-        match std::future::poll_fn(|context| self.intake.poll_next(context)).await {
+        self.receiver.acknowledge();
+        match std::future::poll_fn(|context| self.receiver.poll_next(context)).await {
             Some(record) => record.map_err(ConsumerError::from),
-            None => Err(self.fatal.lock().clone().unwrap_or(ConsumerError::Closed)),
+            None => Err(self.heartbeat.failure.get().cloned().unwrap_or(ConsumerError::Closed)),
         }
     }
 
@@ -128,11 +115,11 @@ impl GroupConsumer {
         };
         let mut records = vec![first];
         while records.len() < count {
-            match self.intake.next_ready() {
+            match self.receiver.try_next() {
                 Some(Ok(record)) => records.push(record),
                 // The partition has stopped; the next call says why.
                 Some(Err(error)) => {
-                    self.intake.put_back(error);
+                    self.receiver.deferred = Some(error);
                     break;
                 }
                 None => break,
@@ -143,27 +130,27 @@ impl GroupConsumer {
 
     /// The partitions that this member reads now.
     pub fn assignment(&self) -> BTreeSet<TopicPartition> {
-        self.share.borrow().clone()
+        self.assignment.borrow().clone()
     }
 
     /// The same, anew whenever it changes; changes that come together may come as one. Nothing is handed out any more of
     /// a partition that has gone, and its offset is committed by then, unless the group has counted this member out.
     pub fn assignments(&self) -> impl Stream<Item = BTreeSet<TopicPartition>> + Send + Unpin + use<> {
-        Box::pin(futures::stream::unfold(self.share.clone(), |mut share| async move {
-            share.changed().await.ok()?;
-            let now = share.borrow_and_update().clone();
-            Some((now, share))
+        Box::pin(futures::stream::unfold(self.assignment.clone(), |mut assignment| async move {
+            assignment.changed().await.ok()?;
+            let now = assignment.borrow_and_update().clone();
+            Some((now, assignment))
         }))
     }
 
     /// The offset that is handed out next.
     pub fn position(&self, partition: &TopicPartition) -> Option<Offset> {
-        self.prefetch.lane(partition).map(|lane| lane.progress().position)
+        Some(self.prefetch.cursor(partition).ok()?.progress().position.0)
     }
 
     /// The end of what consumers are shown, as of the last answer: the lag is what lies between.
     pub fn end(&self, partition: &TopicPartition) -> Option<Offset> {
-        self.prefetch.lane(partition).and_then(|lane| lane.progress().end)
+        self.prefetch.cursor(partition).ok()?.progress().end
     }
 
     /// Hands out nothing of a partition until it is resumed, and fetches nothing of it.
@@ -171,7 +158,7 @@ impl GroupConsumer {
     /// # Errors
     /// `NotAssigned`.
     pub fn pause(&self, partition: &TopicPartition) -> Result<(), ConsumerError> {
-        self.lane(partition)?.pause();
+        self.prefetch.cursor(partition)?.progress().paused = true;
         Ok(())
     }
 
@@ -180,8 +167,8 @@ impl GroupConsumer {
     /// # Errors
     /// `NotAssigned`.
     pub fn resume(&self, partition: &TopicPartition) -> Result<(), ConsumerError> {
-        self.lane(partition)?.resume();
-        self.prefetch.wake().notify_one();
+        self.prefetch.cursor(partition)?.resume();
+        self.prefetch.wake();
         Ok(())
     }
 
@@ -190,15 +177,11 @@ impl GroupConsumer {
     /// # Errors
     /// `NotAssigned`; `Client` when the offset can't be found out.
     pub async fn seek(&self, partition: &TopicPartition, place: OffsetSpec) -> Result<Offset, ConsumerError> {
-        let lane = self.lane(partition)?;
-        let offset = self.prefetch.consumer().offset(partition, place).await?;
-        self.prefetch.seek(&lane, offset);
+        let cursor = self.prefetch.cursor(partition)?;
+        let offset = self.prefetch.consumer.offset(partition, place).await?;
+        cursor.seek(offset);
+        self.prefetch.wake();
         Ok(offset)
-    }
-
-    fn lane(&self, partition: &TopicPartition) -> Result<Arc<super::lane::Lane>, ConsumerError> {
-        let not_assigned = || ConsumerError::NotAssigned { partition: partition.clone() };
-        self.prefetch.lane(partition).ok_or_else(not_assigned)
     }
 
     /// The offsets that times mean, in any partitions.
@@ -211,7 +194,7 @@ impl GroupConsumer {
     ) -> Result<Offsets, ConsumerError> {
         let mut offsets = Offsets::new();
         for (partition, place) in places {
-            offsets.insert(partition.clone(), self.prefetch.consumer().offset(partition, *place).await?);
+            offsets.insert(partition.clone(), self.prefetch.consumer.offset(partition, *place).await?);
         }
         Ok(offsets)
     }
@@ -221,49 +204,42 @@ impl GroupConsumer {
     /// # Errors
     /// `Client`, `Closed`.
     pub async fn committed(&self, partitions: BTreeSet<TopicPartition>) -> Result<Offsets, ConsumerError> {
-        let (reply, answer) = oneshot::channel();
-        self.tell(Command::Committed(partitions, reply)).await?;
-        answer.await.map_err(|_| ConsumerError::Closed)?
+        self.heartbeat.mailbox.call(|reply| Command::Request(Request::Committed(partitions, reply))).await
     }
 
-    /// Commits everything that was handed out, the last records too, and waits until that stands.
+    /// Commits all delivered records, the latest included, and waits for the broker's answer.
     ///
     /// # Errors
     /// `Client`, and the next commit includes this one; `Fenced`; `Closed`.
     pub async fn commit(&self) -> Result<(), ConsumerError> {
-        self.settle();
-        let (reply, answer) = oneshot::channel();
-        self.tell(Command::Commit(Some(reply))).await?;
-        answer.await.map_err(|_| ConsumerError::Closed)?
+        self.prefetch.mark_processed();
+        self.heartbeat.mailbox.call(|reply| Command::Request(Request::Commit(None, reply))).await
     }
 
-    /// The same without waiting; a failure is logged, and mended by the next commit.
+    /// Commits as [`commit`](Self::commit) does, without waiting. A failure is logged.
     ///
     /// # Errors
     /// `Closed`.
     pub async fn commit_soon(&self) -> Result<(), ConsumerError> {
-        self.settle();
-        self.tell(Command::Commit(None)).await
+        self.prefetch.mark_processed();
+        self.heartbeat.mailbox.send(Command::Request(Request::CommitInBackground)).await
     }
 
-    fn settle(&self) {
-        for lane in self.prefetch.lanes() {
-            lane.settle();
-        }
+    /// Commits exactly these offsets. Each is that of the *next* record to read: `record.offset().next()`. Reading
+    /// positions do not move. Set `auto_commit` to `None`, or automatic commits overwrite them.
+    ///
+    /// # Errors
+    /// `NotAssigned` or `Invalid` (a negative offset), and nothing is committed; those of [`commit`](Self::commit).
+    pub async fn commit_offsets(&self, offsets: Offsets) -> Result<(), ConsumerError> {
+        self.heartbeat.mailbox.call(|reply| Command::Request(Request::Commit(Some(offsets), reply))).await
     }
 
-    /// Commits what is done with, and leaves the group: its partitions go to others at once.
+    /// Commits the processed records and leaves the group, which reassigns the partitions at once.
     ///
     /// # Errors
     /// `Client`; the group then waits for the member's session to end.
     pub async fn close(self) -> Result<(), ConsumerError> {
-        let (reply, answer) = oneshot::channel();
-        self.tell(Command::Close(reply)).await?;
-        answer.await.map_err(|_| ConsumerError::Closed)?
-    }
-
-    async fn tell(&self, command: Command) -> Result<(), ConsumerError> {
-        self.commands.send(command).await.map_err(|_| ConsumerError::Closed)
+        self.heartbeat.mailbox.call(Command::Leave).await
     }
 }
 
@@ -273,19 +249,13 @@ impl Stream for GroupConsumer {
     type Item = Result<Received, ConsumerError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.intake.ask();
-        let polled = self.intake.poll_next(context).map_err(ConsumerError::from);
+        self.receiver.acknowledge();
+        let polled = self.receiver.poll_next(context).map_err(ConsumerError::from);
         if !matches!(polled, Poll::Ready(None)) || self.ended {
             return polled;
         }
         self.ended = true;
-        let fatal = self.fatal.lock().clone();
+        let fatal = self.heartbeat.failure.get().cloned();
         Poll::Ready(fatal.map(Err))
-    }
-}
-
-impl Drop for GroupConsumer {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }

@@ -4,7 +4,7 @@
 //! One action is under way at a time; its outcome is the next event. A partition is taken by an ephemeral node, so two
 //! members never hold it at once, whatever each of them believes; and it is given up only after its offset is
 //! committed. Unlike the paper's, a rebalance leaves alone what stays with its member: those partitions are read on
-//! without a pause. Called by `connector`, and by the simulation beside this file.
+//! without a pause. Called by `member`, and by the simulation beside this file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ pub type Claims = BTreeMap<TopicPartition, usize>;
 
 /// How patient a member is.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct Timing {
     /// Between an attempt that failed and the next.
     pub backoff: Duration,
     /// Attempts at partitions that others hold, before somebody is told.
@@ -40,12 +40,12 @@ pub enum Event {
     Registered,
     /// What the registries say, after `Read`.
     Read(Registries),
-    /// `GiveUp` has succeeded.
-    GivenUp,
+    /// `Revoke` has succeeded.
+    Revoked,
     /// `Claim` has given these; the others belong to somebody else.
     Claimed(BTreeSet<TopicPartition>),
-    /// `Begin` has succeeded.
-    Begun,
+    /// `Begin` has started these; the start offsets of the others are not known yet.
+    Begun(Claims),
     /// `Deregister` has succeeded.
     Deregistered,
     /// What was under way failed; whether it happened is not known.
@@ -64,7 +64,7 @@ pub enum Action {
     /// Read the registries.
     Read,
     /// Stop reading these, commit their offsets, and then let them go.
-    GiveUp(BTreeSet<TopicPartition>),
+    Revoke(BTreeSet<TopicPartition>),
     /// Stop reading these: they may be somebody else's already, and nothing can be committed.
     Abandon(BTreeSet<TopicPartition>),
     /// Take these for these streams, as far as nobody has them.
@@ -85,7 +85,7 @@ enum Phase {
     Outside,
     Registering,
     Reading,
-    GivingUp,
+    Revoking,
     Claiming,
     Beginning,
     /// All is as it should be; the registries are looked at again then.
@@ -100,7 +100,7 @@ enum Phase {
 #[derive(Clone, Debug)]
 pub struct Rebalance {
     me: MemberId,
-    patience: Patience,
+    timing: Timing,
     phase: Phase,
     registered: bool,
     /// What has changed since the registries were read.
@@ -119,10 +119,10 @@ pub struct Rebalance {
 
 impl Rebalance {
     /// A member that isn't in its group yet.
-    pub fn new(me: MemberId, patience: Patience) -> Self {
+    pub fn new(me: MemberId, timing: Timing) -> Self {
         Self {
             me,
-            patience,
+            timing,
             phase: Phase::Outside,
             registered: false,
             stale: false,
@@ -167,44 +167,44 @@ impl Rebalance {
                 self.stale = true;
                 self.retry_at = None;
                 if matches!(self.phase, Phase::Settled(_) | Phase::Waiting(_)) {
-                    self.go_on(now, actions);
+                    self.advance(now, actions);
                 }
             }
             Event::Resubscribed => {
                 self.registered = false;
                 if matches!(self.phase, Phase::Settled(_) | Phase::Waiting(_)) {
-                    self.go_on(now, actions);
+                    self.advance(now, actions);
                 }
             }
             Event::Leave => {
                 self.leaving = true;
                 match self.phase {
                     Phase::Outside => self.phase = Phase::Gone,
-                    Phase::Settled(_) | Phase::Waiting(_) => self.go_on(now, actions),
+                    Phase::Settled(_) | Phase::Waiting(_) => self.advance(now, actions),
                     _ => {}
                 }
             }
             Event::Tick => {
                 if self.next_deadline().is_some_and(|at| at <= now) {
                     self.stale = true;
-                    self.go_on(now, actions);
+                    self.advance(now, actions);
                 }
             }
             Event::Registered if self.phase == Phase::Registering => {
                 self.registered = true;
                 self.stale = true;
-                self.go_on(now, actions);
+                self.advance(now, actions);
             }
             Event::Read(registries) if self.phase == Phase::Reading => self.plan(now, &registries, actions),
-            Event::GivenUp if self.phase == Phase::GivingUp => {
+            Event::Revoked if self.phase == Phase::Revoking => {
                 let target = &self.target;
                 self.held.retain(|partition, stream| target.get(partition) == Some(stream));
-                self.go_on(now, actions);
+                self.advance(now, actions);
             }
             Event::Claimed(got) if self.phase == Phase::Claiming => self.claimed(now, &got, actions),
-            Event::Begun if self.phase == Phase::Beginning => {
-                self.reading = self.held.clone();
-                self.go_on(now, actions);
+            Event::Begun(started) if self.phase == Phase::Beginning => {
+                self.reading.extend(started);
+                if self.reading == self.held { self.advance(now, actions) } else { self.wait(now) }
             }
             // A node that can't be taken out goes with the session.
             Event::Deregistered | Event::Failed if self.phase == Phase::Leaving => self.phase = Phase::Gone,
@@ -214,9 +214,9 @@ impl Rebalance {
             },
             Event::Registered
             | Event::Read(_)
-            | Event::GivenUp
+            | Event::Revoked
             | Event::Claimed(_)
-            | Event::Begun
+            | Event::Begun(_)
             | Event::Deregistered => {}
         }
     }
@@ -240,7 +240,7 @@ impl Rebalance {
     }
 
     /// The next step on the way to the target: registered, read, rid of what is too much, owner of what is missing.
-    fn go_on(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    fn advance(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.leaving {
             return self.leave(actions);
         }
@@ -262,8 +262,8 @@ impl Rebalance {
         if !excess.is_empty() {
             // From here on they are not read, whatever becomes of the commit.
             self.reading.retain(|partition, _| !excess.contains(partition));
-            self.phase = Phase::GivingUp;
-            return actions.push(Action::GiveUp(excess));
+            self.phase = Phase::Revoking;
+            return actions.push(Action::Revoke(excess));
         }
         let missing = difference(&self.target, &self.held);
         if !missing.is_empty() && self.retry_at.is_none_or(|at| at <= now) {
@@ -284,7 +284,7 @@ impl Rebalance {
             return;
         }
         self.failures = 0;
-        self.phase = Phase::Settled(now + self.patience.recheck);
+        self.phase = Phase::Settled(now + self.timing.recheck);
     }
 
     fn plan(&mut self, now: Instant, registries: &Registries, actions: &mut Vec<Action>) {
@@ -306,7 +306,7 @@ impl Rebalance {
         let doubtful = difference(&self.held, &self.reading);
         self.held
             .retain(|partition, _| !doubtful.contains_key(partition) || !self.target.contains_key(partition));
-        self.go_on(now, actions);
+        self.advance(now, actions);
     }
 
     fn claimed(&mut self, now: Instant, got: &BTreeSet<TopicPartition>, actions: &mut Vec<Action>) {
@@ -317,12 +317,12 @@ impl Rebalance {
         self.held.retain(|partition, _| !contended.contains(partition));
         if !contended.is_empty() {
             self.failures += 1;
-            self.retry_at = Some(now + self.patience.backoff);
-            if self.failures == self.patience.attempts {
+            self.retry_at = Some(now + self.timing.backoff);
+            if self.failures == self.timing.attempts {
                 actions.push(Action::WarnContended(contended));
             }
         }
-        self.go_on(now, actions);
+        self.advance(now, actions);
     }
 
     fn leave(&mut self, actions: &mut Vec<Action>) {
@@ -332,13 +332,13 @@ impl Rebalance {
             self.phase = Phase::Leaving;
             return actions.push(Action::Deregister);
         }
-        self.phase = Phase::GivingUp;
-        actions.push(Action::GiveUp(self.held.keys().cloned().collect()));
+        self.phase = Phase::Revoking;
+        actions.push(Action::Revoke(self.held.keys().cloned().collect()));
     }
 
     fn wait(&mut self, now: Instant) {
         self.stale = true;
-        self.phase = Phase::Waiting(now + self.patience.backoff);
+        self.phase = Phase::Waiting(now + self.timing.backoff);
     }
 }
 

@@ -1,0 +1,101 @@
+//! A member of a broker-run group that only takes part in the assignment. `loggos mirror` and `loggos load` use it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use loggos_protocol::ids::{GroupId, TopicName, TopicPartition};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::heartbeat::{Assignee, Command, Heartbeat, Member, Subscription};
+use super::requests::GroupBroker;
+use crate::cluster::Cluster;
+use crate::consumer::error::ConsumerError;
+use crate::error::ClientError;
+
+/// How long the group waits for the member to release a revoked partition.
+const REBALANCE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A group member that fetches its own records and keeps its own offsets.
+///
+/// A revoked partition goes to another member only after [`hold`](Self::hold) omits it; a member that takes more than a
+/// minute is fenced. Calls fail with `Closed` after a [`failure`](Self::failure). If the member is dropped, the group
+/// waits for its session to expire.
+#[derive(Debug)]
+pub struct Membership {
+    assigned: watch::Receiver<BTreeSet<TopicPartition>>,
+    heartbeat: Heartbeat<BTreeSet<TopicPartition>>,
+}
+
+impl Membership {
+    /// A member that joins with its first subscription. Must be called within a tokio runtime.
+    pub fn new(cluster: Cluster, group: impl Into<GroupId>) -> Self {
+        let (sender, assigned) = watch::channel(BTreeSet::new());
+        let broker = GroupBroker::new(cluster, group.into(), None);
+        let relay = Relay { assigned: sender, held: BTreeSet::new() };
+        Self { assigned, heartbeat: Heartbeat::start(broker, REBALANCE_TIMEOUT, None, relay) }
+    }
+
+    /// Replaces the topics whose partitions the member shares in.
+    pub async fn subscribe(&self, topics: BTreeSet<TopicName>) -> Result<(), ConsumerError> {
+        let subscription = (!topics.is_empty()).then(|| Subscription::topics(topics));
+        self.heartbeat.mailbox.send(Command::Subscribe(subscription)).await
+    }
+
+    /// Reports the partitions that the caller works on now, and so releases all others.
+    pub async fn hold(&self, partitions: BTreeSet<TopicPartition>) -> Result<(), ConsumerError> {
+        self.heartbeat.mailbox.send(Command::Request(partitions)).await
+    }
+
+    /// The member's partitions. Their previous owners have released them.
+    pub fn assigned(&self) -> BTreeSet<TopicPartition> {
+        self.assigned.borrow().clone()
+    }
+
+    /// Watches [`assigned`](Self::assigned).
+    pub fn watch(&self) -> watch::Receiver<BTreeSet<TopicPartition>> {
+        self.assigned.clone()
+    }
+
+    /// The error that has ended the membership, if any.
+    pub fn failure(&self) -> Option<&ConsumerError> {
+        self.heartbeat.failure.get()
+    }
+
+    /// Leaves the group, which reassigns the partitions at once. After an error it waits for the session to expire.
+    pub async fn leave(self) -> Result<(), ConsumerError> {
+        self.heartbeat.mailbox.call(Command::Leave).await
+    }
+}
+
+/// Passes assignments to the caller, and the caller's partitions to the broker.
+struct Relay {
+    assigned: watch::Sender<BTreeSet<TopicPartition>>,
+    held: BTreeSet<TopicPartition>,
+}
+
+impl Assignee for Relay {
+    type Request = BTreeSet<TopicPartition>;
+
+    fn owned(&self) -> BTreeSet<TopicPartition> {
+        self.held.clone()
+    }
+
+    fn clear(&mut self) {
+        self.held.clear();
+        self.assigned.send_replace(BTreeSet::new());
+    }
+
+    async fn reconcile(&mut self, member: &mut Member) -> Result<(), ClientError> {
+        if *self.assigned.borrow() != member.target {
+            self.assigned.send_replace(member.target.clone());
+        }
+        Ok(())
+    }
+
+    async fn handle(&mut self, member: &mut Member, held: Self::Request) {
+        if self.held != held {
+            (self.held, member.next_heartbeat) = (held, Instant::now());
+        }
+    }
+}
