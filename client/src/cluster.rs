@@ -384,7 +384,8 @@ impl Cluster {
             return Ok(open);
         }
         let lives = |metadata: &Metadata| metadata.brokers.contains_key(&broker);
-        let connected = self.while_right(self.connect(&address, lane), Duration::ZERO, Vec::new, lives).await;
+        let connected =
+            self.unless_replaced(self.connect(&address, lane), Duration::ZERO, Vec::new, lives).await;
         connected.unwrap_or_else(|| Err(left()))
     }
 

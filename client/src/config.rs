@@ -43,9 +43,15 @@ impl Default for ClusterConfig {
 
 impl ClusterConfig {
     /// The defaults with these addresses: `a:9092,b:9092`.
-    pub fn with_bootstrap(addresses: &str) -> Self {
+    pub fn new(addresses: &str) -> Self {
         let bootstrap = addresses.split(',').map(|address| address.trim().to_owned());
         Self { bootstrap: bootstrap.filter(|address| !address.is_empty()).collect(), ..Self::default() }
+    }
+
+    /// The former name of [`new`](Self::new).
+    #[deprecated(note = "use `ClusterConfig::new`, or `ProducerConfig::new` for a producer")]
+    pub fn with_bootstrap(addresses: &str) -> Self {
+        Self::new(addresses)
     }
 }
 
@@ -75,7 +81,7 @@ impl Acks {
 /// How a producer batches, retries and waits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerConfig {
-    /// The cluster.
+    /// The cluster. Assigning it also replaces `auto_create_topics`; [`with_cluster`](Self::with_cluster) does not.
     pub cluster: ClusterConfig,
     /// Default: all.
     pub acks: Acks,
@@ -124,6 +130,25 @@ impl Default for ProducerConfig {
 }
 
 impl ProducerConfig {
+    /// The defaults with these addresses. As with `default()`, sending creates a missing topic if the brokers allow it.
+    pub fn new(bootstrap: &str) -> Self {
+        Self::default().with_cluster(ClusterConfig::new(bootstrap))
+    }
+
+    /// Replaces the connection settings, and keeps this producer's choice about creating topics.
+    #[must_use]
+    pub fn with_cluster(self, cluster: ClusterConfig) -> Self {
+        let create = self.cluster.auto_create_topics;
+        Self { cluster, ..self }.with_auto_create_topics(create)
+    }
+
+    /// Sets whether sending may create a missing topic.
+    #[must_use]
+    pub const fn with_auto_create_topics(mut self, create: bool) -> Self {
+        self.cluster.auto_create_topics = create;
+        self
+    }
+
     /// Whether records are numbered, all things considered.
     pub const fn is_idempotent(&self) -> bool {
         self.idempotence && matches!(self.acks, Acks::All)
@@ -173,6 +198,13 @@ impl Default for ConsumerConfig {
     }
 }
 
+impl ConsumerConfig {
+    /// The defaults with these addresses.
+    pub fn new(bootstrap: &str) -> Self {
+        Self { cluster: ClusterConfig::new(bootstrap), ..Self::default() }
+    }
+}
+
 /// Where a consumer begins that has no offset, or whose offset isn't there any more.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OffsetReset {
@@ -206,11 +238,9 @@ pub struct GroupConfig {
 impl GroupConfig {
     /// The defaults, for a group on the cluster at these addresses.
     pub fn new(bootstrap: &str, group: impl Into<GroupId>) -> Self {
-        let fetch =
-            ConsumerConfig { cluster: ClusterConfig::with_bootstrap(bootstrap), ..ConsumerConfig::default() };
         Self {
             group: group.into(),
-            fetch,
+            fetch: ConsumerConfig::new(bootstrap),
             reset: OffsetReset::default(),
             auto_commit: Some(Duration::from_secs(5)),
             rebalance_timeout: Duration::from_secs(300),
@@ -243,6 +273,20 @@ impl StreamsConfig {
             session_timeout: Duration::from_secs(6),
             rebalance_backoff: Duration::from_millis(500),
             rebalance_attempts: 4,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn naming_a_cluster_does_not_change_whether_a_producer_creates_topics() {
+        assert_eq!(ProducerConfig::new("127.0.0.1:9092"), ProducerConfig::default());
+        for create in [true, false] {
+            let config = ProducerConfig::default().with_auto_create_topics(create);
+            assert_eq!(config.with_cluster(ClusterConfig::new("a:1")).cluster.auto_create_topics, create);
         }
     }
 }

@@ -1,27 +1,26 @@
-//! Clients of Loggos and of any Kafka.
+//! Clients for Loggos and for Apache Kafka.
 //!
-//! | room | what it does |
+#![doc = include_str!("../README.md")]
+//!
+//! ## Modules
+//!
+//! | module | job |
 //! |---|---|
-//! | [`connection`] | one socket to one broker: versions, pipelining, deadlines |
-//! | [`cluster`], [`metadata`] | who leads what, and the connections to them |
-//! | [`producer`] | records into batches, batches to leaders, retries that keep the order |
-//! | [`simple`] | fetching by hand, at an offset, from a partition's leader |
-//! | [`reader`] | many partitions read side by side |
-//! | [`consumer`] | message streams of groups that their members run, and the consumer of groups that brokers run |
-//! | [`admin`], [`group_admin`] | topics, partitions, configurations; groups and their offsets |
-//! | [`registry`] | what brokers share through the coordinator, and the session with it |
+//! | [`producer`], [`message`] | batches records and sends them, with retries that keep their order |
+//! | [`consumer`] | consumers in groups |
+//! | [`reader`], [`simple`], `fetched` | reading without a group; decoding of fetched batches |
+//! | [`admin`], [`group_admin`] | topics, partitions and configs; groups and their offsets |
 //! | [`lock`] | locks, semaphores, elections and sequencers on the coordinator |
-//! | [`config`] | every setting, with its default |
-//!
-//! Nothing here knows the broker's crate: all that crosses is Kafka's wire.
+//! | [`cluster`], [`metadata`], [`connection`], `failover` | partition leaders, and the connections to them |
+//! | [`config`], [`error`] | settings with their defaults; errors |
 
 pub mod admin;
 pub mod cluster;
 pub mod config;
 pub mod connection;
 pub mod consumer;
-mod doubt;
 pub mod error;
+mod failover;
 mod fetched;
 pub mod group_admin;
 pub mod lock;
@@ -38,13 +37,47 @@ pub use config::{
 };
 pub use connection::Connection;
 pub use consumer::{
-    ConsumerConnector, ConsumerError, GroupConsumer, Membership, MessageStream, Received, Subscription,
+    ConsumerConnector, ConsumerError, GroupConsumer, Membership, MessageStream, Offsets, Received,
+    Subscription,
 };
 pub use error::ClientError;
 pub use message::Message;
 pub use producer::{Delivery, MessageSet, Partitioner, Producer, RecordMeta, SetDelivery};
 pub use reader::Reader;
 pub use simple::{Fetched, OffsetSpec, SimpleConsumer};
+
+pub use bytes::Bytes;
+/// The wire types, for requests sent over a [`Connection`].
+pub use loggos_protocol as protocol;
+pub use loggos_protocol::batch::{BatchError, Compression, Record, RecordHeader};
+pub use loggos_protocol::error::WireError;
+pub use loggos_protocol::ids::{
+    BrokerId, GroupId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName, TopicPartition, Zxid,
+};
+pub use loggos_protocol::kafka::ErrorCode;
+pub use loggos_protocol::registry::group::RunBy;
+pub use loggos_registry::{Op, RegistryError, Session};
+
+/// Any error of this crate, for a program that uses several clients. New kinds of errors are added here.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum AnyError {
+    /// A request to a broker failed.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// A group member failed.
+    #[error(transparent)]
+    Consumer(#[from] ConsumerError),
+    /// A lock was not acquired.
+    #[error(transparent)]
+    Lock(#[from] lock::LockError),
+    /// A sequencer was rejected.
+    #[error(transparent)]
+    Sequencer(#[from] lock::SequencerError),
+    /// A request to the coordinator failed.
+    #[error(transparent)]
+    Registry(#[from] RegistryError),
+}
 
 /// The former path of the crate `loggos-registry`.
 #[deprecated(note = "depend on the crate `loggos-registry`")]

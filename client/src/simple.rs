@@ -159,7 +159,7 @@ impl SimpleConsumer {
             wanted.iter().any(|from| leader(from) == Some(broker))
         };
         let response =
-            self.cluster.answer_in_time((&connection, pending), max_wait, topics, leads_some).await?;
+            self.cluster.answer_unless_replaced((&connection, pending), max_wait, topics, leads_some).await?;
         ErrorCode::new(response.error_code).ok().map_err(|code| ClientError::refused("fetching", code))?;
         self.cluster.take_hints(response.responses.iter().flat_map(|topic| {
             topic.partitions.iter().map(|data| LeaderHint {

@@ -30,7 +30,7 @@ fn topic() -> TopicName {
 
 fn cluster(stub: &Stub) -> ClusterConfig {
     let short = Duration::from_millis(1);
-    ClusterConfig { retry_backoff: short, ..ClusterConfig::with_bootstrap(&stub.address) }
+    ClusterConfig { retry_backoff: short, ..ClusterConfig::new(&stub.address) }
 }
 
 fn producer(stub: &Stub, config: ProducerConfig) -> Producer {
@@ -253,7 +253,7 @@ async fn no_broker_is_said_plainly() {
     let config = ClusterConfig {
         retry_backoff: Duration::from_millis(1),
         request_timeout: Duration::from_millis(200),
-        ..ClusterConfig::with_bootstrap("127.0.0.1:1")
+        ..ClusterConfig::new("127.0.0.1:1")
     };
     let consumer = SimpleConsumer::new(ConsumerConfig { cluster: config, ..ConsumerConfig::default() });
     let outcome = consumer.offsets(&topic(), OffsetSpec::Latest).await;

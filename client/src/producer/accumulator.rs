@@ -22,13 +22,13 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
-use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, Compression, RecordView};
+use loggos_protocol::batch::{BatchBuilder, BatchOptions, Compression, RecordView};
 use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, TopicPartition};
 
-use super::line::{Entry, Line};
+use super::batch_queue::{BatchQueue, Entry};
 use crate::error::ClientError;
 
-pub use super::line::{Failure, Sending};
+pub use super::batch_queue::{Failure, OutgoingBatch};
 
 /// What the accumulator goes by.
 #[derive(Clone, Copy, Debug)]
@@ -79,7 +79,7 @@ pub struct Pushed {
 #[derive(Debug)]
 pub struct Drained<W> {
     /// Batches to be sent in one request, one per partition.
-    pub sendings: Vec<Sending>,
+    pub sendings: Vec<OutgoingBatch>,
     /// Records that will not be sent any more.
     pub failed: Vec<(W, ClientError)>,
 }
@@ -88,7 +88,7 @@ pub struct Drained<W> {
 #[derive(Debug)]
 pub struct Accumulator<W> {
     settings: Settings,
-    lines: BTreeMap<TopicPartition, Line<W>>,
+    queues: BTreeMap<TopicPartition, BatchQueue<W>>,
     identity: Option<(ProducerId, ProducerEpoch)>,
     used: usize,
     pushed: u64,
@@ -103,7 +103,7 @@ impl<W> Accumulator<W> {
     pub const fn new(settings: Settings) -> Self {
         Self {
             settings,
-            lines: BTreeMap::new(),
+            queues: BTreeMap::new(),
             identity: None,
             used: 0,
             pushed: 0,
@@ -158,21 +158,21 @@ impl<W> Accumulator<W> {
             return Err(Rejected::Full(waiter));
         }
         self.pressed = false;
-        let line = match self.lines.get_mut(partition) {
-            Some(line) => line,
-            None => self.lines.entry(partition.clone()).or_default(),
+        let queue = match self.queues.get_mut(partition) {
+            Some(queue) => queue,
+            None => self.queues.entry(partition.clone()).or_default(),
         };
-        let batch_bytes = line.batch_bytes(self.settings.batch_bytes);
-        let mut wake = line.close_unless_fits(record, at, batch_bytes);
-        if line.open.is_none() {
+        let batch_bytes = queue.batch_bytes(self.settings.batch_bytes);
+        let mut wake = queue.close_unless_fits(record, at, batch_bytes);
+        if queue.open.is_none() {
             self.batches += 1;
-            line.open = Some(Entry::new(self.batches, empty, now, self.pushed + 1, at));
+            queue.open = Some(Entry::new(self.batches, empty, now, self.pushed + 1, at));
             wake = true;
         }
-        let open = line.open.as_mut().expect("opened just now");
+        let open = queue.open.as_mut().expect("opened just now");
         self.used += open.push(record, waiter);
         if open.is_full(batch_bytes) {
-            line.close();
+            queue.close();
             wake = true;
         }
         self.pushed += 1;
@@ -199,14 +199,14 @@ impl<W> Accumulator<W> {
         }
         let mut total = 0;
         for partition in self.ripe(now, leads, max_bytes, cursor.as_ref()) {
-            let line = self.lines.get_mut(&partition).expect("found ripe just now");
-            if line.restart {
-                let failed = line.start_over(&partition);
+            let queue = self.queues.get_mut(&partition).expect("found ripe just now");
+            if queue.restart {
+                let failed = queue.start_over(&partition);
                 self.used -= failed.iter().map(|entry| entry.bytes).sum::<usize>();
                 drained.failed.extend(failed.into_iter().flat_map(Entry::into_failed));
             }
             let producer = if self.settings.idempotent { self.identity } else { None };
-            if let Some(sending) = line.take(&partition, producer) {
+            if let Some(sending) = queue.take(&partition, producer) {
                 total += sending.bytes;
                 drained.sendings.push(sending);
                 *cursor = Some(partition);
@@ -227,16 +227,16 @@ impl<W> Accumulator<W> {
         cursor: Option<&TopicPartition>,
     ) -> Vec<TopicPartition> {
         let (behind, before) = match cursor {
-            None => (self.lines.range::<TopicPartition, _>(..), None),
+            None => (self.queues.range::<TopicPartition, _>(..), None),
             Some(at) => (
-                self.lines.range::<TopicPartition, _>((Bound::Excluded(at), Bound::Unbounded)),
-                Some(self.lines.range::<TopicPartition, _>(..=at)),
+                self.queues.range::<TopicPartition, _>((Bound::Excluded(at), Bound::Unbounded)),
+                Some(self.queues.range::<TopicPartition, _>(..=at)),
             ),
         };
         let mut total = 0;
         let mut found = Vec::new();
-        for (partition, line) in behind.chain(before.into_iter().flatten()) {
-            let Some(bytes) = self.sendable(line, now) else { continue };
+        for (partition, queue) in behind.chain(before.into_iter().flatten()) {
+            let Some(bytes) = self.sendable(queue, now) else { continue };
             if !leads(partition) {
                 continue;
             }
@@ -249,17 +249,17 @@ impl<W> Accumulator<W> {
         found
     }
 
-    /// The size of the batch that `line` may send now.
-    fn sendable(&self, line: &Line<W>, now: Duration) -> Option<usize> {
-        let in_flight = line.in_flight();
-        let limit = if line.proven || !self.settings.idempotent { self.settings.in_flight } else { 1 };
-        let blocked = now < line.not_before || line.window() >= limit || (line.restart && in_flight > 0);
+    /// The size of the batch that `batch_queue` may send now.
+    fn sendable(&self, queue: &BatchQueue<W>, now: Duration) -> Option<usize> {
+        let in_flight = queue.in_flight();
+        let limit = if queue.proven || !self.settings.idempotent { self.settings.in_flight } else { 1 };
+        let blocked = now < queue.not_before || queue.window() >= limit || (queue.restart && in_flight > 0);
         if blocked {
             return None;
         }
-        match line.first_waiting() {
+        match queue.first_waiting() {
             Some((place, entry)) => (entry.attempts == 0 || place == 0).then_some(entry.bytes),
-            None => line.open.as_ref().filter(|open| self.is_ripe(open, now)).map(|open| open.bytes),
+            None => queue.open.as_ref().filter(|open| self.is_ripe(open, now)).map(|open| open.bytes),
         }
     }
 
@@ -270,9 +270,9 @@ impl<W> Accumulator<W> {
     /// When something may have to be sent that isn't yet, later than `now`.
     pub fn next_wake(&self, now: Duration) -> Option<Duration> {
         let linger = self.settings.linger;
-        let times = self.lines.values().flat_map(|line| {
-            let lingering = line.open.as_ref().map(|open| (open.created + linger).max(line.not_before));
-            let waiting = line.first_waiting().map(|_| line.not_before);
+        let times = self.queues.values().flat_map(|queue| {
+            let lingering = queue.open.as_ref().map(|open| (open.created + linger).max(queue.not_before));
+            let waiting = queue.first_waiting().map(|_| queue.not_before);
             [lingering, waiting]
         });
         times.flatten().filter(|&time| time > now).min()
@@ -280,10 +280,10 @@ impl<W> Accumulator<W> {
 
     /// A batch was written at `base` (unknown when negative): its waiters, each with its record's offset.
     pub fn acknowledged(&mut self, partition: &TopicPartition, batch: u64, base: Offset) -> Vec<(W, Offset)> {
-        let Some(line) = self.lines.get_mut(partition) else { return Vec::new() };
-        let Some(entry) = line.written(batch) else { return Vec::new() };
-        line.not_before = Duration::ZERO;
-        line.proven = true;
+        let Some(queue) = self.queues.get_mut(partition) else { return Vec::new() };
+        let Some(entry) = queue.written(batch) else { return Vec::new() };
+        queue.not_before = Duration::ZERO;
+        queue.proven = true;
         self.used -= entry.bytes;
         let offset = |place: usize| {
             if base < Offset::ZERO { base } else { base.plus(i64::try_from(place).unwrap_or(i64::MAX)) }
@@ -292,31 +292,36 @@ impl<W> Accumulator<W> {
     }
 
     /// A batch was not written, or nobody knows: it waits for another try, or its waiters are given back.
-    pub fn failed(&mut self, now: Duration, sending: Sending, failure: Failure) -> Vec<(W, ClientError)> {
+    pub fn failed(
+        &mut self,
+        now: Duration,
+        sending: OutgoingBatch,
+        failure: Failure,
+    ) -> Vec<(W, ClientError)> {
         let options = self.batch_options();
-        let Some(line) = self.lines.get_mut(&sending.partition) else { return Vec::new() };
+        let Some(queue) = self.queues.get_mut(&sending.partition) else { return Vec::new() };
         if matches!(failure, Failure::TooLarge(_)) {
             self.batches += 1;
-            if let Some(bytes) = line.halve(&sending, options, self.batches) {
+            if let Some(bytes) = queue.halve(&sending, options, self.batches) {
                 self.used = self.used - sending.bytes + bytes;
                 return Vec::new();
             }
         }
         let idempotent = self.settings.idempotent;
         let is_moved = matches!(failure, Failure::Moved(_));
-        match line.give_back(sending, failure, idempotent) {
+        match queue.give_back(sending, failure, idempotent) {
             Some(entry) => {
                 self.used -= entry.bytes;
                 entry.into_failed()
             }
             None if is_moved => {
-                line.not_before = now;
+                queue.not_before = now;
                 Vec::new()
             }
             None => {
-                let attempts = line.first_waiting().map_or(1, |(_, entry)| entry.attempts);
+                let attempts = queue.first_waiting().map_or(1, |(_, entry)| entry.attempts);
                 let doubled = self.settings.backoff.saturating_mul(1 << attempts.saturating_sub(1).min(16));
-                line.not_before = now + doubled.min(self.settings.backoff_max);
+                queue.not_before = now + doubled.min(self.settings.backoff_max);
                 Vec::new()
             }
         }
@@ -326,8 +331,8 @@ impl<W> Accumulator<W> {
     pub fn expire(&mut self, now: Duration) -> Vec<(W, ClientError)> {
         let after = self.settings.delivery_timeout;
         let mut expired = Vec::new();
-        for (partition, line) in &mut self.lines {
-            for entry in line.expire(now, after) {
+        for (partition, queue) in &mut self.queues {
+            for entry in queue.expire(now, after) {
                 self.used -= entry.bytes;
                 let last = entry.last.as_ref().map(ToString::to_string);
                 let error = ClientError::Undelivered { partition: partition.clone(), after, last };
@@ -340,8 +345,8 @@ impl<W> Accumulator<W> {
     /// Gives up on all records that are not in flight.
     pub fn give_up(&mut self, why: &ClientError) -> Vec<(W, ClientError)> {
         let mut failed = Vec::new();
-        for line in self.lines.values_mut() {
-            for entry in line.expire(Duration::MAX, Duration::ZERO) {
+        for queue in self.queues.values_mut() {
+            for entry in queue.expire(Duration::MAX, Duration::ZERO) {
                 self.used -= entry.bytes;
                 failed.extend(entry.failed_with(why.clone()).into_failed());
             }
@@ -358,32 +363,22 @@ impl<W> Accumulator<W> {
 
     /// Whether each record up to number `to` is written or given up.
     pub fn is_resolved_to(&self, to: u64) -> bool {
-        self.lines.values().all(|line| line.oldest_record().is_none_or(|oldest| oldest > to))
+        self.queues.values().all(|queue| queue.oldest_record().is_none_or(|oldest| oldest > to))
     }
 
     /// Partitions that have something to send.
     pub fn waiting_partitions(&self) -> impl Iterator<Item = &TopicPartition> {
-        let waits = |line: &Line<W>| line.open.is_some() || line.first_waiting().is_some();
-        self.lines.iter().filter(move |(_, line)| waits(line)).map(|(partition, _)| partition)
+        let waits = |queue: &BatchQueue<W>| queue.open.is_some() || queue.first_waiting().is_some();
+        self.queues.iter().filter(move |(_, queue)| waits(queue)).map(|(partition, _)| partition)
     }
 
     /// The last error of some batch that is being retried.
     pub fn last_error(&self) -> Option<&ClientError> {
-        self.lines.values().find_map(Line::last_error)
+        self.queues.values().find_map(BatchQueue::last_error)
     }
 
     /// Bytes of records that are neither written nor given up.
     pub const fn used(&self) -> usize {
         self.used
     }
-}
-
-/// The producer's numbers as a batch carries them, `bumps` epochs on; `None` when the epochs are used up.
-pub(super) fn numbers(
-    (id, epoch): (ProducerId, ProducerEpoch),
-    bumps: i16,
-    base_sequence: loggos_protocol::ids::Sequence,
-) -> Option<BatchProducer> {
-    let epoch = ProducerEpoch::new(epoch.raw().checked_add(bumps)?);
-    Some(BatchProducer { id, epoch, base_sequence })
 }

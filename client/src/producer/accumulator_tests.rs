@@ -8,7 +8,7 @@ use loggos_protocol::ids::{Offset, PartitionId, ProducerEpoch, ProducerId, Times
 use loggos_protocol::kafka::ErrorCode;
 use proptest::prelude::*;
 
-use super::accumulator::{Accumulator, Failure, Rejected, Sending, Settings};
+use super::accumulator::{Accumulator, Failure, OutgoingBatch, Rejected, Settings};
 use crate::error::ClientError;
 
 const MILLI: Duration = Duration::from_millis(1);
@@ -54,7 +54,7 @@ struct BrokerLog {
 }
 
 impl BrokerLog {
-    fn append(&mut self, sending: &Sending) -> Result<Offset, ErrorCode> {
+    fn append(&mut self, sending: &OutgoingBatch) -> Result<Offset, ErrorCode> {
         let batch = sending.sealed().expect("the test seals");
         batch.check_crc().expect("a good checksum");
         let header = &batch.header;
@@ -126,7 +126,7 @@ struct World {
     now: Duration,
     cursor: Option<TopicPartition>,
     logs: BTreeMap<TopicPartition, BrokerLog>,
-    wire: Vec<Sending>,
+    wire: Vec<OutgoingBatch>,
     pushed: BTreeMap<TopicPartition, Vec<u64>>,
     acknowledged: BTreeMap<u64, Offset>,
     failed: BTreeMap<u64, ClientError>,
@@ -150,7 +150,7 @@ impl World {
 
     fn drain(&mut self) {
         let drained = self.accumulator.drain(self.now, &|_| true, 10_000, &mut self.cursor);
-        self.wire.extend(drained.sendings.into_iter().map(Sending::seal));
+        self.wire.extend(drained.sendings.into_iter().map(OutgoingBatch::seal));
         self.note_failed(drained.failed);
     }
 
@@ -179,7 +179,7 @@ impl World {
         }
     }
 
-    fn fail(&mut self, sending: Sending, failure: Failure) {
+    fn fail(&mut self, sending: OutgoingBatch, failure: Failure) {
         let failed = self.accumulator.failed(self.now, sending, failure);
         self.note_failed(failed);
     }

@@ -4,15 +4,13 @@
 //! |---|---|
 //! | `partitioner` | which partition |
 //! | `message_set` | sets of messages, as in 2011 |
-//! | `accumulator`, `line` | which batch, and which batch when |
+//! | `accumulator`, `batch_queue` | which batch, and which batch when |
 //! | `sender` | requests and answers, one task per broker, one over them all |
 //!
-//! [`Producer::queue`] puts a record into its batch and returns, [`Producer::send`] does so with a set; what it returns is a future of the record's offset.
-//! Records of one caller for one partition are written in the order of their calls. Called by the tools, by
-//! groups of consumers that answer, and by whoever embeds this crate.
+//! One caller's records for one partition are written in the order of the calls.
 
 mod accumulator;
-mod line;
+mod batch_queue;
 mod message_set;
 mod partitioner;
 mod sender;
@@ -24,9 +22,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicName, TopicPartition};
+use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
+use loggos_registry::clock;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -85,11 +84,11 @@ pub struct Producer {
 struct Routing {
     sticky: Sticky,
     metadata: Arc<Metadata>,
-    topics: BTreeMap<TopicName, Shape>,
+    topics: BTreeMap<TopicName, Partitions>,
 }
 
 #[derive(Debug)]
-struct Shape {
+struct Partitions {
     count: i32,
     /// Partitions with a leader; all of them when none has one.
     available: Vec<PartitionId>,
@@ -133,6 +132,19 @@ impl Producer {
     pub fn last_error(&self) -> Option<String> {
         let of_batch = self.shared.accumulator.lock().last_error().map(ToString::to_string);
         of_batch.or_else(|| self.shared.trouble.lock().clone())
+    }
+
+    /// Sends one record, waits until it is written, and returns its partition and offset. For throughput, queue many
+    /// records with [`send`](Self::send) or [`queue`](Self::queue) before waiting.
+    ///
+    /// # Errors
+    /// Those of [`send_and_wait`](Self::send_and_wait).
+    pub async fn send_one(
+        &self,
+        topic: impl Into<TopicName>,
+        message: Message,
+    ) -> Result<RecordMeta, ClientError> {
+        self.send_and_wait(&topic.into(), None, message).await
     }
 
     /// Queues `message` for `partition`, or for the one that its key or the turn decides. Waits only while the
@@ -221,7 +233,7 @@ impl Producer {
         message: &Message,
         waiter: Waiter,
     ) -> Result<Option<Waiter>, ClientError> {
-        let view = message.view(wall_clock());
+        let view = message.view(clock::now());
         let pushed = self.shared.accumulator.lock().push(self.shared.now(), target, &view, waiter);
         match pushed {
             Ok(pushed) => {
@@ -248,15 +260,15 @@ impl Producer {
         }
         let Routing { sticky, metadata, topics } = &mut *routing;
         if !topics.contains_key(topic) {
-            topics.insert(topic.clone(), shape_of(metadata, topic)?);
+            topics.insert(topic.clone(), partitions_of(metadata, topic)?);
         }
-        let shape = topics.get(topic)?;
+        let partitions = topics.get(topic)?;
         match (fixed, &message.key) {
-            (Some(fixed), _) => (0..shape.count).contains(&fixed.raw()).then_some(fixed),
-            (None, Some(key)) => Some(of_key(key, shape.count)),
+            (Some(fixed), _) => (0..partitions.count).contains(&fixed.raw()).then_some(fixed),
+            (None, Some(key)) => Some(of_key(key, partitions.count)),
             (None, None) => {
                 let bytes = message.value.as_ref().map_or(0, bytes::Bytes::len);
-                sticky.choose(topic, &shape.available, bytes.max(1), rand::random::<u32>() as usize)
+                sticky.choose(topic, &partitions.available, bytes.max(1), rand::random::<u32>() as usize)
             }
         }
     }
@@ -322,7 +334,7 @@ impl Drop for Producer {
     }
 }
 
-fn shape_of(metadata: &Metadata, topic: &TopicName) -> Option<Shape> {
+fn partitions_of(metadata: &Metadata, topic: &TopicName) -> Option<Partitions> {
     let known =
         metadata.topics.get(topic).filter(|known| known.error.is_none() && !known.partitions.is_empty())?;
     let led = known.partitions.iter().filter(|(_, partition)| partition.leader.is_some());
@@ -330,12 +342,7 @@ fn shape_of(metadata: &Metadata, topic: &TopicName) -> Option<Shape> {
     if available.is_empty() {
         available = known.partitions.keys().copied().collect();
     }
-    Some(Shape { count: i32::try_from(known.partitions.len()).ok()?, available })
-}
-
-fn wall_clock() -> Timestamp {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timestamp::new(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX))
+    Some(Partitions { count: i32::try_from(known.partitions.len()).ok()?, available })
 }
 
 #[cfg(test)]

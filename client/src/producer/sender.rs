@@ -21,12 +21,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::RecordMeta;
-use super::accumulator::{Accumulator, Failure, Sending, Settings};
+use super::accumulator::{Accumulator, Failure, OutgoingBatch, Settings};
 use crate::cluster::{Cluster, Lane, wire_name};
 use crate::config::{Acks, ProducerConfig};
 use crate::connection::Connection;
-use crate::doubt::DOUBT;
 use crate::error::ClientError;
+use crate::failover::FAILOVER_CHECK;
 use crate::metadata::LeaderHint;
 
 /// How often the supervisor looks for what is too old.
@@ -100,7 +100,7 @@ impl Shared {
         &self,
         broker: BrokerId,
         cursor: &mut Option<TopicPartition>,
-    ) -> (Vec<Sending>, Option<Duration>) {
+    ) -> (Vec<OutgoingBatch>, Option<Duration>) {
         let metadata = self.cluster.known();
         let leads = |at: &TopicPartition| metadata.leader(&at.topic, at.partition) == Some(broker);
         let now = self.now();
@@ -114,7 +114,7 @@ impl Shared {
         (drained.sendings, next.map(|at| at.saturating_sub(now)))
     }
 
-    fn acknowledge(&self, sending: &Sending, base: Offset) {
+    fn acknowledge(&self, sending: &OutgoingBatch, base: Offset) {
         let written = self.accumulator.lock().acknowledged(&sending.partition, sending.batch, base);
         let partition = sending.partition.partition;
         for (waiter, offset) in written {
@@ -123,7 +123,7 @@ impl Shared {
         }
     }
 
-    fn give_back(&self, sending: Sending, error: ClientError) {
+    fn give_back(&self, sending: OutgoingBatch, error: ClientError) {
         if error.stale_metadata() {
             self.mark_stale(&sending.partition.topic);
         }
@@ -132,7 +132,7 @@ impl Shared {
         self.return_to_line(sending, failure);
     }
 
-    fn return_to_line(&self, sending: Sending, failure: Failure) {
+    fn return_to_line(&self, sending: OutgoingBatch, failure: Failure) {
         let failed = self.accumulator.lock().failed(self.now(), sending, failure);
         self.fail(failed);
     }
@@ -150,7 +150,7 @@ impl Shared {
     }
 
     /// Gives all of a request's batches back.
-    fn give_all_back(&self, sendings: Vec<Sending>, error: &ClientError) {
+    fn give_all_back(&self, sendings: Vec<OutgoingBatch>, error: &ClientError) {
         for sending in sendings {
             self.give_back(sending, error.clone());
         }
@@ -158,7 +158,7 @@ impl Shared {
     }
 
     /// Resolves a request's batches by its answer.
-    fn settle(&self, sendings: Vec<Sending>, answer: Result<ProduceResponse, ClientError>) {
+    fn settle(&self, sendings: Vec<OutgoingBatch>, answer: Result<ProduceResponse, ClientError>) {
         let response = match answer {
             Ok(response) => response,
             Err(error) => return self.give_all_back(sendings, &error),
@@ -351,7 +351,7 @@ struct Owed {
     topics: BTreeSet<TopicName>,
     connection: Option<Arc<Connection>>,
     /// When to ask whether the broker still leads.
-    doubt: Option<Instant>,
+    failover: Option<Instant>,
 }
 
 impl Owed {
@@ -364,12 +364,12 @@ impl Owed {
         self.answers.push(answer);
         self.topics.extend(topics);
         self.connection = Some(connection);
-        self.doubt.get_or_insert_with(|| Instant::now() + DOUBT);
+        self.failover.get_or_insert_with(|| Instant::now() + FAILOVER_CHECK);
     }
 
     /// One has come.
     fn heard(&mut self) {
-        self.doubt = (!self.answers.is_empty()).then(|| Instant::now() + DOUBT);
+        self.failover = (!self.answers.is_empty()).then(|| Instant::now() + FAILOVER_CHECK);
         if self.answers.is_empty() {
             // A connection lives no longer than it is of use.
             (self.topics, self.connection) = (BTreeSet::new(), None);
@@ -377,9 +377,9 @@ impl Owed {
     }
 
     /// What the broker was to write, if it is time to ask who leads that.
-    fn doubted(&mut self) -> Option<&BTreeSet<TopicName>> {
-        self.doubt.filter(|at| *at <= Instant::now())?;
-        self.doubt = Some(Instant::now() + DOUBT);
+    fn recheck(&mut self) -> Option<&BTreeSet<TopicName>> {
+        self.failover.filter(|at| *at <= Instant::now())?;
+        self.failover = Some(Instant::now() + FAILOVER_CHECK);
         Some(&self.topics)
     }
 }
@@ -396,8 +396,8 @@ async fn work(shared: Arc<Shared>, broker: BrokerId) -> BrokerId {
             // Others lead what it led, and it may never answer: it may only stand still.
             connection.hang_up("it has left the cluster");
         }
-        owed.doubted().into_iter().flatten().for_each(|topic| shared.mark_stale(topic));
-        let mut wake = owed.doubt.map_or(IDLE_TICK, |at| at.saturating_duration_since(Instant::now()));
+        owed.recheck().into_iter().flatten().for_each(|topic| shared.mark_stale(topic));
+        let mut wake = owed.failover.map_or(IDLE_TICK, |at| at.saturating_duration_since(Instant::now()));
         if owed.answers.len() < shared.config.max_in_flight {
             let (sendings, next) = shared.drain(broker, &mut cursor);
             if !sendings.is_empty() {
@@ -418,13 +418,13 @@ async fn work(shared: Arc<Shared>, broker: BrokerId) -> BrokerId {
 }
 
 /// Sends one request, whose answer is owed then, unless it is settled already.
-async fn dispatch(shared: &Arc<Shared>, broker: BrokerId, sendings: Vec<Sending>, owed: &mut Owed) {
+async fn dispatch(shared: &Arc<Shared>, broker: BrokerId, sendings: Vec<OutgoingBatch>, owed: &mut Owed) {
     let patience = shared.config.cluster.request_timeout;
     let connection = match shared.cluster.connection(broker, Lane::Produce).await {
         Ok(connection) => connection,
         Err(error) => return shared.give_all_back(sendings, &error),
     };
-    let sendings: Vec<Sending> = sendings.into_iter().map(Sending::seal).collect();
+    let sendings: Vec<OutgoingBatch> = sendings.into_iter().map(OutgoingBatch::seal).collect();
     let request = request_of(&shared.config, &sendings);
     if shared.config.acks == Acks::None {
         match connection.send_only(&request, patience).await {
@@ -464,7 +464,7 @@ fn unsent(error: ClientError) -> ClientError {
     }
 }
 
-fn request_of(config: &ProducerConfig, sendings: &[Sending]) -> ProduceRequest {
+fn request_of(config: &ProducerConfig, sendings: &[OutgoingBatch]) -> ProduceRequest {
     let mut topics: BTreeMap<&TopicName, Vec<PartitionProduceData>> = BTreeMap::new();
     for sending in sendings {
         let data = PartitionProduceData::default()

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use loggos_client::lock::{LeaseState, LockOptions, LockService, Mode};
-use loggos_client::registry::{NewTopic, Registry};
-use loggos_client::{ConsumerConnector, MessageStream, StreamsConfig};
+use loggos_client::{ConsumerConnector, MessageStream, Offsets, StreamsConfig};
 use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
+use loggos_registry::{NewTopic, Registry};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -87,4 +87,17 @@ async fn an_unresponsive_leader_delays_only_its_own_partition_of_a_stream() {
     *stub.elsewhere.lock() = (BTreeSet::new(), 0);
     drop(silent);
     assert_eq!(next(&mut stream).await.partition, partition(1));
+}
+
+#[tokio::test]
+async fn the_next_owner_of_a_stream_starts_at_the_chosen_offset() {
+    let (server, stub) = (Server::start().await, broker(1, 10, &[]).await);
+    stub.grow();
+    let (connector, mut stream) = server.stream(&stub).await;
+    let chosen = next(&mut stream).await.offset().next();
+    next(&mut stream).await;
+    connector.commit_offsets(Offsets::from([(partition(0), chosen)])).await.expect("committed");
+    connector.close().await.expect("closed");
+    let (_connector, mut stream) = server.stream(&stub).await;
+    assert_eq!(next(&mut stream).await.offset(), chosen);
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use loggos_client::{
-    ClientError, ConsumerConfig, ConsumerError, GroupConfig, GroupConsumer, Message, OffsetReset, OffsetSpec,
-    ProducerConfig, Received, Subscription,
+    ClientError, Cluster, ConsumerConfig, ConsumerError, GroupConfig, GroupConsumer, Membership, Message,
+    OffsetReset, OffsetSpec, Offsets, ProducerConfig, Received, Subscription,
 };
 use loggos_protocol::ids::{Offset, PartitionId, TopicPartition};
 use loggos_protocol::kafka::{ApiKey, ErrorCode};
@@ -332,4 +332,35 @@ async fn a_revoked_partition_that_never_had_a_position_commits_nothing() {
     stub.group.lock().assign(&[&[]]);
     eventually("the partition is revoked", || consumer.assignment().is_empty()).await;
     assert_eq!(stub.group.lock().offsets.get(&0), None);
+}
+
+#[tokio::test]
+async fn chosen_offsets_are_committed_alone_and_survive_leaving() {
+    let stub = broker(2, 10, &[&[0, 1]]).await;
+    let mut consumer = member(&stub, None).await;
+    for _ in 0..10 {
+        next(&mut consumer).await;
+    }
+    let at = |number, offset| (partition(number), Offset::new(offset));
+    consumer.commit_offsets(Offsets::from([at(0, 2)])).await.expect("committed");
+    let foreign = consumer.commit_offsets(Offsets::from([at(0, 4), at(7, 1)])).await;
+    assert!(matches!(foreign, Err(ConsumerError::NotAssigned { .. })));
+    let negative = consumer.commit_offsets(Offsets::from([at(0, -1)])).await;
+    assert!(matches!(negative, Err(ConsumerError::Invalid(_))));
+    assert_eq!(stub.group.lock().offsets, [(0, 2)].into());
+    assert_eq!(consumer.position(&partition(0)), Some(Offset::new(5)));
+    consumer.close().await.expect("closed");
+    assert_eq!(stub.group.lock().offsets[&0], 2);
+}
+
+#[tokio::test]
+async fn a_membership_reports_its_assignment_and_why_it_ended() {
+    let stub = broker(1, 1, &[&[0]]).await;
+    let member = Membership::new(Cluster::new(cluster(&stub)), "g");
+    member.subscribe([topic()].into()).await.expect("subscribed");
+    eventually("an assignment", || member.assigned() == [partition(0)].into()).await;
+    stub.group.lock().refusals.push_back(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+    eventually("a failure", || member.failure().is_some()).await;
+    assert!(matches!(member.failure(), Some(ConsumerError::OtherKind { .. })));
+    assert!(matches!(member.leave().await, Err(ConsumerError::Closed)));
 }

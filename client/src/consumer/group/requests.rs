@@ -100,7 +100,7 @@ impl GroupBroker {
             None => connection.begin(request, timeout).await?,
         };
         let lives = |metadata: &Metadata| self.known.is_some_and(|id| metadata.brokers.contains_key(&id));
-        self.cluster.answer_in_time((&connection, pending), Duration::ZERO, Vec::new, lives).await
+        self.cluster.answer_unless_replaced((&connection, pending), Duration::ZERO, Vec::new, lives).await
     }
 
     /// Tells that the member lives, what it reads, and which partitions it holds.

@@ -15,32 +15,32 @@ use crate::metadata::Metadata;
 
 /// A broker that answers nothing for so long may not be the right one any more: the others are asked, and again after the
 /// same time.
-pub const DOUBT: Duration = Duration::from_millis(200);
+pub const FAILOVER_CHECK: Duration = Duration::from_millis(200);
 
 impl Cluster {
     /// Does what a broker takes part in, and `usual`ly takes so long, for as long as the cluster says that `is_right` to
     /// wait for this broker; nothing if it isn't any more. `topics` are asked about, once there is a doubt.
-    pub(crate) async fn while_right<F: Future>(
+    pub(crate) async fn unless_replaced<F: Future>(
         &self,
         work: F,
         usual: Duration,
         topics: impl Fn() -> Vec<TopicName>,
-        is_right: impl Fn(&Metadata) -> bool,
+        is_current: impl Fn(&Metadata) -> bool,
     ) -> Option<F::Output> {
         let mut work = pin!(work);
-        let mut patience = usual + DOUBT;
+        let mut patience = usual + FAILOVER_CHECK;
         loop {
-            let doubted = async {
+            let recheck = async {
                 sleep(patience).await;
                 self.refresh(&topics()).await
             };
             tokio::select! {
                 output = &mut work => return Some(output),
-                metadata = doubted => if metadata.is_ok_and(|metadata| !is_right(&metadata)) {
+                metadata = recheck => if metadata.is_ok_and(|metadata| !is_current(&metadata)) {
                     return None;
                 },
             }
-            patience = DOUBT;
+            patience = FAILOVER_CHECK;
         }
     }
 
@@ -49,14 +49,14 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`Connection::call`].
-    pub(crate) async fn answer_in_time<T: KafkaRequest>(
+    pub(crate) async fn answer_unless_replaced<T: KafkaRequest>(
         &self,
         (connection, pending): (&Connection, Pending<T>),
         usual: Duration,
         topics: impl Fn() -> Vec<TopicName>,
-        is_right: impl Fn(&Metadata) -> bool,
+        is_current: impl Fn(&Metadata) -> bool,
     ) -> Result<T::Response, ClientError> {
-        let answer = self.while_right(pending.answer(), usual, topics, is_right).await;
+        let answer = self.unless_replaced(pending.answer(), usual, topics, is_current).await;
         answer.unwrap_or_else(|| Err(connection.hang_up("another broker has taken its place")))
     }
 }

@@ -3,7 +3,7 @@
 //! Requests go to any broker; one that isn't the controller and minds says so, and the controller is asked then.
 //! Called by the tools.
 
-mod moves;
+mod reassignment;
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ use crate::cluster::{Cluster, Lane, wire_name};
 use crate::error::ClientError;
 use crate::metadata::{Node, TopicMetadata};
 
-pub use moves::{Election, Outcome, Reassignment};
+pub use reassignment::{Election, Outcome, Reassignment};
 
 /// Kafka's number for "a topic's configuration".
 const TOPIC_RESOURCE: i8 = 2;

@@ -7,7 +7,6 @@ use std::time::Duration;
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, Record, RecordView, records};
 use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, TopicPartition};
 
-use super::accumulator::numbers;
 use crate::error::ClientError;
 
 /// A batch's records, before and after they were compressed and checksummed.
@@ -19,7 +18,7 @@ enum Body {
 
 /// A batch on its way: to be sealed outside the accumulator's lock, and given back if it must be tried again.
 #[derive(Debug)]
-pub struct Sending {
+pub struct OutgoingBatch {
     /// Where it goes.
     pub partition: TopicPartition,
     /// Its number.
@@ -31,7 +30,7 @@ pub struct Sending {
     base: Option<Offset>,
 }
 
-impl Sending {
+impl OutgoingBatch {
     /// Compresses and numbers the batch, if that isn't done yet.
     #[must_use]
     pub fn seal(self) -> Self {
@@ -156,7 +155,7 @@ impl<W> Entry<W> {
 
 /// A partition.
 #[derive(Debug)]
-pub(super) struct Line<W> {
+pub(super) struct BatchQueue<W> {
     pub(super) open: Option<Entry<W>>,
     closed: VecDeque<Entry<W>>,
     next_sequence: Sequence,
@@ -175,7 +174,7 @@ pub(super) struct Line<W> {
     batch_bytes: Option<usize>,
 }
 
-impl<W> Default for Line<W> {
+impl<W> Default for BatchQueue<W> {
     fn default() -> Self {
         Self {
             open: None,
@@ -192,7 +191,7 @@ impl<W> Default for Line<W> {
     }
 }
 
-impl<W> Line<W> {
+impl<W> BatchQueue<W> {
     /// The size at which a batch is closed, which is `usual`ly that.
     pub(super) fn batch_bytes(&self, usual: usize) -> usize {
         self.batch_bytes.unwrap_or(usual)
@@ -246,7 +245,7 @@ impl<W> Line<W> {
         &mut self,
         partition: &TopicPartition,
         producer: Option<(ProducerId, ProducerEpoch)>,
-    ) -> Option<Sending> {
+    ) -> Option<OutgoingBatch> {
         if self.first_waiting().is_none() {
             self.close();
         }
@@ -260,11 +259,11 @@ impl<W> Line<W> {
                     *next = sequence.plus(entry.count);
                     sequence
                 });
-                Some(numbers(identity, bumps, sequence)?)
+                Some(batch_producer(identity, bumps, sequence)?)
             }
         };
         let body = entry.body.take()?;
-        Some(Sending {
+        Some(OutgoingBatch {
             partition: partition.clone(),
             batch: entry.number,
             bytes: entry.bytes,
@@ -289,7 +288,7 @@ impl<W> Line<W> {
     /// Puts a batch back in its place after `failure`, or takes it out of line for good and gives it.
     pub(super) fn give_back(
         &mut self,
-        sending: Sending,
+        sending: OutgoingBatch,
         failure: Failure,
         idempotent: bool,
     ) -> Option<Entry<W>> {
@@ -327,7 +326,12 @@ impl<W> Line<W> {
     /// Puts a batch that is too large for its topic back as two halves, in its place and under its sequence numbers, so
     /// that what was sent behind it follows them. The second half goes by the number `second`. Gives the bytes of both;
     /// nothing for a single record, which has no halves.
-    pub(super) fn halve(&mut self, sending: &Sending, options: BatchOptions, second: u64) -> Option<usize> {
+    pub(super) fn halve(
+        &mut self,
+        sending: &OutgoingBatch,
+        options: BatchOptions,
+        second: u64,
+    ) -> Option<usize> {
         let place = self.closed.iter().position(|entry| entry.number == sending.batch)?;
         let records: Vec<Record> = records(sending.sealed()?).ok()?.collect::<Result<_, _>>().ok()?;
         let half = records.len() / 2;
@@ -407,4 +411,14 @@ impl<W> Line<W> {
     pub(super) fn oldest_record(&self) -> Option<u64> {
         self.closed.front().or(self.open.as_ref()).map(|entry| entry.first_record)
     }
+}
+
+/// The producer's numbers as a batch carries them, `bumps` epochs on; `None` when the epochs are used up.
+fn batch_producer(
+    (id, epoch): (ProducerId, ProducerEpoch),
+    bumps: i16,
+    base_sequence: Sequence,
+) -> Option<BatchProducer> {
+    let epoch = ProducerEpoch::new(epoch.raw().checked_add(bumps)?);
+    Some(BatchProducer { id, epoch, base_sequence })
 }
