@@ -93,6 +93,11 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench consumer -- $(BENCH_CONSUMER)
 	$(CARGO) bench -p loggos-benches --bench mirror -- $(BENCH_MIRROR)
 
+# The client's public API against the released one, by a pinned cargo-semver-checks.
+.PHONY: semver
+semver:
+	tests/outside/semver
+
 # Each decoder for a minute (nightly and cargo-fuzz).
 fuzz:
 	@cargo +nightly fuzz --version >/dev/null 2>&1 || { echo "fuzz: needs a nightly toolchain and cargo install cargo-fuzz"; exit 1; }
