@@ -29,10 +29,10 @@ const BEAT_MIN: Duration = Duration::from_millis(20);
 /// A registration under our number that lasts for so long after our session has ended is hardly our own.
 const SUSPICION: Duration = Duration::from_secs(10);
 
-/// What this broker says of itself.
+/// The data that this broker registers.
 #[derive(Clone)]
 pub struct Registration {
-    /// Who it is, and which lives its data directory holds; the last of them is this one.
+    /// Its id, and the lives that its data directory holds; the last is the current one.
     pub identity: Identity,
     /// Where clients connect.
     pub host: String,
@@ -42,7 +42,7 @@ pub struct Registration {
     pub replication: Option<(String, u16)>,
     /// Its rack.
     pub rack: Option<String>,
-    /// What the next life is to know of this one, where the directory can prove it.
+    /// The record of this life for the next start, if the directory can prove it.
     pub life: Option<Arc<Mutex<LastLife>>>,
     /// The server of the ensemble in whose process it lives, if there is one.
     pub beside: Option<u16>,
@@ -188,7 +188,7 @@ impl Presence {
         Ok((session, timeout))
     }
 
-    /// Registers under a new session; gives that session. What was led in the last life is led no more.
+    /// Registers under a new session; gives that session. The leaderships of the last life end.
     async fn begin_again(&self) -> i64 {
         let id = self.registration.identity.broker_id;
         let (since, mut told) = (Instant::now(), false);
@@ -201,7 +201,7 @@ impl Presence {
                         table.apply(&view.view())
                     });
                     if !matches!(begun.await, Ok(Ok(()))) {
-                        tracing::warn!("roles are not taken up yet");
+                        tracing::warn!("failed to apply partition roles after registering again; retrying");
                         tokio::time::sleep(RETRY_PAUSE).await;
                         continue;
                     }
@@ -210,14 +210,16 @@ impl Presence {
                 // Our own last session, until it ends; or somebody who took our number when it had ended.
                 Ok(None) => {
                     if since.elapsed() >= SUSPICION && !std::mem::replace(&mut told, true) {
-                        tracing::error!(broker = %id, "another broker has taken this one's number: nothing is served until that one is stopped");
+                        tracing::error!(broker = %id, "another broker has registered with this broker id; this one serves nothing until the other is stopped");
                     }
                     match self.registry.wait_vacant(id, SUSPICION).await {
                         Ok(()) => continue,
                         Err(error) => tracing::debug!(%error, "not registered yet"),
                     }
                 }
-                Err(error) => tracing::warn!(%error, "this broker is not registered yet"),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to register this broker with the coordinator; retrying")
+                }
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }

@@ -1,4 +1,4 @@
-//! The client's picture of a cluster: who leads what, and the connections to them.
+//! The client's view of a cluster: partition leaders, and the connections to them.
 //!
 //! The picture is a snapshot, replaced as a whole by each refresh; refreshes of several callers melt into one, and
 //! none follows another sooner than the back-off. Called by the producer, the consumers and the admin client.
@@ -26,15 +26,15 @@ pub use crate::metadata::{Metadata, Node, PartitionMetadata, TopicMetadata};
 
 /// How long a topic that brokers don't know is asked for again: one that was just created is on its way to them.
 const UNKNOWN_TOPIC_PATIENCE: Duration = Duration::from_secs(5);
-/// How long the first broker that is asked what any can answer may take, before another one is asked beside it: it may
-/// stand still, or only be far away. Each one after it is given twice as long.
+/// How long the first broker may take to answer before another is asked in parallel: it may be stalled, or only
+/// distant. Each one after it is given twice as long.
 const PATIENCE: Duration = Duration::from_millis(250);
 /// A connection to some broker that takes longer isn't waited for alone.
 const CONNECT_PATIENCE: Duration = Duration::from_millis(250);
 /// Topics whose refresh times are remembered before the oldest are forgotten.
 const REMEMBERED_REFRESHES: usize = 10_000;
 
-/// What a connection is for. Each broker has one of each, as a broker answers in the order of the requests.
+/// The purpose of a connection. Each broker has one of each, as a broker answers in the order of the requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
     /// Metadata, offsets and administration.
@@ -97,7 +97,7 @@ impl Cluster {
         &self.inner.config
     }
 
-    /// What is known now, without asking anybody.
+    /// The cached metadata.
     pub fn known(&self) -> Arc<Metadata> {
         Arc::clone(&self.inner.metadata.lock())
     }
@@ -166,7 +166,7 @@ impl Cluster {
         Ok(self.topic(topic).await?.partitions.into_keys().collect())
     }
 
-    /// Who leads a partition, as far as is known.
+    /// A partition's leader according to the cached metadata.
     ///
     /// # Errors
     /// As [`topic`](Self::topic); `UnknownPartition`, `NoLeader`.
@@ -213,8 +213,8 @@ impl Cluster {
         refreshed.extend(topics.iter().map(|topic| (topic.clone(), now)));
     }
 
-    /// Asks a broker about `topics`, unless another caller does so just now. What it says of each topic, errors
-    /// too, stands in the metadata.
+    /// Asks a broker about `topics`, unless another caller does so just now. The metadata holds the result for each
+    /// topic, errors included.
     ///
     /// # Errors
     /// `Unreachable`, or what the last broker asked had to say.
@@ -366,7 +366,7 @@ impl Cluster {
                     Ok(connection) => return Ok(connection),
                     Err(error) => last = error.to_string(),
                 },
-                // It may stand still: the next one is tried beside it.
+                // It may be stalled, so the next one is tried in parallel.
                 () = sleep(CONNECT_PATIENCE), if has_more => {}
                 else => return Err(ClientError::Unreachable { last }),
             }
@@ -407,7 +407,7 @@ impl Cluster {
             Arc::clone(slot)
         };
         let _turn = slot.connecting.acquire().await.expect("nobody closes the semaphore");
-        // Whoever held the turn before may have made it.
+        // The previous holder of the permit may have connected.
         if let Some(open) = self.open_connection(address, lane) {
             return Ok(open);
         }

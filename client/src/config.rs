@@ -10,7 +10,7 @@ use loggos_protocol::ids::GroupId;
 pub struct ClusterConfig {
     /// `host:port` of some brokers; one that answers is enough. Default: `127.0.0.1:9092`.
     pub bootstrap: Vec<String>,
-    /// What the client calls itself in the broker's log. Default: `loggos`.
+    /// The client's name in the broker's log. Default: `loggos`.
     pub client_id: String,
     /// For a connection to come about. Default: 5 s.
     pub connect_timeout: Duration,
@@ -55,7 +55,7 @@ impl ClusterConfig {
     }
 }
 
-/// Whose copy a record must reach before it counts as written.
+/// The replicas that must have a record before it is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Acks {
     /// Nobody's: the broker sends no answer, offsets are unknown.
@@ -226,8 +226,8 @@ pub struct GroupConfig {
     pub fetch: ConsumerConfig,
     /// Where a partition is begun for which the group has committed nothing. Default: with the next record.
     pub reset: OffsetReset,
-    /// How often offsets are committed by themselves: those of what the reader is done with, which it says by asking
-    /// for more. `None`: only by hand, and nothing else counts as done with. Default: 5 s.
+    /// The interval of automatic commits. They cover processed records: those after which the reader has asked for
+    /// more. With `None`, only manual commits mark records as processed. Default: 5 s.
     pub auto_commit: Option<Duration>,
     /// How long a group that brokers run waits for a member to give partitions up. Default: 5 min.
     pub rebalance_timeout: Duration,

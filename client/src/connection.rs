@@ -1,8 +1,8 @@
 //! One socket to one broker: versions agreed on, requests pipelined, answers matched by correlation id.
 //!
-//! A broker answers in the order of the requests, so a slow one holds up those behind it: whoever waits long
-//! (fetches) has a connection of their own, see [`Lane`](crate::cluster::Lane). A connection that breaks, or on
-//! which an answer is late, fails everything in flight and is never used again. Called by `cluster`.
+//! A broker answers in request order, so a slow request delays later ones. Fetches therefore have their own connection;
+//! see [`Lane`](crate::cluster::Lane). A connection that breaks, or on which an answer is late, fails everything in
+//! flight and is never used again. Called by `cluster`.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::error::ClientError;
 
-/// Requests without an answer on one connection; who wants more waits.
+/// The most unanswered requests on one connection. Further ones wait.
 const IN_FLIGHT_LIMIT: usize = 64;
 /// Encoded requests that wait for the socket.
 const WRITE_QUEUE: usize = 16;
@@ -288,7 +288,7 @@ impl<T: KafkaRequest> Pending<T> {
         match timeout_at(self.deadline, self.answer).await {
             Err(_) => {
                 let error = self.shared.late(self.timeout);
-                // What comes next on this socket is behind the answer that doesn't come.
+                // All later responses on this socket are stuck behind the missing one.
                 self.shared.fail(error.clone());
                 Err(error)
             }
@@ -329,7 +329,7 @@ impl Shared {
             (error, std::mem::take(&mut state.waiting))
         };
         for (_, waiting) in waiting {
-            // Whoever gave up isn't interested.
+            // The caller may have stopped waiting.
             let _ = waiting.answer.send(Err(error.clone()));
         }
     }
@@ -413,7 +413,7 @@ async fn read_until_broken(shared: &Shared, socket: &mut OwnedReadHalf) -> Resul
                 state.waiting.remove(&correlation)
             };
             match waiting {
-                // Whoever gave up isn't interested.
+                // The caller may have stopped waiting.
                 Some(waiting) => drop(waiting.answer.send(Ok(frame))),
                 None => return Err(format!("an answer to request {correlation}, which is not in flight")),
             }
@@ -441,7 +441,7 @@ async fn write_requests(
         let reason = match timeout(WRITE_TIMEOUT, socket.write_all(&outgoing.frame)).await {
             Ok(Ok(())) => {
                 if let Some(written) = outgoing.written {
-                    // Whoever gave up isn't interested.
+                    // The caller may have stopped waiting.
                     let _ = written.send(());
                 }
                 continue;

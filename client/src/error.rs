@@ -26,13 +26,13 @@ pub enum ClientError {
     Disconnected {
         /// The broker's `host:port`.
         address: String,
-        /// What was seen of it.
+        /// The cause.
         reason: String,
     },
     /// Nothing came in time.
     #[error("{what} took longer than {} ms", after.as_millis())]
     Timeout {
-        /// What was waited for.
+        /// The operation that timed out.
         what: String,
         /// How long.
         after: Duration,
@@ -40,7 +40,7 @@ pub enum ClientError {
     /// None of the known addresses answers.
     #[error("no broker can be reached: {last}")]
     Unreachable {
-        /// What the last one tried had to say.
+        /// The error of the last address that was tried.
         last: String,
     },
     /// A broker's answer, or a request of ours, that is not Kafka's protocol.
@@ -52,7 +52,7 @@ pub enum ClientError {
     /// The broker said no.
     #[error("{what}: {}", describe(*code, message.as_deref()))]
     Refused {
-        /// What was asked.
+        /// The operation that was refused.
         what: String,
         /// The broker's code.
         code: ErrorCode,
@@ -86,7 +86,7 @@ pub enum ClientError {
     OffsetOutOfRange {
         /// The partition.
         partition: TopicPartition,
-        /// What was asked for.
+        /// The requested offset.
         offset: Offset,
         /// The first offset that is kept.
         log_start: Offset,
@@ -114,7 +114,7 @@ pub enum ClientError {
     OutcomeUnknown {
         /// The partition.
         partition: TopicPartition,
-        /// What happened to the request.
+        /// How the request failed.
         reason: String,
     },
     /// The record waited too long, for room or for an acknowledgement.
@@ -170,8 +170,8 @@ impl ClientError {
         }
     }
 
-    /// The same for whoever only reads: a broker may say `UNKNOWN_SERVER_ERROR` of trouble that passes, as with storage that
-    /// is far away, and nothing is done twice by asking again.
+    /// Whether a read may be retried. Reads are idempotent, and brokers also report transient storage trouble as
+    /// `UNKNOWN_SERVER_ERROR`.
     pub(crate) const fn retriable_read(&self) -> bool {
         self.retriable() || matches!(self, Self::Refused { code: ErrorCode::UNKNOWN_SERVER_ERROR, .. })
     }

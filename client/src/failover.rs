@@ -1,5 +1,5 @@
-//! What takes too long: whether a broker is slow or stands still is asked of others. Called by whoever waits for a certain
-//! broker.
+//! Detects that a silent broker has been replaced, by asking the other brokers. Every wait for a specific broker goes
+//! through here.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -18,8 +18,8 @@ use crate::metadata::Metadata;
 pub const FAILOVER_CHECK: Duration = Duration::from_millis(200);
 
 impl Cluster {
-    /// Does what a broker takes part in, and `usual`ly takes so long, for as long as the cluster says that `is_right` to
-    /// wait for this broker; nothing if it isn't any more. `topics` are asked about, once there is a doubt.
+    /// Waits for `work`, which normally takes `usual`. Returns `None` once fresh metadata fails `is_current`. `topics`
+    /// are asked about, once there is a doubt.
     pub(crate) async fn unless_replaced<F: Future>(
         &self,
         work: F,

@@ -1,4 +1,4 @@
-//! What one fetch of one partition gave: batches as they came, and their records one at a time.
+//! One partition's fetched batches, decoded one record at a time.
 //!
 //! Nothing is decompressed, checked or taken apart before its record is asked for, so that what is fetched ahead costs
 //! what it cost on the wire, and the work is done by the thread that wants the records. Called by `simple` and by the
@@ -36,7 +36,7 @@ pub struct FetchedBatches {
 }
 
 impl FetchedBatches {
-    /// What `data` says, of records from `offset` on.
+    /// The batches in `data`, from `offset` on.
     ///
     /// # Errors
     /// `Batch` when the batches' headers can't be read.

@@ -43,11 +43,11 @@ pub struct GroupMember {
     pub id: String,
     /// Its static name.
     pub instance: Option<String>,
-    /// What the client calls itself.
+    /// Its client id.
     pub client_id: String,
     /// Where it is.
     pub host: String,
-    /// What it holds.
+    /// Its assigned partitions.
     pub partitions: Vec<TopicPartition>,
 }
 
@@ -92,7 +92,7 @@ impl Admin {
     }
 
     /// The broker that runs a group.
-    async fn runner(&self, group: &GroupId) -> Result<BrokerId, ClientError> {
+    async fn group_broker(&self, group: &GroupId) -> Result<BrokerId, ClientError> {
         let connection = self.cluster().any().await?;
         let name = wire_text(group.as_str());
         let many = connection.version_of(ApiKey::FindCoordinator).is_some_and(|version| version >= MANY[0]);
@@ -112,7 +112,7 @@ impl Admin {
     }
 
     /// Asks the broker that runs a group, and the next one while it moves. `code` finds the answer's error.
-    async fn ask_runner<T: KafkaRequest>(
+    async fn ask_group_broker<T: KafkaRequest>(
         &self,
         group: &GroupId,
         what: &str,
@@ -124,7 +124,7 @@ impl Admin {
         let mut failures = 0;
         loop {
             let outcome = async {
-                let broker = self.runner(group).await?;
+                let broker = self.group_broker(group).await?;
                 let connection = self.cluster().connection(broker, Lane::Control).await?;
                 let response = connection.call(request, timeout).await?;
                 ErrorCode::new(code(&response)).ok().map_err(|code| ClientError::refused(what, code))?;
@@ -168,7 +168,7 @@ impl Admin {
                     .first()
                     .map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |group| group.error_code)
             };
-            match self.ask_runner(group, &what, &request, code).await {
+            match self.ask_group_broker(group, &what, &request, code).await {
                 Ok((broker, response)) => {
                     let described = response.groups.into_iter().next();
                     return described
@@ -188,7 +188,7 @@ impl Admin {
         let code = |response: &messages::DescribeGroupsResponse| {
             response.groups.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |group| group.error_code)
         };
-        let (broker, response) = self.ask_runner(group, &what, &request, code).await?;
+        let (broker, response) = self.ask_group_broker(group, &what, &request, code).await?;
         match response.groups.into_iter().next() {
             Some(described) if described.group_state.as_str() != "Dead" => {
                 Ok(of_classic(group, broker, described))
@@ -217,7 +217,7 @@ impl Admin {
         let code = |response: &messages::OffsetFetchResponse| {
             response.groups.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |group| group.error_code)
         };
-        let (_, response) = self.ask_runner(group, &what, &request, code).await?;
+        let (_, response) = self.ask_group_broker(group, &what, &request, code).await?;
         let mut found = BTreeMap::new();
         for topic in response.groups.into_iter().flat_map(|group| group.topics) {
             let name = TopicName::new(topic.name.0.as_str());
@@ -260,7 +260,7 @@ impl Admin {
             codes.map(|partition| partition.error_code).find(|code| *code != 0).unwrap_or(0)
         };
         let what = format!("setting the offsets of group '{group}'");
-        self.ask_runner(group, &what, &request, code).await.map(|_| ())
+        self.ask_group_broker(group, &what, &request, code).await.map(|_| ())
     }
 
     /// Removes a group that has no members, with its offsets.
@@ -273,7 +273,7 @@ impl Admin {
         let code = |response: &messages::DeleteGroupsResponse| {
             response.results.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |result| result.error_code)
         };
-        self.ask_runner(group, &format!("deleting group '{group}'"), &request, code).await.map(|_| ())
+        self.ask_group_broker(group, &format!("deleting group '{group}'"), &request, code).await.map(|_| ())
     }
 }
 

@@ -1,4 +1,4 @@
-//! One answer to Metadata as plain values, and how a newer answer goes over an older one (P). Called by `cluster`.
+//! One answer to Metadata as plain values, and how a newer answer goes over an older one (pure). Called by `cluster`.
 
 use std::collections::BTreeMap;
 
@@ -34,15 +34,15 @@ impl Node {
 /// A partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionMetadata {
-    /// Who takes and gives its records; `None` while nobody does.
+    /// Its leader, if it has one.
     pub leader: Option<BrokerId>,
     /// Counts the leaders.
     pub leader_epoch: LeaderEpoch,
-    /// Who holds a copy, the preferred leader first.
+    /// Its replicas, the preferred leader first.
     pub replicas: Vec<BrokerId>,
     /// Those in sync.
     pub isr: Vec<BrokerId>,
-    /// What the broker says of it.
+    /// The broker's error code for it.
     pub error: ErrorCode,
 }
 
@@ -55,7 +55,7 @@ pub struct TopicMetadata {
     pub internal: bool,
     /// Its partitions.
     pub partitions: BTreeMap<PartitionId, PartitionMetadata>,
-    /// What the broker says of it.
+    /// The broker's error code for it.
     pub error: ErrorCode,
 }
 
@@ -64,7 +64,7 @@ pub struct TopicMetadata {
 pub struct Metadata {
     /// The cluster's name.
     pub cluster_id: Option<String>,
-    /// Who decides on topics.
+    /// The controller.
     pub controller: Option<BrokerId>,
     /// The live brokers.
     pub brokers: BTreeMap<BrokerId, Node>,
@@ -123,7 +123,7 @@ impl Metadata {
         true
     }
 
-    /// Who leads a partition, as far as is known.
+    /// A partition's leader according to the cached metadata.
     pub fn leader(&self, topic: &TopicName, partition: PartitionId) -> Option<BrokerId> {
         self.topics.get(topic)?.partitions.get(&partition)?.leader
     }

@@ -67,7 +67,7 @@ impl Reader {
         self.positions.get(partition)?.end
     }
 
-    /// Reads `partition` from `offset` on, whether it was read before or not. What was fetched is forgotten.
+    /// Reads `partition` from `offset` on, whether it was read before or not. Prefetched records are discarded.
     pub fn seek(&mut self, partition: TopicPartition, offset: Offset) {
         let end = self.high_watermark(&partition);
         self.positions.insert(partition, Position { offset, end });
@@ -78,10 +78,11 @@ impl Reader {
         self.positions.remove(partition);
     }
 
-    /// What came next of some partitions, or nothing after `max_wait`. Failures that may pass are retried here.
+    /// Returns the next records of some partitions, or none after `max_wait`. Failures that may pass are retried here.
     ///
     /// # Errors
-    /// What doesn't pass, `OffsetOutOfRange` among it: [`seek`](Self::seek) or [`remove`](Self::remove), and go on.
+    /// A permanent error such as `OffsetOutOfRange`: [`seek`](Self::seek) or [`remove`](Self::remove) the partition to
+    /// continue.
     pub async fn poll(&mut self, max_wait: Duration) -> Result<Vec<(TopicPartition, Fetched)>, ClientError> {
         let deadline = Instant::now() + max_wait;
         self.fetch();

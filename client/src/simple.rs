@@ -1,4 +1,4 @@
-//! Fetching by hand: at an offset, from a partition's leader, with no group and no memory of what was read.
+//! Single fetches and offset look-ups, without a group or a stored position.
 //!
 //! Called by the tools, by [`Reader`](crate::reader::Reader) which reads many partitions, and by group consumers.
 
@@ -22,9 +22,9 @@ use crate::error::ClientError;
 use crate::fetched::FetchedBatches;
 use crate::metadata::{LeaderHint, Metadata};
 
-/// What ListOffsets takes for "the end".
+/// The ListOffsets timestamp for the end of a partition.
 const LATEST: i64 = -1;
-/// What ListOffsets takes for "the beginning".
+/// The ListOffsets timestamp for its start.
 const EARLIEST: i64 = -2;
 
 /// A place in a partition, by meaning.
@@ -40,7 +40,7 @@ pub enum OffsetSpec {
     Exactly(Offset),
 }
 
-/// What a fetch of one partition gave.
+/// The result of fetching one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetched {
     /// The records from the asked offset on, in order; empty at the end of the partition.
@@ -73,7 +73,7 @@ pub struct FetchFrom {
     pub max_bytes: usize,
 }
 
-/// Fetches by hand. Clones share the cluster.
+/// Fetches at explicit offsets. Clones share the cluster.
 #[derive(Clone, Debug)]
 pub struct SimpleConsumer {
     cluster: Cluster,
@@ -125,7 +125,7 @@ impl SimpleConsumer {
     /// One request to one broker for several partitions, each with its own outcome; no retry.
     ///
     /// # Errors
-    /// What concerns them all.
+    /// An error of the whole request.
     pub async fn fetch_from(
         &self,
         broker: BrokerId,
@@ -139,7 +139,7 @@ impl SimpleConsumer {
     /// The same without taking the batches apart.
     ///
     /// # Errors
-    /// What concerns them all.
+    /// An error of the whole request.
     pub(crate) async fn fetch_batches_from(
         &self,
         broker: BrokerId,
@@ -254,7 +254,7 @@ impl SimpleConsumer {
     /// The offset that `spec` means in a partition now.
     ///
     /// # Errors
-    /// What the leader says, after retries.
+    /// The leader's error, after retries.
     pub async fn offset(&self, partition: &TopicPartition, spec: OffsetSpec) -> Result<Offset, ClientError> {
         self.offset_until(partition, spec, self.deadline()).await
     }
@@ -303,7 +303,7 @@ impl SimpleConsumer {
     }
 
     /// The offsets that `spec` means in some partitions, each by itself: one whose leader is lost hides no other's.
-    /// After `patience` whoever has no answer yet gets the last error, or a `Timeout`; nothing is waited for longer.
+    /// After `patience`, each unanswered partition gets its last error or a `Timeout`.
     pub async fn offsets_of(
         &self,
         partitions: impl IntoIterator<Item = TopicPartition>,

@@ -181,7 +181,7 @@ async fn fetches_begin_where_they_are_told_and_say_what_is_gone() {
 }
 
 #[tokio::test]
-async fn a_broker_that_stands_still_hides_no_other_s_offsets() {
+async fn a_stalled_broker_does_not_hide_the_offsets_of_others() {
     let stub = Stub::start(3).await;
     let producer = producer(&stub, ProducerConfig::default());
     for partition in [0, 2] {

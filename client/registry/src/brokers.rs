@@ -1,5 +1,5 @@
-//! Brokers: the nodes that a cluster has, broker ids, registrations. Whose a number is stands in two nodes: the
-//! registration, which goes with its session, and the name of the last life, which stays.
+//! Brokers: the nodes that a cluster has, broker ids, registrations. Two nodes record the owner of a broker id: the
+//! ephemeral registration, and the persistent name of its last life.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(4);
 /// A live broker as it stands in the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredBroker {
-    /// What it says of itself.
+    /// The record that it registered.
     pub record: BrokerRecord,
     /// Which life of it: greater than each earlier one.
     pub epoch: BrokerEpoch,
@@ -29,7 +29,7 @@ pub struct StoredBroker {
 /// A broker's number as it stands in the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerNumber {
-    /// Who is registered under it.
+    /// The broker that is registered under it.
     pub holder: Option<Holder>,
     /// The life that was registered last, whether it lasts or not; empty where it has no name, or there was none.
     pub life: String,
@@ -37,7 +37,7 @@ pub struct BrokerNumber {
     pub lives: i32,
 }
 
-/// Who is registered under a number.
+/// The broker that is registered under an id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
     /// Its session.
@@ -48,7 +48,7 @@ pub struct Holder {
     pub address: Option<String>,
 }
 
-/// What a change of a number gave; `None` when the number isn't as it was.
+/// The result of changing a broker id's nodes; `None` if they have changed meanwhile.
 fn vacant<T>(done: Result<T, RegistryError>) -> Result<Option<T>, RegistryError> {
     match done {
         Ok(done) => Ok(Some(done)),
@@ -105,7 +105,7 @@ impl Registry {
         Ok(BrokerId::new(RESERVED_IDS + version))
     }
 
-    /// Who has a broker's number, and who had it last.
+    /// Reads the current and the last holder of a broker id.
     ///
     /// # Errors
     /// Those of the session.
@@ -226,13 +226,13 @@ impl Registry {
     }
 
     /// Removes what a broker's life that is known to be over has left under its session: its registration, and the
-    /// controller's node if it held that. What others have put there since stays.
+    /// controller's node if it held that. Nodes that others have created since are kept.
     ///
     /// # Errors
     /// Those of the session.
     pub async fn end_life(&self, id: BrokerId, session: i64) -> Result<(), RegistryError> {
         let remains = [
-            // Whoever registers or is elected after we have looked changes the second node's version.
+            // A registration or an election after our read changes the second node's version.
             (path::broker(id), path::lives(id)),
             (path::CONTROLLER.to_owned(), path::CONTROLLER_EPOCH.to_owned()),
         ];

@@ -73,7 +73,7 @@ impl Registry {
         Ok(names.iter().filter_map(|name| path::member_of(name)).collect())
     }
 
-    /// What a consumer reads; `None` if it has gone.
+    /// Reads a consumer's subscription; `None` if it has left.
     ///
     /// # Errors
     /// Those of the session.

@@ -1,4 +1,4 @@
-//! The controller: who holds its node (Chubby's election of a primary), and what only it may do once at a time.
+//! The controller's election (Chubby's election of a primary), and the operations reserved for it.
 
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::path;

@@ -46,7 +46,7 @@ impl Registry {
     /// Asks every server of the ensemble how far it is.
     ///
     /// # Errors
-    /// What `RegistryError` says of connections and sessions.
+    /// A connection or session error.
     pub async fn ensemble(&self) -> Result<Ensemble, RegistryError> {
         let (config, given) = (self.session().membership().await?, self.session().first_server());
         let mut servers = members(&config, given.as_ref().map(|(_, port)| *port));

@@ -1,6 +1,6 @@
-//! The registry: what brokers and consumers share through the coordinator's tree, typed.
+//! The registry: typed access to the state that brokers and consumers share in the coordinator's tree.
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
 //! | `session` | a session with the ensemble; the one user of the crate `zookeeper-client` |
 //! | `ensemble` | its servers, their leader, how far each is |
@@ -8,10 +8,10 @@
 //! | `keep_alive`, `clock` | the probes that renew a lease, on a clock that counts suspension |
 //! | `brokers` | registration, broker ids, the cluster's id |
 //! | `topics` | topics, their partitions, configs |
-//! | `states` | who leads a partition and who is in sync: many changes at once |
+//! | `states` | partition leaders and in-sync replicas, written in batches |
 //! | `controller` | election, producer ids |
-//! | `groups` | consumer groups: who runs one, members, holders, offsets |
-//! | `consumers`, `owners`, `offsets` | member-run groups: who is in them, who reads what, how far they are |
+//! | `groups` | consumer groups: kind, members, partition owners, offsets |
+//! | `consumers`, `owners`, `offsets` | member-run groups: members, partition owners, committed offsets |
 //!
 //! The ensemble may be Loggos' coordinator or a ZooKeeper. Brokers, message streams and locks use this crate.
 
@@ -55,7 +55,7 @@ pub enum RegistryError {
     Unreachable {
         /// Where.
         cluster: String,
-        /// What was the matter.
+        /// The cause.
         reason: String,
     },
     /// The connection broke: the change may have happened or not.
@@ -113,7 +113,7 @@ impl RegistryError {
         matches!(self, Self::Unreachable { .. } | Self::Lost | Self::Timeout | Self::Expired)
     }
 
-    /// What a change's failing part said, or the error itself.
+    /// The error of a change's failing part, or the error itself.
     pub fn root(&self) -> &Self {
         match self {
             Self::Refused { source, .. } => source,

@@ -1,4 +1,4 @@
-//! Who reads which partition in a member-run group: an ephemeral node per partition, which only one can make.
+//! Partition owners in a member-run group: one ephemeral node per partition, which only one member can create.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ const READS: usize = 64;
 
 impl Registry {
     /// Claims partitions, each with the text that its node is to hold, as far as nobody has them; gives those that are
-    /// claimed. What the same session has claimed before counts as claimed.
+    /// claimed. Earlier claims of the same session count as successful.
     ///
     /// # Errors
     /// `Absent` in `Refused` when the consumer is registered no more; those of the session.
@@ -107,7 +107,7 @@ impl Registry {
         Ok((mine, others))
     }
 
-    /// Who reads what in a member-run group, in the words of the owners: consumer and number of the stream.
+    /// Reads each partition's owner in a member-run group: a consumer id and a stream number.
     ///
     /// # Errors
     /// Those of the session.

@@ -1,8 +1,7 @@
 //! Partitions' states: written by who leads a partition and by the controller, each if it is still what it was.
 //!
-//! Many are written with one change, all of it or none (decision D8). One that somebody else has changed meanwhile is
-//! taken out and the others are written without it: one after the other, a lost broker's partitions would wait for
-//! seconds.
+//! Many are written in one atomic change. One that somebody else has changed meanwhile is taken out and the others are
+//! written without it: one after the other, a lost broker's partitions would wait for seconds.
 
 use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 use loggos_protocol::registry::path;
@@ -10,7 +9,7 @@ use loggos_protocol::registry::record::{PartitionState, Record};
 
 use super::{Op, Registry, RegistryError};
 
-/// Refusals after which the others are left: who is refused so often must look again first.
+/// After this many refusals the remaining states are skipped: the caller must read the registry again.
 const REFUSALS_MAX: usize = 8;
 
 /// A state that is to be written.
@@ -28,7 +27,7 @@ pub struct NewState {
     pub version: i32,
 }
 
-/// What became of one state among many.
+/// The outcome of one state in a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     /// It is written.
@@ -152,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_refused_is_taken_out_and_the_others_are_written() {
+    fn refused_states_are_skipped_and_the_others_are_written() {
         let mut sorting = Sorting { fates: vec![Fate::Left; 4], own: vec![1, 0, 2, 1], fence: 1 };
         let mut take = |answer| {
             let open = sorting.open();

@@ -66,7 +66,7 @@ pub struct StoredState {
     pub state: PartitionState,
     /// The version of its node.
     pub version: i32,
-    /// What wrote it: whoever registered later has not led in this epoch.
+    /// The transaction that wrote it. A broker that registered later has not led in this epoch.
     pub written: Zxid,
 }
 
@@ -140,7 +140,7 @@ impl Registry {
         let record = TopicRecord::new(topic.id, topic.replicas.clone()).to_bytes();
         let config = ConfigRecord::new(topic.configs.clone()).to_bytes();
         let config_path = path::topic_config(&topic.name);
-        // What an earlier topic of this name, or somebody in advance, has left.
+        // An earlier topic of this name, or a write in advance, may have left this node.
         let has_config = self.session().get(&config_path).await?.is_some();
         let config = if has_config {
             Op::Set { path: config_path, data: config, version: None }
@@ -192,8 +192,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Says that a topic is to go, this one or whichever has the name: whoever is controller sees it through. No mark
-    /// stands without a topic, and so none hits a later topic of that name.
+    /// Marks a topic for deletion, by id or by name alone. The controller carries the deletion out. No mark stands
+    /// without a topic, and so none hits a later topic of that name.
     ///
     /// # Errors
     /// `Absent`; those of the session.
@@ -254,7 +254,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Removes what an attempt to make a topic has left. Whoever is still at that can't finish it any more.
+    /// Removes what an attempt to make a topic has left. An attempt that is still running can no longer finish.
     ///
     /// # Errors
     /// `Conflict` when it was finished meanwhile, else as `delete_topic`.

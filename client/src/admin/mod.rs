@@ -52,7 +52,7 @@ pub struct NewTopic {
     pub configs: BTreeMap<String, String>,
 }
 
-/// Whose configuration.
+/// The resource that a configuration belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigOwner {
     /// A topic's.
@@ -99,7 +99,7 @@ pub enum ConfigChange {
 pub struct ClusterDescription {
     /// Its name.
     pub cluster_id: String,
-    /// Who decides on topics.
+    /// The controller.
     pub controller: BrokerId,
     /// The live brokers.
     pub brokers: Vec<Node>,
@@ -257,7 +257,7 @@ impl Admin {
         };
         let response = match owner {
             ConfigOwner::Topic(_) => self.ask(&what, &request, code).await?,
-            // What a broker was started with only it knows.
+            // Only the broker itself knows its static configuration.
             ConfigOwner::Broker(broker) => {
                 self.cluster.refresh_all().await?;
                 let connection = self.cluster.connection(*broker, Lane::Control).await?;

@@ -1,4 +1,4 @@
-//! Who leads and who keeps what: elections that are asked for, and partitions that move to other brokers.
+//! Leader elections on request, and partition reassignments.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ pub struct Reassignment {
     pub removing: Vec<BrokerId>,
 }
 
-/// What became of one partition.
+/// The outcome for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// Which.

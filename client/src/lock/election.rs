@@ -1,5 +1,5 @@
-//! An election: whoever holds a lock leads, and its contenders' data say where to find them (Burrows 2006 §2.1, the
-//! election of a primary). kazoo's elections and locks on the same path take part.
+//! Leader election: the holder of a lock leads, and its node's data is its address (Burrows 2006 §2.1). kazoo's
+//! elections and locks on the same path take part.
 
 use std::time::{Duration, Instant};
 
@@ -18,10 +18,10 @@ pub struct Election {
     lock: Lock,
 }
 
-/// Who leads.
+/// The elected leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// What it gave as its location.
+    /// The location that it published.
     pub location: Vec<u8>,
     /// Its node's path.
     pub path: String,
@@ -33,8 +33,8 @@ impl Election {
         Ok(Self { service, lock })
     }
 
-    /// Stands for election and waits to lead, for at most `patience`. The others find `location`. What is held
-    /// is leadership: its sequencer goes with all that a leader does, and [`Held::lost`] ends it.
+    /// Stands for election and waits to lead, for at most `patience`. The others find `location`. The returned lock is
+    /// the leadership: pass its sequencer along with every action, and stop at [`Held::lost`].
     ///
     /// # Errors
     /// Those of [`Lock::acquire`].
@@ -42,7 +42,7 @@ impl Election {
         self.lock.acquire(Mode::Exclusive, location, patience).await
     }
 
-    /// Who leads, as the server that we are connected to knows.
+    /// The current leader, according to the connected server.
     ///
     /// # Errors
     /// `Registry`.
@@ -51,7 +51,7 @@ impl Election {
         let names = session.children(self.lock.path()).await?;
         for (name, _) in queue(&names) {
             let path = format!("{}/{name}", self.lock.path());
-            // Who has just gone is followed by the next in the queue.
+            // If the holder has just released the lock, the next contender leads.
             if let Some(node) = session.get(&path).await? {
                 return Ok(Some(Leader { location: node.data, path }));
             }
@@ -87,7 +87,7 @@ impl Election {
                 Err(RegistryError::Timeout) | Ok(()) => {}
                 Err(error) => return Err(error.into()),
             }
-            // The old leader's node has gone, and nobody else stands: wait for whoever comes.
+            // The old leader is gone and there is no candidate: wait for one.
             if known.is_some() && self.leader().await?.is_none() {
                 return Box::pin(self.next_leader(None, deadline.saturating_duration_since(Instant::now())))
                     .await;

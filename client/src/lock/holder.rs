@@ -13,7 +13,7 @@ use super::sequencer::{Sequencer, TEXT_MAX};
 use super::{LockError, LockService};
 use loggos_registry::{RegistryError, Session};
 
-/// What a sequencer takes beside its lock's path, in bytes.
+/// The bytes of a sequencer besides its lock's path.
 const SEQUENCER_REST: usize = 112;
 /// The longest path of a lock, in bytes.
 pub(super) const PATH_MAX: usize = TEXT_MAX - SEQUENCER_REST;
@@ -25,7 +25,7 @@ const WATCH: Duration = Duration::from_secs(3600);
 pub(super) const RELEASE_PATIENCE: Duration = Duration::from_secs(15);
 /// The ensemble may take this long to answer what was asked before the patience was over.
 const LAST_ANSWER: Duration = Duration::from_secs(1);
-/// Leaving the queue is waited for this long: whoever gave up wants to go on.
+/// How long a failed acquisition waits for its node to be deleted.
 const WITHDRAW_PATIENCE: Duration = Duration::from_secs(1);
 
 /// A lock, named by a path.
@@ -62,10 +62,10 @@ impl Lock {
         let deadline = Instant::now() + patience;
         let (session, generation) = (self.service.session(), self.service.view().generation);
         let token = Uuid::new_v4().simple().to_string();
-        // Before anything is sent: whoever drops this future leaves the queue too.
+        // The guard exists before anything is sent, so dropping this future also leaves the queue.
         let mut queued = OwnedNode::below(session, &self.path, &token);
         let contender = Contender { lock: self, mode, token, identifier };
-        // What is asked as the patience ends may still be answered; an ensemble that is silent isn't waited for.
+        // A call sent just before the deadline may still be answered, but a silent ensemble is not waited for.
         let taking = tokio::time::timeout(patience + LAST_ANSWER, contender.acquire(deadline, generation));
         match taking.await.unwrap_or(Err(LockError::Timeout)) {
             Ok(sequencer) => {
@@ -85,7 +85,7 @@ impl Lock {
 struct Contender<'a> {
     lock: &'a Lock,
     mode: Mode,
-    /// What our node's name begins with: how we find it again when the answer to its creation is lost.
+    /// The prefix of our node's name, by which we find it if the answer to its creation is lost.
     token: String,
     identifier: &'a [u8],
 }
@@ -118,7 +118,7 @@ impl Contender<'_> {
 
     /// Goes on where an attempt that broke has left off.
     async fn take_again(&self, deadline: Instant) -> Result<Sequencer, LockError> {
-        // What we sent before is there now, or never will be; a server that lags mustn't hide it.
+        // Our earlier create has been applied by now or never will be. A lagging server must not hide it.
         let names = self.lock.service.session().latest_children(&self.lock.path).await?;
         match names.into_iter().find(|name| name.starts_with(&self.token)) {
             Some(own) => self.wait(own, deadline).await,
@@ -186,13 +186,13 @@ impl Held {
         Self { service, sequencer, generation, gone, watching, node }
     }
 
-    /// What is to be shown to whatever is changed under this lock.
+    /// The fencing token to pass to the resources that this lock protects.
     pub const fn sequencer(&self) -> &Sequencer {
         &self.sequencer
     }
 
-    /// Whether the lock is ours for sure: the lease is safe, and nobody removed our node. What the answer is
-    /// worth a moment later, a sequencer's check alone can tell.
+    /// Whether the lock is ours for sure: the lease is safe, and nobody removed our node. The answer may be outdated a
+    /// moment later; only checking the sequencer is safe against that.
     pub fn is_held(&self) -> bool {
         self.service.is_safe(self.generation) && !*self.gone.borrow()
     }

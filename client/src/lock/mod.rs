@@ -11,10 +11,10 @@
 //! | `semaphore`, `election` | counting semaphores and leader election |
 //! | `sequencer`, `guard` | fencing tokens, checked by comparison (pure) or by a watch |
 //!
-//! Locks are advisory and coarse: they conflict with other acquisitions of the same lock, never with reads or writes
-//! of the node that they name. The nodes are kazoo's, so that its locks, semaphores and elections take part, on our
-//! ensemble or any ZooKeeper. A lock alone can't exclude: a holder may be paused between its look at the lease and
-//! what it does then. What must not be done twice carries a [`Sequencer`], and is checked where it is done.
+//! Locks are advisory and coarse: they conflict with other acquisitions of the same lock, never with reads or writes of
+//! the node that they name. The nodes are kazoo's, so that its locks, semaphores and elections take part, on our
+//! ensemble or any ZooKeeper. A lock alone can't exclude: a holder may be paused between its look at the lease and what
+//! it does then. An action that needs exclusion carries a [`Sequencer`], which the resource checks.
 //!
 //! Called by applications and tools; nothing of Kafka's wire is known here.
 

@@ -1,8 +1,8 @@
-//! Names of contenders, and who waits for whom (P).
+//! Names of contenders, and who waits for whom (pure).
 //!
-//! A contender's node is `<32 hexadecimal digits>__lock__<10 digits>`, or `__rlock__` for a shared one: kazoo's
-//! names (its plain `Lock` sees no shared ones; `WriteLock` does). The digits at the end are the order of arrival; who can't be read is nobody. Called by `holder` and
-//! `election`.
+//! A contender's node is `<32 hexadecimal digits>__lock__<10 digits>`, or `__rlock__` for a shared one: kazoo's names
+//! (its plain `Lock` sees no shared ones; `WriteLock` does). The final digits give the order of arrival. Other names
+//! are ignored. Called by `holder` and `election`.
 
 /// How a lock is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -14,7 +14,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// What stands in a contender's name.
+    /// The marker in a contender's name.
     pub const fn mark(self) -> &'static str {
         match self {
             Self::Exclusive => "__lock__",
@@ -41,7 +41,7 @@ pub(super) fn queue(names: &[String]) -> Vec<(&str, Mode)> {
     queue.into_iter().map(|(_, name, mode)| (name, mode)).collect()
 }
 
-/// Whom the contender `own` waits for: the last before it that it can't share with. `Ok(None)`: it holds the lock;
+/// The contender that `own` waits for: the last earlier one with a conflicting mode. `Ok(None)`: it holds the lock;
 /// `Err`: it isn't there.
 pub(super) fn predecessor<'a>(names: &'a [String], own: &str) -> Result<Option<&'a str>, Gone> {
     let queue = queue(names);

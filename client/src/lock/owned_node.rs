@@ -1,9 +1,9 @@
-//! Nodes of ours in the tree, removed for certain when we are done with them.
+//! Guaranteed deletion of this client's nodes.
 //!
-//! An ephemeral node goes with its session, and a session outlives its connections. So a node that isn't removed because a
-//! connection breaks stands for as long as the process lives, and whoever waits behind it waits as long. Removal goes on
-//! in the background until the node is known to be gone, or the session is another one (Curator's guaranteed deletes).
-//! That holds for a future that nobody waits for any more as well. Called by `holder` and `semaphore`.
+//! An ephemeral node goes with its session, and a session outlives its connections. If a broken connection prevents its
+//! deletion, it blocks all later contenders for as long as the process lives. Removal goes on in the background until
+//! the node is known to be gone, or the session is another one (Curator's guaranteed deletes). That holds for a future
+//! that nobody waits for any more as well. Called by `holder` and `semaphore`.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The longest pause.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// What stands in the tree, or may.
+/// The nodes to delete, which may not exist.
 #[derive(Clone, Debug)]
 enum Target {
     /// The node at this path.
     At(String),
-    /// Whatever begins with this token among the children of a node: the rest of the name is the ensemble's, and isn't
-    /// known when the answer to its creation is lost.
+    /// The children whose names begin with this token. The ensemble chooses the rest of the name, which is unknown if
+    /// its answer is lost.
     Below(String, String),
 }
 
@@ -71,7 +71,7 @@ impl Drop for OwnedNode {
 
 /// Whether it is gone in the end: the ensemble may forbid it.
 async fn remove(session: Session, target: Target) -> bool {
-    // Whatever we sent belongs to this session, or to one before it.
+    // Our nodes belong to this session or to an earlier one.
     let generation = *session.generation().borrow();
     let mut pause = RETRY_PAUSE;
     loop {
@@ -79,7 +79,7 @@ async fn remove(session: Session, target: Target) -> bool {
             Ok(()) | Err(RegistryError::Expired) => return true,
             Err(error) if error.retriable() => tracing::debug!(%error, ?target, "not given back yet"),
             Err(error) => {
-                tracing::warn!(%error, ?target, "this can't be given back; its session's end will");
+                tracing::warn!(%error, ?target, "failed to delete a lock node; it stays until the session ends");
                 return false;
             }
         }

@@ -1,6 +1,5 @@
-//! A number of places, each taken by one. The nodes are kazoo's: `<path>` says how many places there are and holds
-//! one node for each that is taken; whoever wants one waits under the lock `<path>-__lock__`, so that one alone
-//! watches the places.
+//! A number of places, each taken by one. The nodes are kazoo's: `<path>` stores the number of places and has one child
+//! per holder. Contenders queue at the lock `<path>-__lock__`, so only one watches the places.
 
 use std::time::{Duration, Instant};
 

@@ -1,10 +1,10 @@
-//! Sequencers (Burrows 2006 §2.4): what a lock's holder shows to whatever it changes, and the check there (P).
+//! Sequencers (Burrows 2006 §2.4): what a lock's holder shows to whatever it changes, and the check there (pure).
 //!
 //! The generation is the zxid that created the holder's node. Holders of an exclusive lock take it in the order of
-//! their creation, so it grows from holder to holder, also when the lock's node was removed and made again. What is
-//! guarded keeps the [`Highest`] generation beside its data, and refuses lower ones: no network, and right even
-//! when a holder slept for an hour between its look at the lock and its write. (Burrows' other checks are
-//! [`Guard`](super::Guard), and [`Sequencer::check`] for changes of the tree itself.)
+//! their creation, so it grows from holder to holder, also when the lock's node was removed and made again. The
+//! protected resource stores the [`Highest`] generation with its data and refuses lower ones. That needs no network,
+//! and is safe however long a holder was paused. (Burrows' other checks are [`Guard`](super::Guard), and
+//! [`Sequencer::check`] for changes of the tree itself.)
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,10 +18,10 @@ use loggos_registry::Op;
 
 /// The longest sequencer as text, in bytes.
 pub(super) const TEXT_MAX: usize = 256;
-/// What every sequencer's text begins with.
+/// The prefix of a sequencer's text.
 const HEAD: &str = "loggos-sequencer-1";
 
-/// Who holds a lock, how, and since when.
+/// A fencing token: a lock's holder, mode and generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sequencer {
     /// The lock.
@@ -114,7 +114,8 @@ pub struct Highest {
 }
 
 impl Highest {
-    /// Admits what a holder does, unless a newer one that it can't share with was here. What it admits it remembers.
+    /// Admits what a holder does, unless a newer one that it can't share with was here. An admitted generation is
+    /// remembered.
     ///
     /// # Errors
     /// `Stale`; nothing may be done then, and nothing helps.
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_passed_is_refused_and_readers_are_not_passed_by_readers() {
+    fn stale_holders_are_refused_and_readers_do_not_fence_readers() {
         use Mode::{Exclusive, Shared};
         let mut highest = Highest::default();
         for (mode, generation, good) in [

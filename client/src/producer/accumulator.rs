@@ -1,16 +1,16 @@
-//! Records into batches, and batches out in order (P): who may send what when, what a retry does, what is lost.
+//! Collects records into batches, and decides when each is sent, retried or failed (pure).
 //!
-//! Each partition has one open batch that grows and a line of closed ones, oldest first. A batch stays in line
+//! Each partition has one open batch that grows and a queue of closed ones, oldest first. A batch stays in the queue
 //! until its records are resolved; in flight, its bytes are with the sender, who gives them back for a retry.
-//! Order is kept by two rules: a batch that is tried again goes only at the head of the line, and a producer whose
+//! Order is kept by two rules: a batch that is tried again goes only at the head of the queue, and a producer whose
 //! records are not numbered has one batch per partition in flight.
 //!
-//! Brokers tell a repetition among a producer's last five batches alone. So no more than five are sent from the oldest one
-//! on that has no answer, those counted that others have answered meanwhile: a leader that stands still may have written
-//! it, and its batches come again at the new leader's.
+//! Brokers tell a repetition among a producer's last five batches alone. So at most five are sent from the oldest
+//! unanswered one on, including those answered since: a stalled leader may have written it, and it is sent again to the
+//! new leader.
 //!
 //! Numbered (idempotent) batches keep their sequence over retries, so that the broker tells a repetition. When the
-//! broker has lost count, or a batch leaves the line without having been written, the partition starts over:
+//! broker has lost count, or a batch leaves the queue without having been written, the partition starts over:
 //! nothing in flight, the next producer epoch, sequences from 0. A batch that may have been written under the old
 //! epoch is not sent under the new one: it fails with `OutcomeUnknown`, rather than being written twice.
 //!
@@ -30,7 +30,7 @@ use crate::error::ClientError;
 
 pub use super::batch_queue::{Failure, OutgoingBatch};
 
-/// What the accumulator goes by.
+/// The accumulator's settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// The codec.
@@ -66,7 +66,7 @@ pub enum Rejected<W> {
     TooLarge(W, ClientError),
 }
 
-/// What taking a record changed.
+/// The result of adding a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pushed {
     /// The record's number, counted over all partitions.
@@ -75,7 +75,7 @@ pub struct Pushed {
     pub wake: bool,
 }
 
-/// What `drain` found.
+/// The result of `drain`.
 #[derive(Debug)]
 pub struct Drained<W> {
     /// Batches to be sent in one request, one per partition.
@@ -84,7 +84,7 @@ pub struct Drained<W> {
     pub failed: Vec<(W, ClientError)>,
 }
 
-/// All partitions' batches; `W` is whoever waits for a record.
+/// The batches of all partitions. `W` is the handle that receives a record's outcome.
 #[derive(Debug)]
 pub struct Accumulator<W> {
     settings: Settings,
@@ -198,7 +198,7 @@ impl<W> Accumulator<W> {
             return drained;
         }
         let mut total = 0;
-        for partition in self.ripe(now, leads, max_bytes, cursor.as_ref()) {
+        for partition in self.ready(now, leads, max_bytes, cursor.as_ref()) {
             let queue = self.queues.get_mut(&partition).expect("found ripe just now");
             if queue.restart {
                 let failed = queue.start_over(&partition);
@@ -219,7 +219,7 @@ impl<W> Accumulator<W> {
     }
 
     /// Partitions with something to send, from behind the cursor around to it.
-    fn ripe(
+    fn ready(
         &self,
         now: Duration,
         leads: &dyn Fn(&TopicPartition) -> bool,
@@ -259,11 +259,11 @@ impl<W> Accumulator<W> {
         }
         match queue.first_waiting() {
             Some((place, entry)) => (entry.attempts == 0 || place == 0).then_some(entry.bytes),
-            None => queue.open.as_ref().filter(|open| self.is_ripe(open, now)).map(|open| open.bytes),
+            None => queue.open.as_ref().filter(|open| self.is_ready(open, now)).map(|open| open.bytes),
         }
     }
 
-    fn is_ripe(&self, open: &Entry<W>, now: Duration) -> bool {
+    fn is_ready(&self, open: &Entry<W>, now: Duration) -> bool {
         self.pressed || open.first_record <= self.flush_to || now >= open.created + self.settings.linger
     }
 
@@ -302,7 +302,7 @@ impl<W> Accumulator<W> {
         let Some(queue) = self.queues.get_mut(&sending.partition) else { return Vec::new() };
         if matches!(failure, Failure::TooLarge(_)) {
             self.batches += 1;
-            if let Some(bytes) = queue.halve(&sending, options, self.batches) {
+            if let Some(bytes) = queue.split(&sending, options, self.batches) {
                 self.used = self.used - sending.bytes + bytes;
                 return Vec::new();
             }

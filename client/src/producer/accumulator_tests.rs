@@ -236,7 +236,7 @@ fn not_leader() -> ClientError {
 }
 
 #[test]
-fn what_has_moved_goes_to_its_new_leader_at_once() {
+fn a_moved_batch_goes_to_its_new_leader_at_once() {
     let mut world = World::new(true);
     let sent_again = |world: &mut World, failure| {
         world.refuse(failure);
@@ -262,7 +262,7 @@ fn a_batch_that_a_silent_leader_has_is_told_as_a_repetition_by_the_next_one() {
         world.step(Step::Pass(5), 0);
         world.drain();
     };
-    // Written and copied to the others; the leader then stands still, and another one answers what comes next.
+    // Written and replicated; the leader then stalls, and its successor answers the next requests.
     send(&mut world, 1);
     let silent = world.wire.remove(0);
     world.logs.get_mut(&at(0)).expect("three logs").append(&silent).expect("written");

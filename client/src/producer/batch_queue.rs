@@ -1,4 +1,4 @@
-//! One partition's batches, oldest first (P): the open one, those that wait, those in flight. The rules that hold
+//! One partition's batches, oldest first (pure): the open one, those that wait, those in flight. The rules that hold
 //! between them stand in `accumulator`, which is the only caller.
 
 use std::collections::VecDeque;
@@ -75,7 +75,7 @@ pub enum Failure {
     Fatal(ClientError),
 }
 
-/// A batch in line.
+/// A batch in the queue.
 #[derive(Debug)]
 pub(super) struct Entry<W> {
     number: u64,
@@ -166,8 +166,8 @@ pub(super) struct BatchQueue<W> {
     /// A batch of this epoch was written. Before, a leader that knows nothing of the producer takes any sequence
     /// for the first: a second batch in flight could be written in front of the first one.
     pub(super) proven: bool,
-    /// Batches that were written while an older one had no answer, as when its leader stands still and another took
-    /// over; and the newest of them, by its first record.
+    /// Batches that were written while an older one was unanswered, as after a leader stalled; and the newest of them,
+    /// by its first record.
     overtakers: usize,
     newest_overtaker: u64,
     /// The size at which batches are closed, once the topic has refused a larger one.
@@ -273,7 +273,7 @@ impl<W> BatchQueue<W> {
         })
     }
 
-    /// Takes a batch out of line that was written.
+    /// Takes a batch out of the queue that was written.
     pub(super) fn written(&mut self, batch: u64) -> Option<Entry<W>> {
         let place = self.closed.iter().position(|entry| entry.number == batch)?;
         if place > 0 {
@@ -285,7 +285,7 @@ impl<W> BatchQueue<W> {
         entry
     }
 
-    /// Puts a batch back in its place after `failure`, or takes it out of line for good and gives it.
+    /// Puts a batch back in its place after `failure`, or takes it out of the queue for good and gives it.
     pub(super) fn give_back(
         &mut self,
         sending: OutgoingBatch,
@@ -326,7 +326,7 @@ impl<W> BatchQueue<W> {
     /// Puts a batch that is too large for its topic back as two halves, in its place and under its sequence numbers, so
     /// that what was sent behind it follows them. The second half goes by the number `second`. Gives the bytes of both;
     /// nothing for a single record, which has no halves.
-    pub(super) fn halve(
+    pub(super) fn split(
         &mut self,
         sending: &OutgoingBatch,
         options: BatchOptions,

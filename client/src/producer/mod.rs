@@ -1,6 +1,6 @@
 //! The producer: records into batches, batches to leaders, retries that keep each partition's order.
 //!
-//! | file | what it does |
+//! | file | job |
 //! |---|---|
 //! | `partitioner` | which partition |
 //! | `message_set` | sets of messages, as in 2011 |
@@ -79,7 +79,7 @@ pub struct Producer {
     supervisor: AbortHandle,
 }
 
-/// What is needed to choose a partition, drawn from the metadata once per snapshot.
+/// The data for choosing partitions, derived once per metadata snapshot.
 #[derive(Debug)]
 struct Routing {
     sticky: Sticky,

@@ -1,4 +1,4 @@
-//! Which partition a record goes to, when its sender doesn't say (P).
+//! Which partition a record goes to, when its sender doesn't say (pure).
 //!
 //! With a key: Java's murmur2 of it, so that all clients agree. Without: one partition at a time, the next one
 //! after a batch's worth of bytes (KIP-794), which makes full batches. Called by the producer.

@@ -34,10 +34,10 @@ const SUPERVISOR_TICK: Duration = Duration::from_millis(100);
 /// A worker without anything to wait for looks again after this time.
 const IDLE_TICK: Duration = Duration::from_secs(1);
 
-/// Whoever waits for a record.
+/// Receives a record's outcome.
 pub(super) type Waiter = oneshot::Sender<Result<RecordMeta, ClientError>>;
 
-/// What the producer's handle and its tasks share.
+/// The state that the producer's handle and its tasks share.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) cluster: Cluster,
@@ -89,13 +89,13 @@ impl Shared {
             return;
         }
         for (waiter, error) in failed {
-            // Whoever dropped its delivery isn't interested.
+            // The caller may have dropped its `Delivery`.
             let _ = waiter.send(Err(error));
         }
         self.freed.notify_waiters();
     }
 
-    /// What one broker is to be sent now; or when to look again.
+    /// The batches to send to one broker now, or when to check again.
     fn drain(
         &self,
         broker: BrokerId,
@@ -118,7 +118,7 @@ impl Shared {
         let written = self.accumulator.lock().acknowledged(&sending.partition, sending.batch, base);
         let partition = sending.partition.partition;
         for (waiter, offset) in written {
-            // Whoever dropped its delivery isn't interested.
+            // The caller may have dropped its `Delivery`.
             let _ = waiter.send(Ok(RecordMeta { partition, offset }));
         }
     }
@@ -129,10 +129,10 @@ impl Shared {
         }
         tracing::debug!(partition = %sending.partition, %error, "a batch was not written");
         let failure = classify(error, self.accumulator.lock().is_idempotent());
-        self.return_to_line(sending, failure);
+        self.requeue(sending, failure);
     }
 
-    fn return_to_line(&self, sending: OutgoingBatch, failure: Failure) {
+    fn requeue(&self, sending: OutgoingBatch, failure: Failure) {
         let failed = self.accumulator.lock().failed(self.now(), sending, failure);
         self.fail(failed);
     }
@@ -158,7 +158,7 @@ impl Shared {
     }
 
     /// Resolves a request's batches by its answer.
-    fn settle(&self, sendings: Vec<OutgoingBatch>, answer: Result<ProduceResponse, ClientError>) {
+    fn complete(&self, sendings: Vec<OutgoingBatch>, answer: Result<ProduceResponse, ClientError>) {
         let response = match answer {
             Ok(response) => response,
             Err(error) => return self.give_all_back(sendings, &error),
@@ -181,7 +181,7 @@ impl Shared {
                 }
                 Some(answer) if moved.contains(&at) => {
                     let error = refusal(&sending.partition, answer);
-                    self.return_to_line(sending, Failure::Moved(error));
+                    self.requeue(sending, Failure::Moved(error));
                 }
                 Some(answer) => {
                     let error = refusal(&sending.partition, answer);
@@ -257,7 +257,7 @@ pub(super) async fn supervise(shared: Arc<Shared>) {
                 working.remove(&broker);
             }
         }
-        let outcome = match settle_identity(&shared).await {
+        let outcome = match init_producer_id(&shared).await {
             Ok(()) => renew_metadata(&shared).await,
             Err(error) => {
                 if !error.retriable() {
@@ -288,7 +288,7 @@ pub(super) async fn supervise(shared: Arc<Shared>) {
 }
 
 /// Asks for the producer's numbers once the first record is there.
-async fn settle_identity(shared: &Shared) -> Result<(), ClientError> {
+async fn init_producer_id(shared: &Shared) -> Result<(), ClientError> {
     let needed = {
         let accumulator = shared.accumulator.lock();
         accumulator.lacks_identity() && accumulator.used() > 0
@@ -306,7 +306,10 @@ async fn settle_identity(shared: &Shared) -> Result<(), ClientError> {
     let response = match connection.call(&request, shared.config.cluster.request_timeout).await {
         Ok(response) => response,
         Err(ClientError::Unsupported { address, .. }) => {
-            tracing::warn!(broker = address, "it can't number records: a retry may write some twice");
+            tracing::warn!(
+                broker = address,
+                "the broker does not support idempotence; continuing without it, so retries may duplicate records"
+            );
             shared.accumulator.lock().give_up_idempotence();
             shared.wake();
             return Ok(());
@@ -345,16 +348,16 @@ async fn renew_metadata(shared: &Shared) -> Result<(), ClientError> {
 
 /// Requests whose answers one broker owes.
 #[derive(Default)]
-struct Owed {
+struct Unanswered {
     answers: FuturesUnordered<BoxFuture<'static, ()>>,
-    /// What they are about.
+    /// Their topics.
     topics: BTreeSet<TopicName>,
     connection: Option<Arc<Connection>>,
     /// When to ask whether the broker still leads.
     failover: Option<Instant>,
 }
 
-impl Owed {
+impl Unanswered {
     fn add(
         &mut self,
         connection: Arc<Connection>,
@@ -376,7 +379,7 @@ impl Owed {
         }
     }
 
-    /// What the broker was to write, if it is time to ask who leads that.
+    /// The topics of the broker's unanswered requests, if it is time to check their leaders.
     fn recheck(&mut self) -> Option<&BTreeSet<TopicName>> {
         self.failover.filter(|at| *at <= Instant::now())?;
         self.failover = Some(Instant::now() + FAILOVER_CHECK);
@@ -387,30 +390,31 @@ impl Owed {
 /// Serves one broker until it leaves the cluster.
 async fn work(shared: Arc<Shared>, broker: BrokerId) -> BrokerId {
     let mut signal = shared.signal.subscribe();
-    let mut owed = Owed::default();
+    let mut unanswered = Unanswered::default();
     let mut cursor = None;
     loop {
         signal.borrow_and_update();
         let is_known = shared.cluster.known().brokers.contains_key(&broker);
-        if let Some(connection) = owed.connection.as_ref().filter(|_| !is_known) {
-            // Others lead what it led, and it may never answer: it may only stand still.
+        if let Some(connection) = unanswered.connection.as_ref().filter(|_| !is_known) {
+            // Its partitions have other leaders, and a stalled broker may never answer.
             connection.hang_up("it has left the cluster");
         }
-        owed.recheck().into_iter().flatten().for_each(|topic| shared.mark_stale(topic));
-        let mut wake = owed.failover.map_or(IDLE_TICK, |at| at.saturating_duration_since(Instant::now()));
-        if owed.answers.len() < shared.config.max_in_flight {
+        unanswered.recheck().into_iter().flatten().for_each(|topic| shared.mark_stale(topic));
+        let mut wake =
+            unanswered.failover.map_or(IDLE_TICK, |at| at.saturating_duration_since(Instant::now()));
+        if unanswered.answers.len() < shared.config.max_in_flight {
             let (sendings, next) = shared.drain(broker, &mut cursor);
             if !sendings.is_empty() {
-                dispatch(&shared, broker, sendings, &mut owed).await;
+                dispatch(&shared, broker, sendings, &mut unanswered).await;
                 continue;
             }
             wake = next.unwrap_or(IDLE_TICK).min(wake);
-            if owed.answers.is_empty() && !is_known {
+            if unanswered.answers.is_empty() && !is_known {
                 return broker;
             }
         }
         tokio::select! {
-            Some(()) = owed.answers.next() => owed.heard(),
+            Some(()) = unanswered.answers.next() => unanswered.heard(),
             changed = signal.changed() => if changed.is_err() { return broker },
             () = sleep(wake) => {}
         }
@@ -418,7 +422,12 @@ async fn work(shared: Arc<Shared>, broker: BrokerId) -> BrokerId {
 }
 
 /// Sends one request, whose answer is owed then, unless it is settled already.
-async fn dispatch(shared: &Arc<Shared>, broker: BrokerId, sendings: Vec<OutgoingBatch>, owed: &mut Owed) {
+async fn dispatch(
+    shared: &Arc<Shared>,
+    broker: BrokerId,
+    sendings: Vec<OutgoingBatch>,
+    unanswered: &mut Unanswered,
+) {
     let patience = shared.config.cluster.request_timeout;
     let connection = match shared.cluster.connection(broker, Lane::Produce).await {
         Ok(connection) => connection,
@@ -444,9 +453,9 @@ async fn dispatch(shared: &Arc<Shared>, broker: BrokerId, sendings: Vec<Outgoing
                 let answer = pending.answer().await;
                 // The connection must live as long as its answers are waited for.
                 drop(held);
-                shared.settle(sendings, answer);
+                shared.complete(sendings, answer);
             };
-            owed.add(connection, topics, Box::pin(answer));
+            unanswered.add(connection, topics, Box::pin(answer));
         }
         Err(error) => shared.give_all_back(sendings, &unsent(error)),
     }

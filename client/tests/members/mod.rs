@@ -18,7 +18,7 @@ use crate::stub::group::Event;
 use crate::stub::{Stub, TOPIC};
 use crate::{DEADLINE, cluster, producer, topic};
 
-/// Commits nothing by itself while a test lasts, and yet counts what is asked beyond as done with.
+/// Automatic commits are on, but none is due during a test.
 const LATER: Option<Duration> = Some(Duration::from_secs(3600));
 
 pub fn config(stub: &Stub, auto_commit: Option<Duration>) -> GroupConfig {
@@ -43,7 +43,7 @@ pub async fn broker(partitions: i32, records: u64, shares: &[&[i32]]) -> Arc<Stu
     for (number, partition) in (0..records).zip((0..partitions).cycle()) {
         let message = Message::of(number.to_be_bytes().to_vec());
         let place = Some(PartitionId::new(partition));
-        // What became of it, the flush says.
+        // The flush waits for it.
         drop(producer.queue(&topic(), place, message).await.expect("queued"));
     }
     producer.flush().await.expect("written");
@@ -80,7 +80,7 @@ fn code(error: &ConsumerError) -> Option<ErrorCode> {
 }
 
 #[tokio::test]
-async fn what_a_stream_gave_is_committed_once_more_is_asked_for() {
+async fn delivered_records_are_committed_once_more_are_asked_for() {
     let stub = broker(2, 100, &[&[0, 1]]).await;
     let mut consumer = member(&stub, Some(Duration::from_millis(10))).await;
     let mut seen = BTreeSet::new();
@@ -100,7 +100,7 @@ async fn what_a_stream_gave_is_committed_once_more_is_asked_for() {
 }
 
 #[tokio::test]
-async fn what_is_taken_away_is_committed_and_read_no_more_before_it_is_let_go_of() {
+async fn a_revoked_partition_is_stopped_and_committed_before_it_is_released() {
     let stub = broker(2, 100, &[&[0, 1]]).await;
     let mut first = member(&stub, LATER).await;
     let mut done = 0;
@@ -171,7 +171,7 @@ async fn a_member_that_reads_something_else_takes_back_what_it_read() {
 }
 
 #[tokio::test]
-async fn what_is_committed_may_be_asked_before_joining() {
+async fn committed_offsets_can_be_read_before_joining() {
     let stub = broker(1, 10, &[&[0]]).await;
     stub.group.lock().offsets = [(0, 7)].into();
     let consumer = GroupConsumer::new(config(&stub, LATER));
@@ -180,7 +180,7 @@ async fn what_is_committed_may_be_asked_before_joining() {
 }
 
 #[tokio::test]
-async fn a_broker_s_passing_trouble_ends_no_reading() {
+async fn a_transient_broker_error_does_not_stop_reading() {
     let stub = broker(1, 30, &[&[0]]).await;
     stub.faults.unreadable.store(3, Ordering::SeqCst);
     let mut consumer = member(&stub, LATER).await;
@@ -190,7 +190,7 @@ async fn a_broker_s_passing_trouble_ends_no_reading() {
 }
 
 #[tokio::test]
-async fn who_is_fenced_drops_everything_and_goes_on_where_the_group_was() {
+async fn a_fenced_member_drops_its_partitions_and_resumes_at_the_committed_offsets() {
     let stub = broker(1, 50, &[&[0]]).await;
     let mut consumer = member(&stub, None).await;
     for offset in 0..10 {
@@ -231,7 +231,7 @@ async fn a_static_member_that_comes_back_has_its_partitions_and_nobody_else_has_
 }
 
 #[tokio::test]
-async fn what_ends_a_membership_is_the_last_that_a_stream_says() {
+async fn a_fatal_error_is_the_last_item_of_the_stream() {
     let stub = broker(1, 10, &[&[0]]).await;
     stub.group.lock().refusals.push_back(ErrorCode::GROUP_MAX_SIZE_REACHED);
     let mut consumer = member(&stub, LATER).await;
@@ -253,7 +253,7 @@ async fn a_group_that_its_members_run_is_refused_with_a_sentence() {
 }
 
 #[tokio::test]
-async fn the_group_s_broker_is_looked_for_again_and_lost_answers_cost_nothing() {
+async fn the_group_broker_is_rediscovered_and_lost_answers_are_harmless() {
     let stub = broker(1, 40, &[&[0]]).await;
     let mut consumer = member(&stub, LATER).await;
     assert_eq!(next(&mut consumer).await.offset().raw(), 0);

@@ -24,7 +24,7 @@ use super::topic_id;
 /// Members are told to come again after so many milliseconds.
 const HEARTBEAT_MS: i32 = 10;
 
-/// What took place, in order.
+/// An event in the group's history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// Somebody joined, as the member of this number.
@@ -44,7 +44,7 @@ struct Joined {
     id: String,
     instance: Option<String>,
     epoch: i32,
-    /// What it holds, or was given and may hold.
+    /// The partitions that it holds or was assigned.
     held: BTreeSet<i32>,
     /// It will be back.
     away: bool,
@@ -53,7 +53,7 @@ struct Joined {
 /// The group.
 #[derive(Debug, Default)]
 pub struct Group {
-    /// What each member is to read, by the order of joining.
+    /// Each member's target partitions, in the order of joining.
     pub shares: Vec<BTreeSet<i32>>,
     /// Codes that the next heartbeats are answered with.
     pub refusals: VecDeque<ErrorCode>,
@@ -61,7 +61,7 @@ pub struct Group {
     pub commit_refusals: VecDeque<ErrorCode>,
     /// Partitions whose topic is said to be unknown when an offset of them is committed.
     pub gone: BTreeSet<i32>,
-    /// What members said last that they read: names, and a pattern.
+    /// Each member's last subscription: names and pattern.
     pub subscriptions: BTreeMap<String, (Option<Vec<String>>, Option<String>)>,
     pub offsets: BTreeMap<i32, i64>,
     pub events: Vec<Event>,
@@ -126,7 +126,7 @@ impl Group {
         let said = request.topic_partitions.iter().flatten();
         let owned: BTreeSet<i32> = said.flat_map(|topic| topic.partitions.iter().copied()).collect();
         let share = self.shares.get(at).cloned().unwrap_or_default();
-        // What it was given and doesn't say yet is not let go of.
+        // An assigned partition that is not acknowledged yet has not been released.
         let let_go: Vec<i32> = self.members[at]
             .held
             .iter()

@@ -39,7 +39,7 @@ use group::Group;
 /// The topic that there is.
 pub const TOPIC: &str = "t";
 
-/// How long a Fetch is thought about: whoever reads at the end asks again at once.
+/// The delay of each Fetch: a consumer at the end asks again at once.
 const FETCH_PAUSE: Duration = Duration::from_millis(1);
 
 /// The topic's identity.
@@ -47,7 +47,7 @@ pub fn topic_id() -> uuid::Uuid {
     uuid::Uuid::from_u128(7)
 }
 
-/// What goes wrong, each as often as its number says.
+/// Faults to inject, each as often as its counter says.
 #[derive(Default)]
 pub struct Faults {
     /// A connection is cut before a Produce is carried out.

@@ -13,7 +13,7 @@ use crate::{Op, Registry, RegistryError};
 const OPS_MAX: usize = 500;
 /// Bytes that one change carries at most; a ZooKeeper refuses 1 MiB.
 const BYTES_MAX: usize = 512 << 10;
-/// What a node's path and lengths add to its data, roughly.
+/// The approximate bytes that a node's path and lengths add to its data.
 const OP_OVERHEAD: usize = 100;
 
 /// A change of a group: all of it is written, or the group must be claimed anew.
@@ -218,7 +218,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn who_holds_what_is_the_same_by_partition_and_by_holder(
+        fn ownership_is_the_same_by_partition_and_by_holder(
             changes in prop::collection::vec(prop::collection::btree_map(0..8, prop::option::of(0..4), 0..6), 0..20),
             found in prop::collection::btree_set(0..8, 0..4),
         ) {

@@ -1,4 +1,4 @@
-//! Consumer groups' nodes: who runs a group, its members, who holds what, what was committed. Reading and claiming stand
+//! The nodes of consumer groups: kind, members, partition owners and committed offsets. Reading and claiming stand
 //! here, what a group's broker writes in `change` and `round`.
 //!
 //! A broker that runs a group claims it first: the claim raises the version of the group's node, and every later
@@ -36,7 +36,7 @@ pub type Place = (TopicName, PartitionId);
 /// Committed bytes by partition.
 pub type StoredOffsets = BTreeMap<Place, Vec<u8>>;
 
-/// The version of a group's node, as whoever claimed it knows it; clones are the same.
+/// The version of a group's node as its claimant knows it. Clones share it.
 #[derive(Clone, Debug)]
 pub struct GroupFence(Arc<AtomicI32>);
 
@@ -80,7 +80,7 @@ impl GroupNodes {
         &self.members
     }
 
-    /// What some members hold by the registry; `None` while it isn't known who holds what, after a claim.
+    /// The partitions that the registry records for some members; `None` while the owners are unknown after a claim.
     pub fn held_by<'a>(
         &'a self,
         members: impl Iterator<Item = &'a MemberId>,
@@ -95,7 +95,7 @@ impl GroupNodes {
     }
 }
 
-/// What a claim found.
+/// The result of claiming a group.
 #[derive(Debug)]
 pub enum Claim {
     /// Nobody has used the group yet; the first write makes it.
@@ -106,7 +106,7 @@ pub enum Claim {
         nodes: GroupNodes,
         /// The value of its own node; empty where nobody has written one.
         head: Vec<u8>,
-        /// What was committed.
+        /// The committed offsets.
         offsets: StoredOffsets,
         /// Topics with a node for offsets.
         topics: BTreeSet<TopicName>,
@@ -115,19 +115,19 @@ pub enum Claim {
     Theirs,
 }
 
-/// A group as anybody sees it, whoever runs it.
+/// A read-only view of a group of either kind.
 #[derive(Clone, Debug, Default)]
 pub struct SeenGroup {
     /// Its members' values.
     pub members: BTreeMap<MemberId, Vec<u8>>,
-    /// Who holds what, as it is written there.
+    /// Each partition's owner, as stored.
     pub owners: BTreeMap<Place, Vec<u8>>,
-    /// What was committed.
+    /// The committed offsets.
     pub offsets: StoredOffsets,
 }
 
 impl Registry {
-    /// Says that a group's members run it, if nobody has said anything else; who runs it is the answer.
+    /// Records how a group is run, unless that is recorded already, and returns the recorded kind.
     ///
     /// # Errors
     /// Those of the session.
@@ -161,7 +161,7 @@ impl Registry {
         Ok(names.iter().filter_map(|name| path::group_of(name)).collect())
     }
 
-    /// Takes a group over: whoever ran it before writes nothing any more.
+    /// Takes a group over, and fences the writes of the broker that ran it before.
     ///
     /// # Errors
     /// Those of the session; `Conflict` when others claim it again and again.
@@ -189,7 +189,7 @@ impl Registry {
     }
 
     /// The version of a group's node, at least as new as any that was written before this call; `None` without a node.
-    /// Whoever claimed the group later has changed it.
+    /// A later claim of the group has changed it.
     ///
     /// # Errors
     /// Those of the session.

@@ -11,7 +11,7 @@ use crate::{Op, Registry, RegistryError};
 /// One offset of a round of commits.
 #[derive(Clone, Debug)]
 pub struct CommitPart {
-    /// Whose.
+    /// The group that commits.
     pub group: GroupId,
     /// The version that the group's node must have.
     pub version: i32,
@@ -40,7 +40,7 @@ impl Registry {
     /// Writes a round of commits, of many groups, all of it or nothing.
     ///
     /// # Errors
-    /// Whose fault it was.
+    /// The failure names the part that caused it.
     pub async fn commit_round(&self, parts: &[CommitPart]) -> Result<(), RoundFailure> {
         let fences: BTreeMap<&GroupId, i32> = parts.iter().map(|part| (&part.group, part.version)).collect();
         let mut ops: Vec<Op> = fences

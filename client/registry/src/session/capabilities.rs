@@ -1,4 +1,4 @@
-//! What the ensemble's servers can't do. Called by `session` and `passing`.
+//! Detects the operations that the ensemble's servers do not support.
 //!
 //! A ZooKeeper answers an operation that it doesn't know with an error, and then closes the connection: what was sent
 //! right behind it is lost, and whether a write among it was made stays open. So nobody asks twice, and a session begins
@@ -22,7 +22,7 @@ pub(super) enum Capability {
     Containers,
 }
 
-/// What was refused.
+/// The operations that were refused.
 #[derive(Debug, Default)]
 pub(super) struct Capabilities {
     no_read_many: AtomicBool,
@@ -81,6 +81,6 @@ async fn next_connection(mut states: zk::StateWatcher) {
         // Told of a change: it has been away, however shortly.
         while states.changed().await == zk::SessionState::Disconnected {}
     };
-    // Whoever asks next will learn that there is no connection.
+    // The next call reports the missing connection.
     let _ = tokio::time::timeout(NEXT_CONNECTION, connected).await;
 }

@@ -1,4 +1,4 @@
-//! What locks need of a session: nodes that pass with it, and waits for others to pass.
+//! The session's calls for locks and leases: ephemeral nodes, and waits for their deletion.
 
 use std::time::{Duration, Instant};
 
@@ -103,7 +103,7 @@ impl Session {
         }
     }
 
-    /// The names of a node's children as they are by now, whoever changed them last; none if there is no node.
+    /// Lists a node's children after a `sync`; none if there is no node.
     ///
     /// # Errors
     /// As `get`.

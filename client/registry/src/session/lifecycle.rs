@@ -118,7 +118,7 @@ fn meant(timeout: Duration) -> Duration {
     Duration::from_millis(u64::try_from(meant_session_ms(timeout_ms)).unwrap_or(0))
 }
 
-/// A client whose session stands, or why there is none; whoever wants one asks again.
+/// Makes one attempt to establish a session.
 async fn reach(timeout: Duration, cluster: &str) -> Result<zk::Client, String> {
     let connector = zk::Client::connector().with_session_timeout(meant(timeout));
     match tokio::time::timeout(CONNECT_DEADLINE, connector.connect(cluster)).await {
@@ -176,14 +176,16 @@ pub(super) async fn replace_expired(shared: std::sync::Weak<Shared>) {
             let next_timeout = *held.timeout.read();
             match begin(&held.servers, held.near.as_deref(), next_timeout, failed).await {
                 Ok(client) => {
-                    tracing::warn!("the session with the coordinator has expired; a new one begins");
+                    tracing::warn!(
+                        "the session with the coordinator has expired; continuing with a new session"
+                    );
                     held.replace(client);
                     held.generation.send_modify(|generation| *generation += 1);
                     break;
                 }
                 Err(error) => {
                     failed += 1;
-                    tracing::warn!(%error, "no new session with the coordinator yet");
+                    tracing::warn!(%error, "failed to open a new session with the coordinator; retrying");
                 }
             }
             drop(held);

@@ -53,9 +53,9 @@ struct Shared {
     servers: Servers,
     /// The one server of them that this client keeps to, if it can.
     near: Option<String>,
-    /// What the first session asked for.
+    /// The time-out that the first session requested.
     asked: Duration,
-    /// What the next one asks for.
+    /// The time-out that the next session will request.
     timeout: RwLock<Duration>,
     /// How long a session that seems lost is asked for again before a new one takes its place.
     grace: Duration,
@@ -198,12 +198,12 @@ impl Session {
     /// A node, if there is one.
     ///
     /// # Errors
-    /// What `RegistryError` says of connections and sessions.
+    /// A connection or session error.
     pub async fn get(&self, path: &str) -> Result<Option<Znode>, RegistryError> {
         read(&self.client(), path).await
     }
 
-    /// A node as it is by now, whoever changed it last.
+    /// Reads a node after a `sync`, so that all earlier writes are visible.
     ///
     /// # Errors
     /// As `get`.
@@ -434,8 +434,8 @@ fn znode(data: Vec<u8>, stat: &zk::Stat) -> Znode {
     }
 }
 
-/// Has the ensemble do something, and waits for its answer. One that throttles has done nothing, and is asked again: whoever
-/// needs several answers would never get them all otherwise.
+/// Has the ensemble do something, and waits for its answer. A throttled call had no effect and is retried here;
+/// otherwise a sequence of calls might never complete.
 async fn call<T, F: Future<Output = Result<T, zk::Error>>>(
     work: impl FnMut() -> F,
 ) -> Result<T, RegistryError> {

@@ -9,9 +9,9 @@ pub struct Znode {
     pub data: Vec<u8>,
     /// Changes of its data: what a compare-and-set names.
     pub version: i32,
-    /// What created it.
+    /// The transaction that created it.
     pub created: Zxid,
-    /// What changed its data last.
+    /// The transaction that last changed its data.
     pub modified: Zxid,
     /// The session that it goes with; 0 if none.
     pub owner: i64,
@@ -61,5 +61,5 @@ impl Op {
     }
 }
 
-/// What a part of a change gave: the zxid of its node's creation and its version, where there is a node.
+/// The result of one operation: its node's creation zxid and version, if it has a node.
 pub type Done = Option<(Zxid, i32)>;

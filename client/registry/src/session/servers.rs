@@ -1,4 +1,4 @@
-//! Where an ensemble is: the list of servers as somebody wrote it, and the addresses behind its names. Called by `life`.
+//! Where an ensemble is: the list of servers as somebody wrote it, and the addresses behind its names.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use futures::future::join_all;
 
 /// The port that a server has which is named without one.
 const DEFAULT_PORT: u16 = 2181;
-/// How long names may take to resolve; whoever takes longer is left to the connection itself.
+/// The time allowed for resolving names. Slower names are resolved when connecting.
 const RESOLVE_DEADLINE: Duration = Duration::from_secs(1);
 
 /// The servers of an ensemble, and the part of its tree that is ours.

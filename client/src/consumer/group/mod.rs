@@ -68,7 +68,7 @@ impl GroupConsumer {
         Self::start(config, None)
     }
 
-    /// A static member (KIP-345): who comes back under this name in time gets its partitions back without a rebalance.
+    /// A static member (KIP-345): if it returns under this name in time, it keeps its partitions without a rebalance.
     pub fn with_instance(config: GroupConfig, instance: impl Into<String>) -> Self {
         Self::start(config, Some(instance.into()))
     }
@@ -199,7 +199,7 @@ impl GroupConsumer {
         Ok(offsets)
     }
 
-    /// What the group has committed for some partitions.
+    /// The group's committed offsets for some partitions.
     ///
     /// # Errors
     /// `Client`, `Closed`.

@@ -87,7 +87,8 @@ impl GroupBroker {
         Ok(connection)
     }
 
-    /// Asks the broker that runs the group, in a certain version or the highest; if it stands still, until it is replaced.
+    /// Sends a request to the group's broker, in the given version or the highest. Gives up if the broker leaves the
+    /// cluster.
     async fn ask<T: KafkaRequest>(
         &mut self,
         request: &T,
@@ -106,7 +107,7 @@ impl GroupBroker {
     /// Tells that the member lives, what it reads, and which partitions it holds.
     ///
     /// # Errors
-    /// The broker's code; what concerns connections.
+    /// The broker's code; connection errors.
     pub async fn heartbeat(
         &mut self,
         mut request: ConsumerGroupHeartbeatRequest,
@@ -183,7 +184,7 @@ impl GroupBroker {
     /// The offsets that the group has committed for some partitions.
     ///
     /// # Errors
-    /// The broker's code; what concerns connections.
+    /// The broker's code; connection errors.
     pub async fn committed(&mut self, partitions: &BTreeSet<TopicPartition>) -> Result<Offsets, ClientError> {
         if partitions.is_empty() {
             return Ok(Offsets::new());
@@ -244,7 +245,7 @@ pub fn encode_partitions(cluster: &Cluster, partitions: &BTreeSet<TopicPartition
 /// An assignment by names.
 ///
 /// # Errors
-/// A topic that nobody knows yet; it is in a later answer's metadata. What concerns connections.
+/// A topic that nobody knows yet; it is in a later answer's metadata. Connection errors.
 pub async fn decode_assignment(
     cluster: &Cluster,
     assignment: &Assignment,

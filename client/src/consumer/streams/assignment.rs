@@ -1,4 +1,4 @@
-//! Which consumer thread reads which partition (P): Algorithm 1 of "Kafka: a Distributed Messaging System for Log
+//! Which consumer thread reads which partition (pure): Algorithm 1 of "Kafka: a Distributed Messaging System for Log
 //! Processing" (Kreps, Narkhede, Rao 2011, §3.2), with the shares of a topic differing by at most one.
 //!
 //! Every member computes this for itself from what the registries say; members that read the same registries come to
@@ -25,10 +25,10 @@ impl ThreadId {
     }
 }
 
-/// What a consumer has said that it reads: topics, and with how many streams each.
+/// A consumer's topics, each with its number of streams.
 pub type Subscription = BTreeMap<TopicName, usize>;
 
-/// What the registries say at one time.
+/// A snapshot of the registries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registries {
     /// The group's consumers.
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_registered_or_reads_another_topic_gets_nothing() {
+    fn an_unregistered_or_unsubscribed_member_gets_nothing() {
         let mut registries = group(&[1], 4);
         assert!(assign(&registries, &MemberId::from("stranger")).is_empty());
         let other = Subscription::from([(TopicName::from("other"), 1)]);

@@ -35,7 +35,7 @@ const READS: usize = 64;
 /// How long an owner's node is waited for before the claim is tried again.
 const OWNER_DEADLINE: Duration = Duration::from_secs(60);
 
-/// What the connector asks for.
+/// A command from the connector.
 #[derive(Debug)]
 pub enum Command {
     /// Read a topic with so many streams.
@@ -48,7 +48,7 @@ pub enum Command {
     Close,
 }
 
-/// What a consumer is told of its part.
+/// The member's state as the connector sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// The partitions that are read, each with the number of its stream.
@@ -67,7 +67,7 @@ pub struct Member {
     actions: VecDeque<Action>,
     subscription: Subscription,
     queues: BTreeMap<(TopicName, usize), Chunks>,
-    /// What other consumers read; a consumer's node that changes is forgotten.
+    /// Cached subscriptions. An entry is dropped when its node changes.
     known: BTreeMap<MemberId, Subscription>,
     topics: BTreeMap<TopicName, TopicId>,
     /// Offsets of partitions that are read no more, and not committed yet.
@@ -142,7 +142,7 @@ impl Member {
                 () = self.watches.changed() => self.apply_changes().await,
                 _ = commits.tick() => {
                     if let Err(error) = self.commit(None).await {
-                        tracing::warn!(%error, group = %self.member.group, "offsets are not committed yet");
+                        tracing::warn!(%error, group = %self.member.group, "failed to commit offsets; the next commit includes them");
                     }
                 }
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
@@ -251,7 +251,7 @@ impl Member {
             Action::WarnCrowded(topic, streams, partitions) => {
                 tracing::warn!(
                     group = %self.member.group, %topic, streams, partitions,
-                    "more streams read the topic than it has partitions; some get nothing. Give it more partitions"
+                    "more streams read the topic than it has partitions; some stay idle until partitions are added"
                 );
                 return None;
             }
@@ -259,7 +259,7 @@ impl Member {
                 let partitions: Vec<String> = partitions.iter().map(ToString::to_string).collect();
                 tracing::warn!(
                     group = %self.member.group, partitions = partitions.join(" "),
-                    "other consumers hold these partitions for longer than they should; trying on"
+                    "other consumers have not released these partitions; retrying the claim"
                 );
                 return None;
             }
@@ -290,7 +290,7 @@ impl Member {
     }
 
     async fn read(&mut self) -> Result<Registries, ConsumerError> {
-        // What others wrote before the change that woke us must be seen.
+        // Writes made before the change that woke us must be visible.
         self.registry.session().sync().await?;
         let ids = self.registry.consumer_ids(&self.member.group).await?;
         self.known.retain(|id, _| ids.contains(id));

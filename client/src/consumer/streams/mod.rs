@@ -133,8 +133,8 @@ impl ConsumerConnector {
         Some(self.prefetch.cursor(partition).ok()?.progress().position.0)
     }
 
-    /// Commits everything that was handed out, the last messages too: call it when you are done with them. The
-    /// automatic commit leaves out what is in hand.
+    /// Commits all delivered messages, the latest included: call it after processing them. The automatic commit leaves
+    /// out what is in hand.
     ///
     /// # Errors
     /// `Registry`, and the next commit includes this one; `Closed`.
@@ -154,8 +154,8 @@ impl ConsumerConnector {
     }
 
     /// Goes back, or forward, to `place` in all partitions of `topic` that this member reads: to an offset, a time, the
-    /// beginning or the end. What was fetched is forgotten; messages from there on are delivered again. The new offsets
-    /// are committed, so that a rebalance doesn't undo it. Other members rewind their own partitions.
+    /// beginning or the end. Prefetched messages are discarded, and delivery resumes there. The new offsets are
+    /// committed, so that a rebalance doesn't undo it. Other members rewind their own partitions.
     ///
     /// # Errors
     /// `Client` when the offsets can't be found out, and nothing has changed; `Registry` when they are not committed
@@ -181,7 +181,7 @@ impl ConsumerConnector {
         offsets.get(&partition).copied().ok_or(ConsumerError::NotAssigned { partition })
     }
 
-    /// Commits what is done with, lets the partitions go, and leaves the group; the streams end.
+    /// Commits the processed messages, releases the partitions and leaves the group. The streams end.
     ///
     /// # Errors
     /// `Registry` when the coordinator didn't answer in time: the others wait for the session to expire.

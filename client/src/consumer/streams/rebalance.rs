@@ -1,4 +1,4 @@
-//! When a member of a member-run group gives partitions up and takes others (P): Algorithm 1's order of steps, as a
+//! When a member of a member-run group gives partitions up and takes others (pure): Algorithm 1's order of steps, as a
 //! machine that is told what happened and says what to do next.
 //!
 //! One action is under way at a time; its outcome is the next event. A partition is taken by an ephemeral node, so two
@@ -27,7 +27,7 @@ pub struct Timing {
     pub recheck: Duration,
 }
 
-/// What happened.
+/// An input of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The member begins, or goes on in a new session under a new name; nothing of the old one's stands any more.
@@ -38,7 +38,7 @@ pub enum Event {
     Resubscribed,
     /// `Register` has succeeded.
     Registered,
-    /// What the registries say, after `Read`.
+    /// The result of `Read`.
     Read(Registries),
     /// `Revoke` has succeeded.
     Revoked,
@@ -48,7 +48,7 @@ pub enum Event {
     Begun(Claims),
     /// `Deregister` has succeeded.
     Deregistered,
-    /// What was under way failed; whether it happened is not known.
+    /// The current action failed, and its outcome is unknown.
     Failed,
     /// The member is to leave the group.
     Leave,
@@ -56,7 +56,7 @@ pub enum Event {
     Tick,
 }
 
-/// What to do.
+/// An output of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Say in the registry that this consumer is there.
@@ -103,7 +103,7 @@ pub struct Rebalance {
     timing: Timing,
     phase: Phase,
     registered: bool,
-    /// What has changed since the registries were read.
+    /// Whether the registries have changed since they were read.
     stale: bool,
     leaving: bool,
     /// Partitions that may have an owner's node of ours.
@@ -273,7 +273,7 @@ impl Rebalance {
             self.phase = Phase::Claiming;
             return actions.push(Action::Claim(missing));
         }
-        // What could be had is read at once; the rest is asked for again.
+        // Claimed partitions start at once; the others are claimed again later.
         let silent = difference(&self.held, &self.reading);
         if !silent.is_empty() {
             self.phase = Phase::Beginning;
@@ -342,7 +342,7 @@ impl Rebalance {
     }
 }
 
-/// What `all` has and `some` has not, or has with another stream.
+/// The claims of `all` that `some` lacks, or has for another stream.
 fn difference(all: &Claims, some: &Claims) -> Claims {
     let differs = |(partition, stream): &(&TopicPartition, &usize)| some.get(*partition) != Some(*stream);
     all.iter().filter(differs).map(|(partition, stream)| (partition.clone(), *stream)).collect()

@@ -52,13 +52,13 @@ struct Member {
     me: MemberId,
     machine: Rebalance,
     subscription: Subscription,
-    /// What is under way, and when its answer comes.
+    /// The actions in progress, and when the next completes.
     doing: VecDeque<Action>,
     busy_until: Option<Instant>,
     /// Nothing runs until then.
     paused_until: Instant,
     heard_at: Instant,
-    /// The next record of each partition that is read, and behind the last one that is done with.
+    /// For each partition that is read: the next offset to deliver, and the next to commit.
     at: BTreeMap<TopicPartition, (u64, u64)>,
     generation: u64,
     wake: bool,
@@ -70,7 +70,7 @@ struct World {
     now: Instant,
     tree: Tree,
     members: Vec<Member>,
-    /// Who was given which record, and in which generation.
+    /// The deliveries of each record: member and generation.
     delivered: BTreeMap<(TopicPartition, u64), Vec<(u64, MemberId)>>,
     ends: BTreeMap<TopicPartition, u64>,
     sessions: Session,

@@ -7,9 +7,8 @@
 //! }                                                }
 //! ```
 //!
-//! Where offsets are committed automatically, asking for the next message says that the one before is done with: it may
-//! be committed from then on. Adapters that ask ahead of their caller (`ready_chunks`, `buffered`) should therefore be
-//! used with commits by hand.
+//! With automatic commits, asking for the next message marks the previous one as processed, so that it may be
+//! committed. Use manual commits with adapters that read ahead (`ready_chunks`, `buffered`).
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -24,7 +24,7 @@ pub struct Watches {
     watches: JoinSet<()>,
 }
 
-/// Tells an ear that something has changed.
+/// Reports a changed path.
 #[derive(Clone)]
 pub struct Notifier {
     /// The paths that have changed; `None` stands for any.
@@ -88,7 +88,7 @@ impl Watches {
         Ok(())
     }
 
-    /// What may tell this ear.
+    /// A handle through which other tasks report changes.
     pub fn notifier(&self) -> Notifier {
         self.notifier.clone()
     }
