@@ -91,7 +91,7 @@ fn produce(
     let cluster = ClusterConfig {
         retry_backoff: Duration::from_millis(10),
         retry_backoff_max: Duration::from_millis(50),
-        ..ClusterConfig::with_bootstrap(bootstrap)
+        ..ClusterConfig::new(bootstrap)
     };
     let topic = TopicName::new(TOPIC);
     let record = Message { value: Some(vec![7; 200].into()), ..Message::default() };

@@ -18,7 +18,6 @@ use loggos_benches::kernel;
 use loggos_benches::load::{self, Latencies, Shape, latencies};
 use loggos_benches::member::{self, Failure, Protocol};
 use loggos_benches::table::{Figures, side_by_side};
-use loggos_client::registry::{Membership, Registry};
 use loggos_client::{
     ClusterConfig, ConsumerConnector, GroupConfig, GroupConsumer, Message, OffsetReset, Producer,
     ProducerConfig, StreamsConfig, Subscription,
@@ -28,6 +27,7 @@ use loggos_protocol::ids::{
 };
 use loggos_protocol::registry::group::{ConsumerRecord, OffsetRecord, RunBy};
 use loggos_protocol::registry::path;
+use loggos_registry::{Membership, Registry};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use tokio::runtime::Runtime;
@@ -351,7 +351,7 @@ fn death(kind: Kind, options: &Options, runtime: &Runtime, figures: &mut Figures
 }
 
 async fn traffic(bootstrap: &str, stop: &AtomicBool) -> Result<(), Failure> {
-    let cluster = ClusterConfig::with_bootstrap(bootstrap);
+    let cluster = ClusterConfig::new(bootstrap);
     let producer = Producer::new(ProducerConfig { cluster, ..ProducerConfig::default() });
     let mut partition = 0;
     while !stop.load(Ordering::Acquire) {

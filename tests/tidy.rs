@@ -11,12 +11,21 @@ const LINES_LIMIT: usize = 600;
 const EMPTY_NAMES: [&str; 7] = ["utils", "util", "common", "helpers", "helper", "manager", "misc"];
 
 /// Crates that a crate may name among ours, and what it may never name at all.
-const CRATES: [(&str, &[&str], &[&str]); 5] = [
+const CRATES: [(&str, &[&str], &[&str]); 6] = [
     ("protocol", &[], &["tokio", "std::fs", "std::net", "std::thread", "Instant::now", "SystemTime::now"]),
     ("storage", &[], &["tokio", "std::net", "loggos_protocol"]),
     ("coordinator", &["loggos_protocol", "loggos_storage"], &["loggos_client", "loggos_broker"]),
-    ("client", &["loggos_protocol"], &["loggos_coordinator", "loggos_broker", "loggos_storage"]),
-    ("broker", &["loggos_protocol", "loggos_storage", "loggos_client"], &["loggos_coordinator"]),
+    ("client/registry", &["loggos_protocol"], &["loggos_client"]),
+    (
+        "client",
+        &["loggos_protocol", "loggos_registry"],
+        &["loggos_coordinator", "loggos_broker", "loggos_storage"],
+    ),
+    (
+        "broker",
+        &["loggos_protocol", "loggos_storage", "loggos_registry", "loggos_client"],
+        &["loggos_coordinator"],
+    ),
 ];
 
 /// Edges between rooms of one crate that must not exist: no file under the first path names the second.
@@ -36,7 +45,7 @@ const FORBIDDEN_EDGES: [(&str, &str, &str); 24] = [
     ("broker/src/controller", "crate::partition", "the controller speaks through the tree"),
     ("broker/src/api", "crate::server", "a handler knows no socket"),
     ("client/src/producer", "crate::consumer", "producing knows no consuming"),
-    ("client/src/registry", "crate::cluster", "the registry is not on Kafka's wire"),
+    ("client/src/consumer/group", "consumer::streams", "the two kinds of groups are independent"),
     ("src", "loggos_broker::partition", "the binary sees public items only"),
     ("src/agent", "loggos_broker", "an agent is a producer like any other"),
     ("src/agent", "loggos_coordinator", "an agent is a producer like any other"),
@@ -64,7 +73,8 @@ const PURE: &[&str] = &[
     "broker/src/controller/reassignment.rs",
     "broker/src/controller/balance.rs",
     "broker/src/partition/divergence.rs",
-    "broker/src/partition/lease.rs",
+    "client/registry/src/lease.rs",
+    "client/registry/src/stalls.rs",
     "broker/src/partition/throttle.rs",
     "broker/src/partition/refusals.rs",
     "broker/src/group/classic",
@@ -76,9 +86,10 @@ const PURE: &[&str] = &[
     "broker/src/group/delays.rs",
     "broker/src/group/ownership/runner.rs",
     "client/src/producer/accumulator.rs",
-    "client/src/consumer/assignment.rs",
-    "client/src/consumer/rebalance.rs",
-    "client/src/lock/lease.rs",
+    "client/src/producer/batch_queue.rs",
+    "client/src/consumer/streams/assignment.rs",
+    "client/src/consumer/streams/rebalance.rs",
+    "client/src/lock/jeopardy.rs",
     "client/src/lock/order.rs",
     "client/src/lock/sequencer.rs",
     "storage/src/journal/block.rs",
@@ -170,7 +181,14 @@ fn names(line: &str, word: &str) -> bool {
 
 #[test]
 fn crates_name_only_those_below_them() {
-    let ours = ["loggos_protocol", "loggos_storage", "loggos_coordinator", "loggos_client", "loggos_broker"];
+    let ours = [
+        "loggos_protocol",
+        "loggos_registry",
+        "loggos_storage",
+        "loggos_coordinator",
+        "loggos_client",
+        "loggos_broker",
+    ];
     let mut broken = Vec::new();
     for (name, allowed, never) in CRATES {
         let source = format!("{name}/src");
@@ -209,13 +227,21 @@ fn pure_rooms_touch_nothing() {
 #[test]
 fn only_one_file_names_each_foreign_wire() {
     let only = |word: &str, home: &str| -> Vec<String> {
-        ["protocol/src", "storage/src", "coordinator/src", "client/src", "broker/src", "src"]
-            .iter()
-            .flat_map(|under| places_naming(under, word))
-            .filter(|place| !place.starts_with(home))
-            .collect()
+        [
+            "protocol/src",
+            "storage/src",
+            "coordinator/src",
+            "client/src",
+            "client/registry/src",
+            "broker/src",
+            "src",
+        ]
+        .iter()
+        .flat_map(|under| places_naming(under, word))
+        .filter(|place| !place.starts_with(home))
+        .collect()
     };
-    let mut broken = only("zookeeper_client", "client/src/registry/session");
+    let mut broken = only("zookeeper_client", "client/registry/src/session");
     broken.extend(only("kafka_protocol", "protocol/src/kafka"));
     assert!(broken.is_empty(), "a foreign wire is named outside its home:\n{}", broken.join("\n"));
 }
@@ -223,7 +249,15 @@ fn only_one_file_names_each_foreign_wire() {
 #[test]
 fn files_have_names_that_say_something_and_stay_short() {
     let mut broken = Vec::new();
-    for under in ["protocol/src", "storage/src", "coordinator/src", "client/src", "broker/src", "src"] {
+    for under in [
+        "protocol/src",
+        "storage/src",
+        "coordinator/src",
+        "client/src",
+        "client/registry/src",
+        "broker/src",
+        "src",
+    ] {
         for file in sources(&root().join(under)) {
             let shown = file.strip_prefix(root()).unwrap_or(&file).display().to_string();
             let stem = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();

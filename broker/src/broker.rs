@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use loggos_client::registry::{Registry, RegistryError};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
+use loggos_registry::clock;
+use loggos_registry::{Registry, RegistryError};
 use loggos_storage::disk::FsDisk;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::api::Context;
-use crate::clock;
 use crate::config::BrokerConfigs;
 use crate::controller::{Admin, Controller};
 use crate::error::BrokerError;

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use loggos_client::connection::Connection;
-use loggos_client::registry::{BrokerNumber, Holder, Registry, RegistryError};
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::DescribeConfigsRequest;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
+use loggos_registry::{BrokerNumber, Holder, Registry, RegistryError};
 use tokio::time::Instant;
 
 use crate::error::BrokerError;

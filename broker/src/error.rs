@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use loggos_client::registry::RegistryError;
 use loggos_protocol::ids::BrokerId;
+use loggos_registry::RegistryError;
 use thiserror::Error;
 
 use crate::log::LogError;

@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use loggos_client::registry::Registry;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, TopicId};
 use loggos_protocol::registry::path;
+use loggos_registry::Registry;
+use loggos_registry::stalls;
 use parking_lot::Mutex;
 
 use crate::duplicate_id;
@@ -17,7 +18,6 @@ use crate::last_life::LastLife;
 use crate::lives::Lives;
 use crate::metadata::Metadata;
 use crate::options::BrokerOptions;
-use crate::partition::lease;
 use crate::registration::Registration;
 
 /// How long a start tries to join the cluster.
@@ -56,7 +56,7 @@ pub async fn join(start: &Start<'_>, registry: &Registry) -> Result<Joined, Brok
             Err(BrokerError::Registry(error)) if error.retriable() && Instant::now() < deadline => {
                 tracing::warn!(%error, "this broker can't join the cluster yet; retrying");
                 attempts += 1;
-                let timeout = lease::stretched(start.options.session_timeout, attempts);
+                let timeout = stalls::stretched(start.options.session_timeout, attempts);
                 registry.session().ask_for(timeout);
                 tokio::time::sleep(RETRY_PAUSE).await;
             }

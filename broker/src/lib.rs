@@ -26,7 +26,6 @@
 
 pub mod api;
 pub mod broker;
-mod clock;
 pub mod config;
 pub mod controller;
 mod duplicate_id;

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use loggos_client::registry::{Registry, RegistryError, StoredState, StoredTopic, TreeWatch};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid};
 use loggos_protocol::registry::path::{self, Subject};
+use loggos_registry::{Registry, RegistryError, StoredState, StoredTopic, TreeWatch};
 use tokio::sync::{mpsc, watch};
 
 use crate::config::Configs;

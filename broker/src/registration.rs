@@ -4,28 +4,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_client::registry::{Registry, RegistryError};
 use loggos_protocol::ids::BrokerEpoch;
 use loggos_protocol::registry::record::BrokerRecord;
+use loggos_registry::clock;
+use loggos_registry::keep_alive::KeepAlive;
+use loggos_registry::{Registry, RegistryError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::clock;
 use crate::duplicate_id;
 use crate::error::BrokerError;
 use crate::identity::Identity;
 use crate::last_life::LastLife;
 use crate::metadata::Metadata;
 use crate::partition::Table;
-use crate::partition::lease::{Moment, Stalls};
 use crate::replaced_directory;
 
 /// Pause before something that the registry refused is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Questions to the ensemble within one lease.
-const BEATS: u32 = 6;
-/// But no more often than this.
-const BEAT_MIN: Duration = Duration::from_millis(20);
+/// The shortest pause between two probes of the session.
+const PROBE_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// A registration under our number that lasts for so long after our session has ended is hardly our own.
 const SUSPICION: Duration = Duration::from_secs(10);
 
@@ -140,56 +138,26 @@ impl Presence {
 
     /// Renews the lease while `session` lasts, and everything when another one begins.
     pub async fn keep(self, mut session: i64) {
-        let mut generation = self.registry.generation();
-        let base = self.registry.session().asked_timeout();
-        let mut stalls = Stalls::default();
-        // When the ensemble was certain to hear of the session last: it has just been registered in.
-        let mut heard = clock::moment();
+        let mut keep_alive = KeepAlive::new(self.registry.session().clone());
         loop {
             if self.registry.session().id() != session {
                 self.table.lease().end();
-                session = self.begin_again().await;
-                heard = clock::moment();
+                session = self.register_again().await;
+                keep_alive.restart();
             }
-            let sent = clock::moment();
-            match self.touch(heard).await {
-                // Of another session it would say nothing about the registration in this one.
-                Ok((answered, timeout)) if answered == session => {
-                    heard = sent;
-                    self.table.lease().confirm(sent, timeout);
-                    // An answer that takes long says the same as a pause that does: of our machine, or the ensemble's.
-                    let now = clock::moment();
-                    stalls.measured(now, now.since(sent));
-                }
-                Ok(_) => continue,
+            match keep_alive.probe(session).await {
+                Ok(Some((sent, timeout))) => self.table.lease().confirm(sent, timeout),
+                // An answer for another session does not renew this registration.
+                Ok(None) => continue,
                 Err(RegistryError::Expired) => self.table.lease().end(),
-                Err(error) => tracing::debug!(%error, "the lease is not renewed"),
+                Err(error) => tracing::debug!(%error, "failed to renew the lease; retrying"),
             }
-            let pause = (self.registry.session().timeout() / BEATS).max(BEAT_MIN);
-            let before = clock::moment();
-            tokio::select! {
-                () = tokio::time::sleep(pause) => {
-                    let now = clock::moment();
-                    stalls.measured(now, now.since(before) - i64::try_from(pause.as_millis()).unwrap_or(0));
-                }
-                changed = generation.changed() => if changed.is_err() { return },
-            }
-            self.registry.session().ask_for(stalls.patience(clock::moment(), base));
+            keep_alive.pause(PROBE_PAUSE_MIN).await;
         }
-    }
-
-    /// Has the ensemble answer. After a silence that was long enough to end the session its end may be decided, and on its
-    /// way, when a `sync` is answered still: only a write is ordered behind it, and refused.
-    async fn touch(&self, heard: Moment) -> Result<(i64, Duration), RegistryError> {
-        let (session, timeout) = self.registry.session().touch().await?;
-        if u128::try_from(clock::moment().since(heard)).unwrap_or(0) >= timeout.as_millis() {
-            self.registry.session().prove().await?;
-        }
-        Ok((session, timeout))
     }
 
     /// Registers under a new session; gives that session. The leaderships of the last life end.
-    async fn begin_again(&self) -> i64 {
+    async fn register_again(&self) -> i64 {
         let id = self.registration.identity.broker_id;
         let (since, mut told) = (Instant::now(), false);
         loop {

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use loggos_client::registry::{BrokerNumber, NewState, Op, Registry, RegistryError, StoredTopic};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
+use loggos_registry::{BrokerNumber, NewState, Op, Registry, RegistryError, StoredTopic};
 
 use crate::controller::election;
 

@@ -374,7 +374,7 @@ impl Config {
         let cluster = ClusterConfig {
             client_id: "loggos-agent".to_owned(),
             auto_create_topics: true,
-            ..ClusterConfig::with_bootstrap(&self.bootstrap)
+            ..ClusterConfig::new(&self.bootstrap)
         };
         Ok(ProducerConfig {
             cluster,

@@ -151,7 +151,7 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
 
 async fn load(options: &Options, root: Root) -> Result<Vec<Loaded>, Failure> {
     let config = ConsumerConfig {
-        cluster: ClusterConfig::with_bootstrap(&options.bootstrap),
+        cluster: ClusterConfig::new(&options.bootstrap),
         isolation: Isolation::ReadCommitted,
         ..ConsumerConfig::default()
     };

@@ -216,7 +216,7 @@ async fn mirror(options: &Options, sources: Vec<FromFile>, to: &str) -> Result<(
         ops::serve_status(listener, move || shown.to_json(), stopped.clone())?;
     }
     let producer = ProducerConfig {
-        cluster: ClusterConfig { auto_create_topics: false, ..ClusterConfig::with_bootstrap(to) },
+        cluster: ClusterConfig { auto_create_topics: false, ..ClusterConfig::new(to) },
         compression: Compression::from_name(&options.compression)
             .ok_or_else(|| "--compression must be none, gzip, snappy, lz4 or zstd".to_owned())?,
         linger: Duration::from_millis(5),
@@ -229,7 +229,7 @@ async fn mirror(options: &Options, sources: Vec<FromFile>, to: &str) -> Result<(
     };
     let mut running = JoinSet::new();
     for one in sources {
-        let cluster = ClusterConfig::with_bootstrap(&one.from);
+        let cluster = ClusterConfig::new(&one.from);
         let source = Source {
             selection: Selection::new(&one.topics, one.exclude.as_deref(), &one.prefix)?,
             groups: one.groups.as_deref().map(|pattern| whole("groups", pattern)).transpose()?,

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use loggos_client::registry::{RegistryError, Session, Znode};
+use loggos_registry::{RegistryError, Session, Znode};
 
 use super::Failure;
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use loggos_client::lock::{Highest, LeaseState, LockOptions, LockService, Mode};
-use loggos_client::registry::{Op, RegistryError};
+use loggos_registry::{Op, RegistryError};
 
 use crate::cell::Cell;
 use crate::process::DEADLINE;

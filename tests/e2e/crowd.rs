@@ -259,7 +259,7 @@ fn own(id: usize, place: &Place, over: &AtomicBool, tally: &Arc<Tally>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let config = ProducerConfig {
-            cluster: ClusterConfig::with_bootstrap(&place.bootstrap),
+            cluster: ClusterConfig::new(&place.bootstrap),
             idempotence: true,
             delivery_timeout: DELIVERY,
             max_block: DELIVERY,

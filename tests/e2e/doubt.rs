@@ -19,7 +19,7 @@ const RECORDS: usize = 60;
 const FOREVER: Duration = Duration::from_secs(3600);
 
 async fn produce(bootstrap: &str, round: usize) {
-    let cluster = ClusterConfig::with_bootstrap(bootstrap);
+    let cluster = ClusterConfig::new(bootstrap);
     let producer = Producer::new(ProducerConfig { cluster, ..ProducerConfig::default() });
     let set: MessageSet =
         (0..RECORDS).map(|number| Message::of((round * RECORDS + number).to_string())).collect();

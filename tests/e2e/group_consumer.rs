@@ -30,7 +30,7 @@ async fn member(server: &Server, group: &str) -> GroupConsumer {
 }
 
 async fn produce(server: &Server, count: usize) {
-    let cluster = ClusterConfig::with_bootstrap(&server.bootstrap());
+    let cluster = ClusterConfig::new(&server.bootstrap());
     let producer = Producer::new(ProducerConfig { cluster, ..ProducerConfig::default() });
     for partition in (0..PARTITIONS).map(PartitionId::new) {
         let set: MessageSet = (0..count).map(|number| Message::of(number.to_string())).collect();

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use loggos_client::registry::Registry;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::registry::group::RunBy;
+use loggos_registry::Registry;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::message::Message;

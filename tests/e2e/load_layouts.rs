@@ -16,7 +16,7 @@ const DAY_MS: i64 = 86_400_000;
 
 async fn send(server: &Server, messages: impl IntoIterator<Item = Message>) {
     let mut config = ProducerConfig::default();
-    config.cluster.bootstrap = ClusterConfig::with_bootstrap(&server.bootstrap()).bootstrap;
+    config.cluster.bootstrap = ClusterConfig::new(&server.bootstrap()).bootstrap;
     let (producer, mut deliveries) = (Producer::new(config), Vec::new());
     for message in messages {
         deliveries.push(producer.queue(&"t".into(), None, message).await.expect("queued"));

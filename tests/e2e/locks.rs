@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use loggos_client::lock::{
     Guard, Highest, LeaseState, LockError, LockOptions, LockService, Mode, SequencerError,
 };
-use loggos_client::registry::{Op, RegistryError};
+use loggos_registry::{Op, RegistryError};
 use tempfile::TempDir;
 
 use crate::process::{DEADLINE, binary, free_port, loggos, loggos_ok};

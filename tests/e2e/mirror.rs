@@ -152,7 +152,7 @@ fn a_source_that_begins_late_is_mirrored_at_its_offsets() {
     produce(&from, "late", 1, 0..1_000);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
-        let cluster = loggos_client::Cluster::new(loggos_client::ClusterConfig::with_bootstrap(&from));
+        let cluster = loggos_client::Cluster::new(loggos_client::ClusterConfig::new(&from));
         let place =
             loggos_protocol::ids::TopicPartition::new("late", loggos_protocol::ids::PartitionId::new(0));
         let admin = loggos_client::Admin::new(cluster);

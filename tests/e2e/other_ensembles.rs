@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use loggos_client::lock::{LockOptions, LockService, Mode};
-use loggos_client::registry::Registry;
+use loggos_registry::Registry;
 use zookeeper_client::{Acl, AuthId, Client, Permission};
 
 use crate::between::{Between, Fate};

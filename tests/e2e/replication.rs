@@ -129,10 +129,8 @@ async fn a_producer_waits_for_no_leader_that_stands_still() {
     eventually("all replicas are in sync", || all_in_sync(&near, "still", 3));
     // An answer is waited for longer than this test lasts.
     let patience = DEADLINE * 2;
-    let cluster = ClusterConfig {
-        request_timeout: patience,
-        ..ClusterConfig::with_bootstrap(&bootstrap(&first, &others))
-    };
+    let cluster =
+        ClusterConfig { request_timeout: patience, ..ClusterConfig::new(&bootstrap(&first, &others)) };
     let producer =
         Producer::new(ProducerConfig { cluster, delivery_timeout: patience, ..ProducerConfig::default() });
     let topic = TopicName::new("still");

@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use loggos_client::registry::Registry;
 use loggos_client::{
     ClusterConfig, ConsumerConfig, ConsumerConnector, GroupConfig, MessageStream, OffsetReset, OffsetSpec,
     SimpleConsumer, StreamsConfig,
 };
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
+use loggos_registry::Registry;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use tokio::runtime::Runtime;
@@ -121,7 +121,7 @@ impl Cluster {
     }
 
     fn ends(&self, runtime: &Runtime) -> BTreeMap<PartitionId, Offset> {
-        let cluster = ClusterConfig::with_bootstrap(&self.bootstrap);
+        let cluster = ClusterConfig::new(&self.bootstrap);
         let consumer = SimpleConsumer::new(ConsumerConfig { cluster, ..ConsumerConfig::default() });
         runtime.block_on(consumer.offsets(&TopicName::from(TOPIC), OffsetSpec::Latest)).expect("ends")
     }

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use loggos_client::registry::NewTopic;
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::create_topics_request::CreatableTopic;
 use loggos_protocol::kafka::messages::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
 use loggos_protocol::kafka::messages::{CreateTopicsRequest, CreateTopicsResponse};
+use loggos_registry::NewTopic;
 
 use super::{Context, names, patience};
 use crate::config::{Configs, TOPIC_KEYS};

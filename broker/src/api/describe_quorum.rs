@@ -3,16 +3,16 @@
 
 use std::sync::Arc;
 
-use loggos_client::registry::{Ensemble, EnsembleServer};
 use loggos_protocol::ids::Zxid;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,
 };
 use loggos_protocol::kafka::messages::{BrokerId, DescribeQuorumRequest, DescribeQuorumResponse};
+use loggos_registry::clock;
+use loggos_registry::{Ensemble, EnsembleServer};
 
 use super::{Context, names};
-use crate::clock;
 
 /// The one topic that can be asked for, with partition 0.
 const METADATA_TOPIC: &str = "__cluster_metadata";

@@ -53,12 +53,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_client::registry::Registry;
 use loggos_protocol::ids::{BrokerId, Offset, TopicName};
 use loggos_protocol::kafka::fetch_response::{Part, Records};
 use loggos_protocol::kafka::{
     ApiKey, Encodable, ErrorCode, HeaderVersion, KafkaRequest, Request, RequestHeader, encode_response,
 };
+use loggos_registry::Registry;
 
 use crate::config::Configs;
 use crate::controller::{Admin, AdminError, Defaults, Entity};

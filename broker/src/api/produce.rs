@@ -13,11 +13,11 @@ use loggos_protocol::kafka::messages::produce_response::{
 };
 use loggos_protocol::kafka::messages::{ProduceRequest, ProduceResponse};
 use loggos_protocol::kafka::{ErrorCode, Request, RequestHeader};
+use loggos_registry::clock;
 use tokio::time::Instant;
 
 use super::replicas::Topic;
 use super::{Answer, Context, Origin, Outcome, Reached, leader_hints, names, reply};
-use crate::clock;
 use crate::partition::{Acks, Partition, Ticket};
 
 /// The first version that names topics by their ids.

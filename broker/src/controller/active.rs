@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use loggos_client::registry::{Assignment, Fence, NewState, Op, Registry, RegistryError};
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::registry::record::PartitionState;
+use loggos_registry::clock;
+use loggos_registry::{Assignment, Fence, NewState, Op, Registry, RegistryError};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::election::{self, Elected};
 use super::{balance, reassignment};
-use crate::clock;
 use crate::config::{BrokerConfigs, Configs, topic_key};
 use crate::metadata::{Metadata, PartitionView, TopicView, View};
 
@@ -282,9 +282,9 @@ mod tests {
     use std::pin::Pin;
     use std::task::Poll;
 
-    use loggos_client::registry::NewTopic;
     use loggos_coordinator::{Coordinator, CoordinatorOptions};
     use loggos_protocol::ids::{LeaderEpoch, TopicId, TopicName};
+    use loggos_registry::NewTopic;
 
     use super::*;
 

@@ -20,10 +20,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_client::registry::{NewTopic, Registry, RegistryError};
 use loggos_protocol::ids::{BrokerId, PartitionId, ProducerId, TOPIC_NAME_LIMIT, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
+use loggos_registry::{NewTopic, Registry, RegistryError};
 use tokio::sync::Mutex;
 
 use crate::config::change::{Change, Of};

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use loggos_client::registry::{Assignment, Fate, Fence, NewState, Registry, RegistryError};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::{Assignment, Fate, Fence, NewState, Registry, RegistryError};
 use tokio::time::Instant;
 
 use super::active::new_state;

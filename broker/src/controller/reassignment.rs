@@ -2,8 +2,8 @@
 //! when all new ones are in sync, the new ones alone. Everything stands in the topic's node, so that any controller
 //! goes on with it, and it can be given up at any time. Pure. Called by `controller`.
 
-use loggos_client::registry::Assignment;
 use loggos_protocol::ids::BrokerId;
+use loggos_registry::Assignment;
 
 use super::election::{self, Elected, NotElected};
 use crate::metadata::PartitionView;

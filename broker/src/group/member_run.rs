@@ -3,11 +3,11 @@
 
 use std::time::Instant;
 
-use loggos_client::registry::SeenGroup;
 use loggos_protocol::ids::{Generation, MemberId};
 use loggos_protocol::kafka::consumer_protocol::{self, Partitions};
 use loggos_protocol::registry::group::{ConsumerRecord, OffsetRecord};
 use loggos_protocol::registry::record::Record;
+use loggos_registry::SeenGroup;
 
 use super::machine::Machine;
 use super::offsets::committed::Offsets;

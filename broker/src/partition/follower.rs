@@ -15,13 +15,13 @@ use loggos_protocol::batch::{self, Limits};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
+use loggos_registry::clock;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::divergence::Verdict;
 use super::follower_session::{FETCH_WAIT, FollowerSession, Member};
 use super::{Table, waiters};
-use crate::clock;
 use crate::log::LogError;
 use crate::metadata::Metadata;
 

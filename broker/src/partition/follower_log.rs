@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, Timestamp};
+use loggos_registry::clock;
 use parking_lot::RwLockWriteGuard;
 use tokio::sync::oneshot;
 
 use super::divergence::{self, Asked, Remedy, Verdict};
 use super::waiters::Answer;
 use super::{Acks, Partition};
-use crate::clock;
 use crate::log::LogError;
 
 /// How often it is said that a replica can't go on.

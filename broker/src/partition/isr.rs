@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use loggos_client::registry::{Fate, NewState, Op, Registry};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_protocol::registry::record::PartitionState;
+use loggos_registry::{Fate, NewState, Op, Registry};
 
 use super::{Partition, Table};
 use crate::metadata::{Metadata, View};

@@ -8,7 +8,6 @@
 //! | `replication` | what consumers may see (pure) |
 //! | `divergence` | where two replicas' logs part, and what is done about it (pure) |
 //! | `throttle` | how fast replicas catch up (pure) |
-//! | `lease` | how long this broker may act for the ensemble (pure) |
 //! | `waiters` | parked producers and fetches |
 //! | `refusals` | what was refused and is on its way again (pure) |
 //! | `table` | all partitions of this broker; follows the metadata |
@@ -23,7 +22,6 @@ pub mod follower;
 mod follower_log;
 mod follower_session;
 pub mod isr;
-pub mod lease;
 mod read;
 mod refusals;
 pub mod replication;
@@ -40,13 +38,13 @@ use loggos_protocol::ids::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName,
 };
 use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::clock;
+use loggos_registry::lease::Lease;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 
-use crate::clock;
 use crate::config::TopicConfig;
 use crate::log::{Appended, Log, LogError, LogListener, SequenceError};
-use lease::Lease;
 use refusals::Refusals;
 use replication::{IsrChange, Policy, Replication, Role};
 use waiters::{Answer, FetchWatch, Goal, Waiters};

@@ -6,11 +6,11 @@ use std::sync::atomic::Ordering;
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::clock;
 
 use super::divergence::{self, Asked, Ends, Verdict};
 use super::replication::Fetched;
 use super::{Partition, check_epoch, code_of};
-use crate::clock;
 use crate::log::{Log, LogError, LogSlice};
 
 /// The result of a read.

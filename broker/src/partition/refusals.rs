@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::{ProducerEpoch, ProducerId, Sequence};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::lease::Moment;
 
-use super::lease::Moment;
 use crate::log::precedes;
 
 /// How long a refused batch is waited for, in milliseconds: producers send it again after a tenth of a

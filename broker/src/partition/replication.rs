@@ -8,8 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
-
-use super::lease::Moment;
+use loggos_registry::lease::Moment;
 
 /// The role that the registry gives a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
-use loggos_client::registry::NewState;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, PartitionId, Timestamp, TopicId, TopicName};
+use loggos_registry::NewState;
+use loggos_registry::clock;
+use loggos_registry::lease::Lease;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use super::Partition;
-use super::lease::Lease;
 use super::replication::Role;
 use super::throttle::Bucket;
-use crate::clock;
 use crate::config::{BrokerConfigs, TopicConfig};
 use crate::log::{Log, LogConfig, LogDir, LogError};
 use crate::metadata::{PartitionView, TopicView, View};

@@ -5,7 +5,7 @@
 
 use parking_lot::Mutex;
 
-use super::lease::Moment;
+use loggos_registry::lease::Moment;
 
 /// The bucket's capacity, in milliseconds of the rate: larger bursts would delay other traffic.
 const SAVED_MS: i64 = 100;

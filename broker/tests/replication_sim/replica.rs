@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use loggos_broker::partition::divergence::{Asked, Remedy, Verdict, asks_from, judge, remedy};
-use loggos_broker::partition::lease::{Lease, Moment};
 use loggos_broker::partition::replication::{Fetched, IsrChange, Policy, Replication, Role};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
+use loggos_registry::lease::{Lease, Moment};
 
 use super::disk::{Disk, Record};
 use super::registry::Snapshot;

@@ -48,7 +48,7 @@ impl Traffic {
         let over = Arc::new(AtomicBool::new(false));
         let acknowledged = Arc::new(Mutex::new(BTreeMap::new()));
         let (ended, known) = (Arc::clone(&over), Arc::clone(&acknowledged));
-        let cluster = ClusterConfig::with_bootstrap(bootstrap);
+        let cluster = ClusterConfig::new(bootstrap);
         let thread = std::thread::spawn(move || {
             let produce = async {
                 let producer = Producer::new(ProducerConfig { cluster, ..ProducerConfig::default() });
@@ -233,7 +233,7 @@ fn groups_of_every_kind_lose_nothing_while_servers_and_members_are_lost_in_turn(
     }
     let acknowledged = traffic.end();
     let consumer = SimpleConsumer::new(ConsumerConfig {
-        cluster: ClusterConfig::with_bootstrap(&bootstrap),
+        cluster: ClusterConfig::new(&bootstrap),
         ..ConsumerConfig::default()
     });
     let runtime = Runtime::new().expect("a runtime");

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use loggos_client::registry::{GroupFence, Place};
 use loggos_protocol::ids::{Offset, TopicName};
 use loggos_protocol::registry::group::OffsetRecord;
+use loggos_registry::{GroupFence, Place};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

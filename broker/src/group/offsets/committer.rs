@@ -7,17 +7,17 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use loggos_client::registry::{CommitPart, Registry, RegistryError, RoundFailure};
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::record::Record;
+use loggos_registry::{CommitPart, Registry, RegistryError, RoundFailure};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::committed::{Committed, Expecting};
 use super::round::{Commits, Part, Ticket};
-use loggos_client::registry::Place;
+use loggos_registry::Place;
 
 /// Attempts at a round whose group was rebalanced by this broker meanwhile.
 const ATTEMPTS: usize = 10;

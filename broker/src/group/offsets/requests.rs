@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use loggos_client::registry::Place;
 use loggos_protocol::ids::{Generation, GroupId, MemberId, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
+use loggos_registry::Place;
+use loggos_registry::clock;
 
 use super::committed::{Committed, Offsets};
 use super::presence::Presence;
-use crate::clock;
 use crate::group::classic::state::Phase;
 use crate::group::event::Caller;
 use crate::group::member_run;

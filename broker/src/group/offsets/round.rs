@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use loggos_client::registry::Place;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
+use loggos_registry::Place;
 
 /// Offsets in one round at most.
 pub const ROUND_PARTS: usize = 512;

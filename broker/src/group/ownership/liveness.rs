@@ -7,8 +7,8 @@
 
 use std::time::{Duration, Instant};
 
-use loggos_client::registry::Registry;
 use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::Registry;
 
 /// How long a broker waits for the ensemble's word.
 const MAX_WAIT: Duration = Duration::from_secs(2);

@@ -10,17 +10,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use loggos_client::registry::{Claim, GroupChange, GroupNodes, Place, Registry, RegistryError};
 use loggos_protocol::ids::{BrokerId, GroupId, MemberId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::record::Record;
+use loggos_registry::clock;
+use loggos_registry::{Claim, GroupChange, GroupNodes, Place, Registry, RegistryError};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 
 use super::liveness::{LeaseInForce, Liveness};
 use super::runner::runner;
-use crate::clock;
 use crate::config::BrokerConfigs;
 use crate::group::assignor::Topics;
 use crate::group::event::{Action, Event, Reply, Waiting};

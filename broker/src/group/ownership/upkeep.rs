@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use loggos_client::registry::Place;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, GroupId, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::Place;
+use loggos_registry::clock;
 
 use super::table::{Cell, Entered, Group, Groups};
-use crate::clock;
 use crate::group::event::Event;
 use crate::group::offsets::committed::Committed;
 use crate::group::offsets::requests::{is_current, strange};
