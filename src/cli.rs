@@ -30,10 +30,10 @@ const EXAMPLES: &str = "Examples:
 enum Asked {
     /// Run a broker and a coordination server (or a broker alone, with --coordinator)
     Serve(Role<ServeOptions>),
-    /// Run a coordination server alone, or ask one how its cell is and change who belongs to it
+    /// Run a coordination server alone, or show and change the membership of its cell
     #[command(after_help = COORDINATOR_EXAMPLES)]
     Coordinator(CoordinatorAsked),
-    /// Ship log files, syslog, the journal and this machine's numbers to a topic
+    /// Ship log files, syslog, the journal and this machine's metrics to a topic
     Agent(Box<agent::Options>),
     /// Copy topics of another cluster, record by record at the same offsets
     Mirror(Box<mirror::Options>),
@@ -75,7 +75,7 @@ struct Role<O: Args> {
     dump_config: bool,
 }
 
-/// What the user asked for, with every option settled.
+/// The requested command, with every option resolved.
 pub enum Command {
     /// Run broker and coordinator.
     Serve(Box<ServeOptions>),
@@ -129,7 +129,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
     }
 }
 
-/// A variable that is set to nothing, as containers' files have it for what isn't given, says nothing.
+/// Treats an empty environment variable as unset: container files write absent values that way.
 fn without_empty(command: clap::Command) -> clap::Command {
     let is_empty = |name: &std::ffi::OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
     let unless_empty = |argument: clap::Arg| match argument.get_env().is_some_and(is_empty) {

@@ -67,7 +67,7 @@ pub struct ServeOptions {
     )]
     pub coordinator: String,
 
-    /// This broker's number; -1 has one assigned through the registry and remembered in the data directory
+    /// This broker's id; -1 has one assigned through the registry and remembered in the data directory
     #[arg(long, env = "LOGGOS_BROKER_ID", value_name = "ID", default_value_t = -1, allow_negative_numbers = true)]
     pub broker_id: i32,
 
@@ -75,8 +75,8 @@ pub struct ServeOptions {
     #[arg(long, env = "LOGGOS_RACK", value_name = "NAME", default_value = "", hide_default_value = true)]
     pub rack: String,
 
-    /// The broker's session with the coordinator, in milliseconds: how long a dead broker leads on (an external
-    /// ZooKeeper rounds it up to two of its ticks)
+    /// The broker's session timeout with the coordinator, in milliseconds: how long a dead broker stays
+    /// leader (an external ZooKeeper rounds it up to two of its ticks)
     #[arg(long, env = "LOGGOS_SESSION_TIMEOUT_MS", value_name = "MS", default_value_t = 600)]
     pub session_timeout_ms: u32,
 
@@ -97,18 +97,18 @@ pub struct CoordinatorRoleOptions {
     #[serde(flatten)]
     pub cell: CellOptions,
 
-    /// Be a witness: vote and remember, hold no tree, take no clients. Two full servers and a witness survive the
-    /// loss of one. Decided at the first start, with --servers or --join
+    /// Be a witness: vote and store votes, hold no tree, take no clients. Two full servers and a witness
+    /// survive the loss of one. Decided at the first start, with --servers or --join
     #[arg(long, env = "LOGGOS_WITNESS", value_parser = FalseyValueParser::new())]
     #[serde(default)]
     pub witness: bool,
 }
 
-/// What every long-running role has.
+/// The options of every long-running role.
 #[derive(Args, Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct CommonOptions {
-    /// Where everything is kept; made if absent
+    /// The data directory; created if absent
     #[arg(long, env = "LOGGOS_DATA_DIR", value_name = "DIR", default_value = "./loggos-data")]
     pub data_dir: PathBuf,
 
@@ -122,17 +122,17 @@ pub struct CommonOptions {
     )]
     pub http_listen: SocketAddr,
 
-    /// A name under which /commands/ may be asked, besides this server's addresses and own names: a proxy's, for instance
+    /// An extra host name that /commands/ accepts, such as a proxy's, besides this server's addresses and own names
     #[arg(long, env = "LOGGOS_HTTP_HOST", value_name = "NAME,…", value_delimiter = ',')]
     #[serde(default)]
     pub http_host: Vec<String>,
 
-    /// What to log on stderr: error, warn, info, debug, or a filter like warn,loggos_broker=debug; with json among these
-    /// words a JSON object per line
+    /// The log level on stderr: error, warn, info, debug, or a filter like warn,loggos_broker=debug; with
+    /// json among these words a JSON object per line
     #[arg(long, env = "LOGGOS_LOG", value_name = "FILTER", default_value = telemetry::DEFAULT_FILTER)]
     pub log: String,
 
-    /// How log lines look
+    /// The format of log lines
     #[arg(
         long,
         env = "LOGGOS_LOG_FORMAT",
@@ -153,9 +153,9 @@ pub struct CommonOptions {
 }
 
 impl CommonOptions {
-    /// What to log, and how.
+    /// The log filter, with the format.
     pub fn lines(&self) -> String {
-        // What `--log` says for itself comes last, and wins.
+        // A format named in `--log` comes last, and wins.
         if self.log_format == telemetry::TEXT {
             self.log.clone()
         } else {
@@ -168,7 +168,7 @@ fn text() -> String {
     telemetry::TEXT.to_owned()
 }
 
-/// What a coordination server has, combined with a broker or alone.
+/// The options of a coordination server, combined with a broker or alone.
 #[derive(Args, Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct CellOptions {
@@ -223,11 +223,11 @@ pub struct CellOptions {
     #[arg(long, env = "LOGGOS_ZONE", value_name = "NAME", default_value = "", hide_default_value = true)]
     pub zone: String,
 
-    /// How often the ensemble's leaseholder speaks to the others, in milliseconds
+    /// How often the ensemble's leader sends heartbeats, in milliseconds
     #[arg(long, env = "LOGGOS_HEARTBEAT_MS", value_name = "MS", default_value_t = 50)]
     pub heartbeat_ms: u64,
 
-    /// How long a leaseholder's lease runs, in milliseconds: the others wait that long before they elect another
+    /// How long the leader's lease runs, in milliseconds: the others wait that long before they elect another
     #[arg(long, env = "LOGGOS_LEASE_MS", value_name = "MS", default_value_t = 300)]
     pub lease_ms: u64,
 
@@ -272,7 +272,7 @@ pub struct CellOptions {
     #[arg(long, env = "LOGGOS_UNUSED_CHECK_MS", value_name = "MS", default_value_t = 60_000)]
     pub unused_check_ms: u64,
 
-    /// Who may do anything in the tree: user:base64(sha1(user:password)), as ZooKeeper's superDigest
+    /// The superuser of the tree: user:base64(sha1(user:password)), as ZooKeeper's superDigest
     #[arg(
         long,
         env = "LOGGOS_SUPER_DIGEST",

@@ -117,7 +117,7 @@ pub fn listen(text: &str) -> Result<SocketAddr, String> {
     }
 }
 
-/// What Kafka's configs say of addresses.
+/// The addresses given in Kafka's configs.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Spelled {
     /// `listeners`: where to listen.

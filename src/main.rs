@@ -1,73 +1,55 @@
 //! The one binary: reads the command line, hands over to a role or a tool, and turns what comes back into an
-//! exit code (0 done, 1 failed, 2 asked for something that can't be).
+//! exit code (0 done, 1 failed, 2 invalid usage).
 
 mod agent;
+mod banner;
 mod cli;
-mod commands;
 mod config;
 mod config_file;
 mod endpoints;
-mod greeting;
-mod guard;
+mod exit;
+mod host_address;
+mod http;
+mod json_log;
 mod load;
-mod log_lines;
 mod mirror;
-mod numbers;
-mod ops;
-mod outward;
 mod roles;
+mod signals;
 mod telemetry;
 mod tools;
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    ops::obey_signals_as_first_process();
+    signals::handle_as_pid_1();
     let command = match cli::parse(std::env::args_os()) {
         Ok(command) => command,
         Err(cli::Exit::Usage(error)) => error.exit(),
-        Err(cli::Exit::Sentence(sentence)) => return refuse(&sentence),
+        Err(cli::Exit::Sentence(sentence)) => return exit::Failure::Refused(sentence).report(),
     };
     let outcome = match command {
         cli::Command::Serve(options) => {
             let origins = options.common.origins.clone();
-            roles::serve(*options)
-                .map_err(|refusal| roles::Refusal::new(origins.annotate(&refusal.to_string())))
+            roles::serve(*options).map_err(|refusal| origins.annotate(&refusal))
         }
         cli::Command::Coordinator(options) => {
             let origins = options.common.origins.clone();
-            roles::coordinate(*options)
-                .map_err(|refusal| roles::Refusal::new(origins.annotate(&refusal.to_string())))
+            roles::coordinate(*options).map_err(|refusal| origins.annotate(&refusal))
         }
-        cli::Command::Mirror(options) => mirror::run(&options).map_err(roles::Refusal::new),
-        cli::Command::Load(options) => load::run(&options).map_err(roles::Refusal::new),
-        cli::Command::Agent(options) => agent::run(&options).map_err(roles::Refusal::new),
+        cli::Command::Mirror(options) => mirror::run(&options),
+        cli::Command::Load(options) => load::run(&options),
+        cli::Command::Agent(options) => agent::run(&options),
         cli::Command::DumpConfig(text) => {
             print(&text);
             Ok(ExitCode::SUCCESS)
         }
-        cli::Command::Tool(tool) => run_tool(tool),
+        cli::Command::Tool(tool) => {
+            telemetry::start_for_tool();
+            // Tools are short-lived: one worker thread beside the caller's is plenty for all but `perf`.
+            Ok(exit::run(tokio::runtime::Builder::new_multi_thread().worker_threads(2), tools::run(tool)))
+        }
     };
-    outcome.unwrap_or_else(|refusal| refuse(&refusal.to_string()))
-}
-
-/// Tools are short-lived: one worker thread beside the caller's is plenty for all of them but `perf`.
-fn run_tool(tool: tools::Tool) -> Result<ExitCode, roles::Refusal> {
-    telemetry::start_for_tool();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .map_err(|error| roles::Refusal::new(format!("can't start the runtime: {error}")))?;
-    let code = runtime.block_on(tools::run(tool));
-    // A tool that reads stdin leaves a blocked thread behind: don't wait for the user's next line.
-    runtime.shutdown_background();
-    Ok(code)
-}
-
-fn refuse(sentence: &str) -> ExitCode {
-    telemetry::complain(sentence);
-    ExitCode::from(2)
+    outcome.unwrap_or_else(|refusal| exit::Failure::Refused(refusal).report())
 }
 
 #[expect(clippy::print_stdout, reason = "the one place where the binary prints its configuration")]

@@ -1,5 +1,5 @@
 //! The long-running roles: what starts in which order, what is printed, and how it all ends. Decides nothing about
-//! records or votes.
+//! records or votes. An error is one sentence that names the option and the fix.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -13,10 +13,11 @@ use loggos_protocol::ids::BrokerId;
 use loggos_storage::disk::{Disk, FsDisk};
 use tokio::runtime::Runtime;
 
+use crate::banner::{self, Addresses};
 use crate::config::{CellOptions, CommonOptions, CoordinatorRoleOptions, ServeOptions, settings_map};
-use crate::greeting::{self, Addresses};
-use crate::guard::Names;
-use crate::{commands, endpoints, ops, outward, telemetry};
+use crate::http::{Names, Port, coordinator_routes};
+use crate::signals::Shutdown;
+use crate::{endpoints, host_address, telemetry};
 
 /// How long a stopping server may take to flush and say goodbye before the process ends regardless.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
@@ -24,54 +25,31 @@ const STOP_DEADLINE: Duration = Duration::from_secs(30);
 const BREAK_OFF_DEADLINE: Duration = Duration::from_millis(500);
 /// Pause between two looks for the cell's leader.
 const LEADER_PAUSE: Duration = Duration::from_millis(5);
-/// What serves `/metrics` may take this long to finish its last answers.
+/// The HTTP server may take this long to finish its last answers.
 const HTTP_STOP_DEADLINE: Duration = Duration::from_millis(200);
 
-/// Why a role can't run: one sentence that names the option and the fix.
-#[derive(Debug)]
-pub struct Refusal(String);
-
-impl Refusal {
-    /// Wraps the sentence.
-    pub fn new(sentence: impl Into<String>) -> Self {
-        Self(sentence.into())
-    }
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl From<String> for Refusal {
-    fn from(sentence: String) -> Self {
-        Self(sentence)
-    }
-}
-
 /// Runs `loggos serve` until a signal ends it.
-pub fn serve(options: ServeOptions) -> Result<ExitCode, Refusal> {
+pub fn serve(options: ServeOptions) -> Result<ExitCode, String> {
     let started = Instant::now();
     telemetry::start_for_server(&options.common.lines())?;
     let broker_options = broker_options(&options)?;
     let external = !options.coordinator.is_empty();
     if external && (!options.cell.servers.is_empty() || !options.cell.join.is_empty()) {
-        return Err(Refusal::new(
+        return Err(String::from(
             "--coordinator names an ensemble elsewhere, --servers and --join make one here: give one or the other",
         ));
     }
     let _lock = claim_data_dir(&options.common.data_dir)?;
-    greeting::name_foreign_variables();
+    banner::name_foreign_variables();
     let common = options.common.clone();
     live(common.threads, common, started, bring_up(options, broker_options))
 }
 
-/// What runs, once it does.
+/// The running parts of a server.
 struct Up {
-    port: ops::Port,
+    port: Port,
     coordinator: Option<CoordinatorHandle>,
-    /// With what it was started.
+    /// The broker and its options.
     broker: Option<(BrokerHandle, BrokerOptions)>,
 }
 
@@ -80,27 +58,27 @@ fn live(
     threads: usize,
     common: CommonOptions,
     started: Instant,
-    starting: impl Future<Output = Result<Up, Refusal>>,
-) -> Result<ExitCode, Refusal> {
+    starting: impl Future<Output = Result<Up, String>>,
+) -> Result<ExitCode, String> {
     let runtime = runtime(threads)?;
     let outcome = runtime.block_on(async {
-        let mut ending = ops::Ending::heed().map_err(|error| Refusal::new(error.to_string()))?;
+        let mut shutdown = Shutdown::handle().map_err(|error| error.to_string())?;
         let up = tokio::select! {
             up = starting => up?,
-            signal = ending.signal() => {
+            signal = shutdown.signal() => {
                 tracing::info!(signal, "stopped before everything was up");
                 return Ok(ExitCode::SUCCESS);
             }
         };
-        run(common, up, ending, started).await
+        run(common, up, shutdown, started).await
     });
-    // What a start has begun on the disk can be broken off like by a kill.
+    // Disk work of an unfinished start is safe to abort, as by a kill.
     runtime.shutdown_timeout(BREAK_OFF_DEADLINE);
     outcome
 }
 
 /// Starts a broker, and the coordination server beside it if there is to be one.
-async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Result<Up, Refusal> {
+async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Result<Up, String> {
     let external = !options.coordinator.is_empty();
     let advertised = broker_options.advertise.iter().map(|(host, _)| host.clone());
     let port = open_http(&options.common, &options.cell, advertised).await?;
@@ -119,7 +97,7 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
         let handle = start_coordinator(&options.common.data_dir, &cell, false).await?;
         if !handle.takes_clients() {
             handle.shutdown().await;
-            return Err(Refusal::new(
+            return Err(String::from(
                 "--data-dir: it belongs to a witness, which serves nobody: run `loggos coordinator` on it",
             ));
         }
@@ -131,22 +109,22 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
             in_cell(broker_options, handle).await
         }
         None => {
-            let host = outward::address(&options.coordinator).map(|address| address.to_string());
+            let host = host_address::address(&options.coordinator).map(|address| address.to_string());
             BrokerOptions { host, ..broker_options }
         }
     };
     port.readiness().wait("the broker recovers its logs and joins its cluster");
     let given = broker_options.clone();
-    let broker = Broker::start(broker_options).await.map_err(|error| Refusal::new(error.to_string()))?;
+    let broker = Broker::start(broker_options).await.map_err(|error| error.to_string())?;
     let cell = coordinator_options(&options.common.data_dir, &options.cell)?;
-    if cell.spans_machines() || outward::towards(&options.coordinator).is_some() {
+    if cell.spans_machines() || host_address::towards(&options.coordinator).is_some() {
         warn_of_itself(&given, broker.kafka_addr());
     }
     Ok(Up { port, coordinator, broker: Some((broker, given)) })
 }
 
 /// Runs `loggos coordinator` until a signal ends it.
-pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, Refusal> {
+pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, String> {
     let started = Instant::now();
     telemetry::start_for_server(&options.common.lines())?;
     let _lock = claim_data_dir(&options.common.data_dir)?;
@@ -166,21 +144,21 @@ async fn open_http(
     common: &CommonOptions,
     cell: &CellOptions,
     advertised: impl IntoIterator<Item = String>,
-) -> Result<ops::Port, Refusal> {
+) -> Result<Port, String> {
     let servers = cell.servers.iter().filter_map(|server| host_and_port(server)).map(|(host, _)| host);
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let own = servers.chain(advertised).chain([machine]).collect();
     let names = Names { own, given: common.http_host.clone() };
-    Ok(ops::Port::open(common.http_listen, names, common.data_dir.clone()).await?)
+    Port::open(common.http_listen, names, common.data_dir.clone()).await
 }
 
-/// Everything stands: say so, wait for a signal, and take it down in the opposite order.
+/// After start-up: prints the banner, waits for a signal, and stops in reverse order.
 async fn run(
     common: CommonOptions,
     Up { port, coordinator, broker }: Up,
-    mut ending: ops::Ending,
+    mut shutdown: Shutdown,
     started: Instant,
-) -> Result<ExitCode, Refusal> {
+) -> Result<ExitCode, String> {
     let addresses = Addresses {
         kafka: broker.as_ref().map(|(broker, _)| broker.kafka_addr()),
         coordinator: coordinator
@@ -192,20 +170,20 @@ async fn run(
         pid: std::process::id(),
     };
     addresses.keep(&common.data_dir)?;
-    let told = broker.as_ref().map(|(broker, given)| greeting::told(given, broker.kafka_addr()));
-    greeting::announce(&common.data_dir, &addresses, told.as_deref(), started.elapsed());
+    let told = broker.as_ref().map(|(broker, given)| banner::told(given, broker.kafka_addr()));
+    banner::announce(&common.data_dir, &addresses, told.as_deref(), started.elapsed());
     let readiness = port.readiness();
     readiness.set();
     let (stop_http, stopped) = tokio::sync::oneshot::channel::<()>();
-    let commands = coordinator.as_ref().map(|own| commands::router(own.operator()));
+    let commands = coordinator.as_ref().map(|own| coordinator_routes::router(own.operator()));
     let server = port.serve(commands, loggos_broker::troubles, async {
         let _ = stopped.await;
     })?;
     let mut coordinator = coordinator;
     let signal = tokio::select! {
-        signal = ending.signal() => signal,
+        signal = shutdown.signal() => signal,
         error = failure(&mut coordinator) => {
-            tracing::error!(%error, "the coordination server has failed: the process ends");
+            tracing::error!(%error, "the coordination server has failed; exiting");
             return Ok(ExitCode::FAILURE);
         }
     };
@@ -225,7 +203,7 @@ async fn run(
     } else {
         tracing::error!(
             deadline_ms = STOP_DEADLINE.as_millis() as u64,
-            "stopped at the deadline, not cleanly"
+            "shutdown timed out; exiting uncleanly, the next start recovers"
         );
         ExitCode::FAILURE
     };
@@ -268,7 +246,7 @@ async fn in_cell(options: BrokerOptions, handle: &CoordinatorHandle) -> BrokerOp
     // The name that the others have for this machine; a server of its own was given none.
     let host = named
         .filter(|host| status.members.len() > 1 && !is_here(host))
-        .or_else(|| outward::address("").map(|address| address.to_string()));
+        .or_else(|| host_address::address("").map(|address| address.to_string()));
     let beside = Some(Beside { server: status.server, address: own.to_string() });
     BrokerOptions { coordinator: ensemble.join(","), beside, host, ..options }
 }
@@ -292,7 +270,7 @@ fn is_here(host: &str) -> bool {
         || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, Refusal> {
+fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, String> {
     let mut configs = settings_map(&options.set)?;
     let spelled = endpoints::take(&mut configs)?;
     let replication_advertise = advertised("--replication-advertise", &options.replication_advertise)?;
@@ -301,7 +279,7 @@ fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, Refusal> {
     if let Some(spelled) = spelled.listen {
         if listen != BrokerOptions::default().listen && listen != spelled {
             let why = format!("--listen {listen} and --set listeners ({spelled}) disagree: give one of them");
-            return Err(Refusal::new(why));
+            return Err(why);
         }
         listen = spelled;
     }
@@ -326,16 +304,17 @@ fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, Refusal> {
 }
 
 /// An address that others are told, if there is one.
-fn advertised(option: &str, text: &str) -> Result<Option<(String, u16)>, Refusal> {
+fn advertised(option: &str, text: &str) -> Result<Option<(String, u16)>, String> {
     if text.is_empty() { Ok(None) } else { Ok(Some(endpoints::dialable(option, text)?)) }
 }
 
-fn coordinator_options(data_dir: &Path, cell: &CellOptions) -> Result<CoordinatorOptions, Refusal> {
+fn coordinator_options(data_dir: &Path, cell: &CellOptions) -> Result<CoordinatorOptions, String> {
     let bulk_listen = match cell.bulk_listen.as_str() {
         "" => None,
-        text => Some(text.parse().map_err(|_| {
-            Refusal::new(format!("--bulk-listen: '{text}' is not ADDR:PORT, as in 0.0.0.0:3888"))
-        })?),
+        text => Some(
+            text.parse()
+                .map_err(|_| format!("--bulk-listen: '{text}' is not ADDR:PORT, as in 0.0.0.0:3888"))?,
+        ),
     };
     Ok(CoordinatorOptions {
         data_dir: data_dir.join("coordinator"),
@@ -365,17 +344,17 @@ async fn start_coordinator(
     data_dir: &Path,
     cell: &CellOptions,
     witness: bool,
-) -> Result<CoordinatorHandle, Refusal> {
+) -> Result<CoordinatorHandle, String> {
     let mut options = CoordinatorOptions { witness, ..coordinator_options(data_dir, cell)? };
     let usual = options.peer_listen;
     let is_alone = cell.servers.is_empty() && cell.join.is_empty();
     let may_move = is_alone && usual.port() == CoordinatorOptions::default().peer_listen.port();
     if may_move
-        && let Some(before) = greeting::peer_instead(data_dir).filter(|before| is_beside(usual, *before))
+        && let Some(before) = banner::peer_instead(data_dir).filter(|before| is_beside(usual, *before))
     {
         options.peer_listen = before;
     }
-    let failed = |error: CoordinatorError| Refusal::new(error.to_string());
+    let failed = |error: CoordinatorError| error.to_string();
     let error = match Coordinator::start(options.clone()).await {
         Err(error @ CoordinatorError::AddressInUse { option: "--peer-listen", .. }) if may_move => error,
         outcome => return outcome.map_err(failed),
@@ -388,7 +367,7 @@ async fn start_coordinator(
         handle.shutdown().await;
         return Err(failed(error));
     }
-    greeting::keep_peer(data_dir, handle.peer_addr())?;
+    banner::keep_peer(data_dir, handle.peer_addr())?;
     tracing::info!(%taken, instead = %handle.peer_addr(), "another server has the port for peers (--peer-listen)");
     Ok(handle)
 }
@@ -418,30 +397,29 @@ fn raise_descriptor_limit() {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let wanted = rustix::process::Rlimit { current: limit.maximum, maximum: limit.maximum };
     if let Err(error) = rustix::process::setrlimit(rustix::process::Resource::Nofile, wanted) {
-        tracing::warn!(%error, "the limit of open files stays as it is");
+        tracing::warn!(%error, "can't raise the limit of open files (ulimit -n); continuing with the current one");
     }
 }
 
 /// So many threads, or one per processor for 0.
-fn runtime(threads: usize) -> Result<Runtime, Refusal> {
+fn runtime(threads: usize) -> Result<Runtime, String> {
     raise_descriptor_limit();
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if threads > 0 {
         builder.worker_threads(threads);
     }
-    builder.enable_all().build().map_err(|error| Refusal::new(format!("can't start the runtime: {error}")))
+    builder.enable_all().build().map_err(|error| format!("can't start the runtime: {error}"))
 }
 
 /// Makes the data directory and locks it against a second process.
-fn claim_data_dir(dir: &Path) -> Result<Box<dyn fmt::Debug + Send + Sync>, Refusal> {
+fn claim_data_dir(dir: &Path) -> Result<Box<dyn fmt::Debug + Send + Sync>, String> {
     let disk = FsDisk;
-    disk.create_dir_all(dir)
-        .map_err(|error| Refusal::new(format!("--data-dir: can't make {}: {error}", dir.display())))?;
+    disk.create_dir_all(dir).map_err(|error| format!("--data-dir: can't make {}: {error}", dir.display()))?;
     disk.lock(&dir.join("lock")).map_err(|error| match error.kind() {
-        std::io::ErrorKind::WouldBlock => Refusal::new(format!(
+        std::io::ErrorKind::WouldBlock => format!(
             "--data-dir: {} is in use by another process; stop it, or name another directory",
             dir.display()
-        )),
-        _ => Refusal::new(format!("--data-dir: {} is not writable: {error}", dir.display())),
+        ),
+        _ => format!("--data-dir: {} is not writable: {error}", dir.display()),
     })
 }

@@ -1,17 +1,15 @@
-//! Logs to stderr and metrics to whoever scrapes them. Called once, by `main` and `roles`.
+//! Logging to stderr. Started once, by the role or tool that runs.
 
 use std::io::IsTerminal;
 
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use tracing_subscriber::EnvFilter;
 
-use crate::log_lines::JsonLines;
-use crate::numbers;
+use crate::json_log::JsonLines;
 
-/// What a long-running role logs unless told otherwise.
+/// The default log filter of long-running roles.
 pub const DEFAULT_FILTER: &str = "info";
-/// What a tool logs unless `LOGGOS_LOG` says otherwise: its own output is what the user asked for. A consumer of a group
-/// warns when there are more consumers than partitions, or when others don't let theirs go.
+/// A tool's log filter unless `LOGGOS_LOG` says otherwise: its own output is what the user asked for. A consumer of
+/// a group warns when there are more consumers than partitions, or when others don't let theirs go.
 const TOOL_FILTER: &str = "error,loggos_client::consumer=warn";
 /// Words that a filter begins with; crates of ours may stand alone too.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
@@ -19,13 +17,8 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 pub const JSON: &str = "json";
 /// The word for lines that people read.
 pub const TEXT: &str = "text";
-/// Upper bounds of the latency histograms, in seconds: from a write in cache to a stalled disk.
-const LATENCY_BUCKETS_SECONDS: [f64; 13] =
-    [0.000_1, 0.000_25, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0];
-/// Upper bounds of histograms that count.
-const COUNT_BUCKETS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 1024.0, 4096.0];
 
-/// What `--log` says: which lines, and whether as JSON.
+/// The parsed `--log`: the filter, and whether lines are JSON.
 #[derive(Debug, PartialEq, Eq)]
 struct Wanted {
     filter: String,
@@ -63,7 +56,7 @@ pub fn start_for_server(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Starts logging for a short-lived command. What it can't make sense of in the environment is meant for somebody else.
+/// Starts logging for a short-lived command. An invalid `LOGGOS_LOG` is ignored: it is meant for another program.
 pub fn start_for_tool() {
     let given = std::env::var("LOGGOS_LOG").ok().filter(|text| !text.is_empty());
     let given = given.and_then(|text| wanted(&text).ok());
@@ -82,19 +75,6 @@ fn start(filter: EnvFilter, json: bool) {
         let colours = std::io::stderr().is_terminal() && !no_colours;
         lines.with_target(false).with_ansi(colours).init();
     }
-}
-
-/// Installs the recorder behind `/metrics`. Before anything is counted: what comes earlier is lost.
-pub fn record_metrics() -> Result<PrometheusHandle, String> {
-    let recorder = PrometheusBuilder::new()
-        .set_buckets(&COUNT_BUCKETS)
-        .and_then(|builder| {
-            builder.set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &LATENCY_BUCKETS_SECONDS)
-        })
-        .and_then(PrometheusBuilder::install_recorder)
-        .map_err(|error| format!("can't record metrics: {error}"))?;
-    numbers::describe();
-    Ok(recorder)
 }
 
 /// One sentence on stderr for a person, outside the log.

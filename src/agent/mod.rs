@@ -65,7 +65,7 @@ use self::pump::{Inputs, Pump};
 use self::sockets::{Format, Outlet};
 use self::spool::Spool;
 use self::status::Status;
-use crate::{ops, telemetry};
+use crate::{exit, http, signals, telemetry};
 
 /// Parcels between an input and the pump.
 const PARCELS: usize = 4;
@@ -160,19 +160,8 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
         .map_err(|error| format!("state-dir: can't make {}: {error}", config.state_dir.display()))?;
     let _lock = lock(&config.state_dir)?;
     // One thread does all the sending: an agent is a guest on its machine.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| format!("can't start the runtime: {error}"))?;
-    let outcome = runtime.block_on(ship(config, options.once));
-    runtime.shutdown_background();
-    match outcome {
-        Ok(()) => Ok(ExitCode::SUCCESS),
-        Err(sentence) => {
-            telemetry::complain(&sentence);
-            Ok(ExitCode::FAILURE)
-        }
-    }
+    let work = async { ship(config, options.once).await.map_err(exit::Failure::Failed) };
+    Ok(exit::run(&mut tokio::runtime::Builder::new_current_thread(), work))
 }
 
 fn lock(directory: &Path) -> Result<File, String> {
@@ -222,7 +211,7 @@ async fn ship(config: Arc<Config>, once: bool) -> Result<(), String> {
     let producer = Producer::new(config.producer()?);
     let http = serve_http(&config, &status, &listeners, stopped.clone()).await?;
     tokio::spawn(async move {
-        ops::wait_for_signal().await;
+        signals::wait().await;
         stop.send_replace(true);
     });
     let pump = Pump::new(Arc::clone(&config), producer, spool, positions, status, once);
@@ -320,7 +309,7 @@ async fn serve_http(
     listeners: &[String],
     stopped: watch::Receiver<bool>,
 ) -> Result<tokio::task::JoinHandle<std::io::Result<()>>, String> {
-    let listener = ops::bind(config.http_listen).await?;
+    let listener = http::bind(config.http_listen).await?;
     let http = listener.local_addr().map_err(|error| format!("--http-listen: {error}"))?;
     let addresses = Addresses { http, listeners: listeners.to_vec(), pid: std::process::id() };
     let text = serde_json::to_string_pretty(&addresses).map_err(|error| error.to_string())?;
@@ -333,7 +322,7 @@ async fn serve_http(
         .map_err(|error| format!("state-dir: {}: {error}", path.display()))?;
     tracing::info!(%http, listeners = listeners.join(" "), "agent");
     let shown = Arc::clone(status);
-    ops::serve_status(listener, move || shown.to_json(), stopped)
+    http::serve_status(listener, move || shown.to_json(), stopped)
 }
 
 fn machine_name() -> String {

@@ -20,7 +20,7 @@ use serde::{Deserialize, Deserializer, de};
 pub use self::coerce::match_keys;
 pub use self::parse::{Node, Value};
 
-/// What is wrong with a file, and where.
+/// An error in a file, with its place.
 #[derive(Debug)]
 pub struct Error {
     message: String,

@@ -48,7 +48,7 @@ use self::layout::{ColumnType, Period};
 use self::store::Root;
 use crate::mirror::Share;
 use crate::tools::instant;
-use crate::{ops, telemetry};
+use crate::{exit, signals, telemetry};
 
 /// How often a follower looks for new partitions.
 const DISCOVERY: Duration = Duration::from_secs(2);
@@ -124,29 +124,19 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
         return Err(format!("'{}' is not a topic's name", options.topic));
     }
     let root = Root::parse(&options.to)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| format!("can't start the runtime: {error}"))?;
-    let outcome = runtime.block_on(load(options, root));
-    runtime.shutdown_background();
-    match outcome {
-        Ok(done) => {
-            let taken = done.iter().filter(|one| one.taken).count();
-            let records: u64 = done.iter().map(|one| one.records).sum();
-            let files: u64 = done.iter().map(|one| one.files).sum();
-            let others = match taken {
-                0 => String::new(),
-                taken => format!("; {taken} partitions are another run's"),
-            };
-            telemetry::complain(&format!("{records} records in {files} files{others}"));
-            Ok(ExitCode::SUCCESS)
-        }
-        Err(failure) => {
-            telemetry::complain(&failure.to_string());
-            Ok(ExitCode::FAILURE)
-        }
-    }
+    let work = async {
+        let done = load(options, root).await.map_err(|failure| exit::Failure::Failed(failure.to_string()))?;
+        let taken = done.iter().filter(|one| one.taken).count();
+        let records: u64 = done.iter().map(|one| one.records).sum();
+        let files: u64 = done.iter().map(|one| one.files).sum();
+        let others = match taken {
+            0 => String::new(),
+            taken => format!("; {taken} partitions are another run's"),
+        };
+        telemetry::complain(&format!("{records} records in {files} files{others}"));
+        Ok(())
+    };
+    Ok(exit::run(&mut tokio::runtime::Builder::new_multi_thread(), work))
 }
 
 async fn load(options: &Options, root: Root) -> Result<Vec<Loaded>, Failure> {
@@ -170,7 +160,7 @@ async fn load(options: &Options, root: Root) -> Result<Vec<Loaded>, Failure> {
     };
     let (stop, stopped) = watch::channel(false);
     tokio::spawn(async move {
-        ops::wait_for_signal().await;
+        signals::wait().await;
         stop.send_replace(true);
     });
     let topic = TopicName::new(options.topic.as_str());

@@ -36,7 +36,7 @@ use self::plan::{Selection, whole};
 use self::recreated::OnRecreated;
 use self::source::{Source, reading};
 use self::status::Status;
-use crate::{config_file, ops, telemetry};
+use crate::{config_file, exit, http, signals, telemetry};
 
 /// What the source is called that options name.
 const ONLY: &str = "source";
@@ -193,27 +193,16 @@ impl Options {
 pub fn run(options: &Options) -> Result<ExitCode, String> {
     telemetry::start_for_server(&options.log)?;
     let (sources, to) = options.settle()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| format!("can't start the runtime: {error}"))?;
-    let outcome = runtime.block_on(mirror(options, sources, &to));
-    runtime.shutdown_background();
-    match outcome {
-        Ok(()) => Ok(ExitCode::SUCCESS),
-        Err(sentence) => {
-            telemetry::complain(&sentence);
-            Ok(ExitCode::FAILURE)
-        }
-    }
+    let work = async { mirror(options, sources, &to).await.map_err(exit::Failure::Failed) };
+    Ok(exit::run(&mut tokio::runtime::Builder::new_multi_thread(), work))
 }
 
 async fn mirror(options: &Options, sources: Vec<FromFile>, to: &str) -> Result<(), String> {
     let status = Arc::new(Status::default());
     let (stop, stopped) = watch::channel(false);
     if let Some(address) = options.http_listen {
-        let (listener, shown) = (ops::bind(address).await?, Arc::clone(&status));
-        ops::serve_status(listener, move || shown.to_json(), stopped.clone())?;
+        let (listener, shown) = (http::bind(address).await?, Arc::clone(&status));
+        http::serve_status(listener, move || shown.to_json(), stopped.clone())?;
     }
     let producer = ProducerConfig {
         cluster: ClusterConfig { auto_create_topics: false, ..ClusterConfig::new(to) },
@@ -245,7 +234,7 @@ async fn mirror(options: &Options, sources: Vec<FromFile>, to: &str) -> Result<(
         running.spawn(source.run(stopped.clone()));
     }
     tokio::spawn(async move {
-        ops::wait_for_signal().await;
+        signals::wait().await;
         stop.send_replace(true);
     });
     // One source that can't go on doesn't stop the others.

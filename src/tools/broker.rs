@@ -15,18 +15,18 @@ use super::placement::{self, Racks};
 use super::reassign::{refuse_failures, wait};
 use super::table;
 
-/// What to do with brokers.
+/// The subcommands of `loggos broker`.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Print the live brokers, and what they lead and keep
+    /// Print the live brokers, with their numbers of leaders and replicas
     List(List),
-    /// Print what a broker leads and keeps, and its configurations that differ from the defaults
+    /// Print a broker's leaders and replicas, and its configurations that differ from the defaults
     Describe(Named),
-    /// Let others lead what a broker leads, and keep what it keeps: before it is taken away
+    /// Move leadership, and replicas on request, off a broker before it is removed
     Drain(Drain),
 }
 
-/// Where.
+/// Options of `list`.
 #[derive(Args)]
 pub struct List {
     #[command(flatten)]
@@ -36,7 +36,7 @@ pub struct List {
 /// A broker.
 #[derive(Args)]
 pub struct Named {
-    /// The broker's number
+    /// The broker's id
     #[arg(value_name = "ID")]
     broker: i32,
 
@@ -44,13 +44,13 @@ pub struct Named {
     bootstrap: Bootstrap,
 }
 
-/// What a broker gives up.
+/// Options of `drain`.
 #[derive(Args)]
 pub struct Drain {
     #[command(flatten)]
     named: Named,
 
-    /// Move its replicas to other brokers too, and not only what it leads
+    /// Move its replicas to other brokers too, not only its leadership
     #[arg(long)]
     replicas: bool,
 
@@ -59,7 +59,7 @@ pub struct Drain {
     dry_run: bool,
 }
 
-/// Does it.
+/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::List(options) => list(options).await,
@@ -68,7 +68,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
     }
 }
 
-/// What a broker has of all topics.
+/// A broker's share of all topics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Share {
     leads: usize,
@@ -173,7 +173,7 @@ async fn drain(options: Drain) -> Result<(), Failure> {
     if !moves.is_empty() {
         refuse_failures(&admin.reassign(&moves).await?)?;
     }
-    // What was moving away before is not gone yet, and what it leads can't be led by a replica that is still copied.
+    // Earlier moves away may be unfinished, and a replica that is still catching up can't take the lead.
     let pending = moving.iter().filter(|(partition, reassignment)| {
         led.contains(partition) || (options.replicas && reassignment.removing.contains(&id))
     });

@@ -15,23 +15,23 @@ const DEADLINE: Duration = Duration::from_secs(40);
 /// The longest answer that is read.
 const ANSWER_MAX: u64 = 4 << 20;
 
-/// What a cell is asked.
+/// The subcommands of `loggos coordinator`.
 #[derive(Subcommand)]
 pub enum Command {
-    /// How the server and its cell are: who leads, how far it is
+    /// Print the state of the server and its cell: the leader, the progress
     Status(Server),
-    /// Who belongs to the cell, in which role, and where
+    /// Print the cell's members, with their roles and addresses
     Members(Server),
     /// Make servers that were let in (with --join) voters, beside those that vote already; one that was started with
     /// --witness becomes a witness
     Add(Some),
     /// Take servers out of the cell; their numbers are never used again
     Remove(Some),
-    /// Give the lead to a server, or to the best one
+    /// Transfer leadership to a server, or to the best one
     Transfer(Maybe),
 }
 
-/// Whom to ask.
+/// The server to ask.
 #[derive(Args)]
 pub struct Server {
     /// The HTTP port of any server of the cell
@@ -39,7 +39,7 @@ pub struct Server {
     http: String,
 }
 
-/// Whom to ask, and about which servers.
+/// The server to ask, and the servers to change.
 #[derive(Args)]
 pub struct Some {
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub struct Some {
     numbers: Vec<u16>,
 }
 
-/// Whom to ask, and about which server, if any.
+/// The server to ask, and the new leader, if one is named.
 #[derive(Args)]
 pub struct Maybe {
     #[command(flatten)]
@@ -70,19 +70,22 @@ pub async fn run(command: Command) -> Result<(), Failure> {
             let status = ask(&server, "GET", "status").await?;
             print(&show_members(&status))
         }
-        Command::Add(wish) => {
-            let status = ask(&wish.server, "GET", "status").await?;
+        Command::Add(change) => {
+            let status = ask(&change.server, "GET", "status").await?;
             let mut voters: Vec<u64> = members(&status)
                 .filter(|member| member["role"] == "voter" || member["role"] == "witness")
                 .filter_map(|member| member["server"].as_u64())
                 .collect();
-            voters.extend(wish.numbers.iter().map(|number| u64::from(*number)));
-            wish_for(&wish.server, "voters", voters).await
+            voters.extend(change.numbers.iter().map(|number| u64::from(*number)));
+            request_change(&change.server, "voters", voters).await
         }
-        Command::Remove(wish) => {
-            wish_for(&wish.server, "remove", wish.numbers.iter().map(|number| u64::from(*number))).await
+        Command::Remove(change) => {
+            request_change(&change.server, "remove", change.numbers.iter().map(|number| u64::from(*number)))
+                .await
         }
-        Command::Transfer(wish) => wish_for(&wish.server, "transfer", wish.number.map(u64::from)).await,
+        Command::Transfer(change) => {
+            request_change(&change.server, "transfer", change.number.map(u64::from)).await
+        }
     }
 }
 
@@ -92,7 +95,7 @@ fn print(text: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn wish_for(
+async fn request_change(
     server: &Server,
     name: &str,
     numbers: impl IntoIterator<Item = u64>,

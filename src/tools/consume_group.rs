@@ -15,20 +15,20 @@ use loggos_client::{
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
 use tokio::time::{Instant, timeout};
 
-use super::consume::Output;
 use super::options::Bootstrap;
+use super::output::Output;
 use super::{Failure, ends};
-use crate::ops;
+use crate::signals;
 
 /// How often offsets are committed while records come without a pause.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long one wait for a record takes, at most.
 const WAIT: Duration = Duration::from_millis(500);
 
-/// As whom.
+/// The options of group membership.
 #[derive(Args)]
 pub struct Member {
-    /// As a member of this group: its members share the partitions, and go on where the group was
+    /// As a member of this group: its members share the partitions, and resume at its committed offsets
     #[arg(long, value_name = "GROUP")]
     pub group: Option<GroupId>,
 
@@ -95,7 +95,7 @@ impl Source {
                 (!mine.is_empty(), mine.into_iter().collect())
             }
         };
-        // Of one that nobody led nothing is waited for.
+        // A partition that had no leader isn't waited for.
         let behind = |partition: &TopicPartition| {
             let end = ends.get(&partition.partition);
             end.is_none_or(|end| self.position(partition).is_some_and(|position| position >= *end))
@@ -156,7 +156,7 @@ pub async fn run(
     };
     let printed = tokio::select! {
         printed = print(&mut source, ends.as_ref(), output) => printed,
-        signal = ops::ending_signal() => signal.map(|_| ()).map_err(Failure::from),
+        signal = signals::next() => signal.map(|_| ()).map_err(Failure::from),
     };
     let closed = source.close().await;
     printed?;

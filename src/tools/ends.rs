@@ -12,12 +12,12 @@ const LEADERLESS: Duration = Duration::from_secs(3);
 /// Between two looks at whether there is one.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// What was found out.
+/// The results, by partition.
 #[derive(Debug, Default)]
 pub struct Ends {
-    /// The offsets that somebody could tell.
+    /// The offsets that were found.
     pub known: BTreeMap<TopicPartition, Offset>,
-    /// Why nobody could.
+    /// The errors of the other partitions.
     pub unknown: BTreeMap<TopicPartition, ClientError>,
 }
 
@@ -42,7 +42,7 @@ impl Ends {
         }
     }
 
-    /// What is missing, in a sentence.
+    /// The reasons for the missing offsets, in a sentence.
     pub fn missing(&self) -> Option<String> {
         let reasons: Vec<String> = self.unknown.values().map(ToString::to_string).collect();
         (!reasons.is_empty()).then(|| reasons.join("; "))
@@ -61,7 +61,7 @@ pub async fn partitions(
     Ok(consumer.cluster().partitions(topic).await?.into_iter().map(at).collect())
 }
 
-/// What `spec` means in each of `partitions`.
+/// Resolves `spec` in each of `partitions`.
 pub async fn offsets(
     consumer: &SimpleConsumer,
     partitions: impl IntoIterator<Item = TopicPartition>,
@@ -84,7 +84,7 @@ pub async fn offsets(
     ends
 }
 
-/// Is done when nobody has led a partition for a while. Who asks for its offset keeps the picture new.
+/// Returns when a partition has had no leader for a while. The concurrent offset request refreshes the metadata.
 async fn stays_leaderless(consumer: &SimpleConsumer, partition: &TopicPartition) {
     let mut led = Instant::now();
     while led.elapsed() < LEADERLESS {

@@ -15,14 +15,14 @@ use super::instant::place;
 use super::options::{Bootstrap, topic_name};
 use super::{Failure, ends};
 
-/// What to do with consumer groups.
+/// The subcommands of `loggos group`.
 #[derive(Subcommand)]
 pub enum Command {
     /// Print the groups: name, protocol, state
     List(List),
-    /// Print a group's members, what each holds, and how far behind it is
+    /// Print a group's members, their partitions, and the lag
     Describe(Named),
-    /// Show where a group without members would go on reading, and with --execute make it so
+    /// Show new committed offsets for a group without members, and set them with --execute
     ResetOffsets(Box<Reset>),
     /// Delete a group without members, and its offsets
     Delete(Named),
@@ -114,7 +114,7 @@ fn duration(text: &str) -> Result<Duration, String> {
     count.checked_mul(seconds).map(Duration::from_secs).ok_or_else(refused)
 }
 
-/// Does it.
+/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::List(options) => list(options).await,
@@ -147,7 +147,7 @@ async fn describe(named: Named) -> Result<(), Failure> {
     }
     let places: BTreeSet<TopicPartition> = holders.keys().chain(offsets.keys()).cloned().collect();
     let reader = consumer(&admin, &named.bootstrap);
-    // Of what was never committed everything that is there waits.
+    // Without a committed offset, the whole partition counts as lag.
     let fresh: Vec<TopicPartition> =
         places.iter().filter(|place| !offsets.contains_key(*place)).cloned().collect();
     let (starts, ends) = tokio::join!(
@@ -173,7 +173,7 @@ async fn describe(named: Named) -> Result<(), Failure> {
             host,
         ]);
     }
-    // Who has nothing to do is there all the same.
+    // Members without partitions are listed too.
     for member in group.members.iter().filter(|member| member.partitions.is_empty()) {
         let [member, host] = named_at(member);
         let [topic, partition, committed, end, lag] = ["-"; 5].map(str::to_owned);
@@ -266,7 +266,7 @@ async fn reset(options: Reset) -> Result<(), Failure> {
     if missing.is_empty() { Ok(()) } else { Err(Failure::Failed(missing.join("; "))) }
 }
 
-/// What to look up; none for an offset that is given.
+/// The position to look up; none for an explicit offset.
 fn spec(to: &To) -> Option<OffsetSpec> {
     if to.to_earliest {
         return Some(OffsetSpec::Earliest);

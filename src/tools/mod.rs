@@ -1,4 +1,4 @@
-//! Commands that end: administration, lines in and out, measurements, and a look into segment files.
+//! Short-lived commands: administration, lines in and out, measurements, and a look into segment files.
 //!
 //! | file | command |
 //! |---|---|
@@ -7,7 +7,7 @@
 //! | `placement` | which brokers are to keep what, for `reassign` and `drain` (pure) |
 //! | `produce`, `input_lines` | `loggos produce`: lines to records |
 //! | `group` | `loggos group list, describe, reset-offsets, delete` |
-//! | `consume`, `consume_group` | `loggos consume`: records to lines; as a member of a group |
+//! | `consume`, `consume_group`, `output` | `loggos consume`: records to lines; as a member of a group; the printing |
 //! | `perf` | `loggos perf produce, consume` |
 //! | `registry` | `loggos registry ls, get, set, watch`: the tree as files |
 //! | `dump_log` | `loggos dump-log` |
@@ -28,6 +28,7 @@ mod group;
 mod input_lines;
 pub mod instant;
 mod options;
+mod output;
 mod perf;
 mod placement;
 mod produce;
@@ -36,13 +37,11 @@ mod registry;
 mod table;
 mod topic;
 
-use std::io;
-use std::process::ExitCode;
-
 use clap::Subcommand;
-use loggos_client::ClientError;
 
-/// A command that ends.
+use crate::exit::Failure;
+
+/// A short-lived command.
 #[derive(Subcommand)]
 pub enum Tool {
     /// Create, list, describe, alter and delete topics
@@ -55,7 +54,7 @@ pub enum Tool {
     Produce(Box<produce::Options>),
     /// Print a topic's records, one line each
     Consume(Box<consume::Options>),
-    /// List, describe and delete consumer groups, and set where they go on
+    /// List, describe and delete consumer groups, and reset their offsets
     #[command(subcommand)]
     Group(group::Command),
     /// Measure throughput and latency
@@ -71,32 +70,9 @@ pub enum Tool {
     Cell(cell::Command),
 }
 
-/// Why a command didn't do what it was asked to.
-#[derive(Debug)]
-pub enum Failure {
-    /// It can't be: exit code 2.
-    Refused(String),
-    /// It didn't work: exit code 1.
-    Failed(String),
-    /// Whoever read the output has seen enough: no failure at all.
-    Unread,
-}
-
-impl From<ClientError> for Failure {
-    fn from(error: ClientError) -> Self {
-        Self::Failed(error.to_string())
-    }
-}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Self {
-        if error.kind() == io::ErrorKind::BrokenPipe { Self::Unread } else { Self::Failed(error.to_string()) }
-    }
-}
-
 /// Runs a command to its end.
-pub async fn run(tool: Tool) -> ExitCode {
-    let outcome = match tool {
+pub async fn run(tool: Tool) -> Result<(), Failure> {
+    match tool {
         Tool::Topic(command) => topic::run(command).await,
         Tool::Broker(command) => broker::run(command).await,
         Tool::Produce(options) => produce::run(*options).await,
@@ -106,16 +82,5 @@ pub async fn run(tool: Tool) -> ExitCode {
         Tool::Registry(command) => registry::run(command).await,
         Tool::DumpLog(options) => dump_log::run(&options),
         Tool::Cell(command) => cell::run(command).await,
-    };
-    match outcome {
-        Ok(()) | Err(Failure::Unread) => ExitCode::SUCCESS,
-        Err(Failure::Failed(sentence)) => {
-            crate::telemetry::complain(&sentence);
-            ExitCode::FAILURE
-        }
-        Err(Failure::Refused(sentence)) => {
-            crate::telemetry::complain(&sentence);
-            ExitCode::from(2)
-        }
     }
 }

@@ -1,4 +1,4 @@
-//! `loggos perf`: how much, how fast, how late.
+//! `loggos perf`: throughput and latency.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const POLL: Duration = Duration::from_millis(500);
 /// A measurement of reading ends when nothing comes for so long.
 const SILENCE: Duration = Duration::from_secs(10);
 
-/// What to measure.
+/// The subcommands of `loggos perf`.
 #[derive(Subcommand)]
 pub enum Command {
     /// Send records as fast as they go, or at a rate, and time their acknowledgements
@@ -90,7 +90,7 @@ pub struct Consume {
     bootstrap: Bootstrap,
 }
 
-/// Does it.
+/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Produce(options) => produce(options).await,

@@ -29,8 +29,8 @@ pub fn racks<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Racks {
     nodes.into_iter().map(|node| (node.id, first(node))).collect()
 }
 
-/// Shows `topics` as they are when all that is `moving` has moved. Until then metadata tells the old replicas and the
-/// new ones together, and who takes these for the wanted ones makes them stay.
+/// Shows `topics` as they are when all that is `moving` has moved. Until then metadata tells the old replicas
+/// and the new ones together, and a plan based on that would keep both.
 pub fn complete_moves<'a>(
     topics: impl IntoIterator<Item = (&'a TopicName, &'a mut TopicMetadata)>,
     moving: &BTreeMap<TopicPartition, Reassignment>,
@@ -54,7 +54,7 @@ pub fn plan(now: &Placed, racks: &Racks, factor: Option<usize>) -> Option<Placed
         return None;
     }
     let nothing: Kept = racks.keys().map(|broker| (*broker, 0)).collect();
-    // What each would keep if nothing were there yet: with racks of different sizes that is more for some.
+    // Each broker's share if nothing were placed yet: racks of different sizes make it uneven.
     let mut fair = nothing.clone();
     for replicas in now.values() {
         fill(&mut Vec::new(), copies(replicas), &mut fair, racks);

@@ -40,7 +40,7 @@ pub struct Options {
     #[arg(long)]
     dry_run: bool,
 
-    /// Give up what is moving: the replicas are those from before
+    /// Cancel the reassignment in progress, and restore the previous replicas
     #[arg(long, conflicts_with_all = ["brokers", "replication_factor", "throttle"])]
     cancel: bool,
 
@@ -88,7 +88,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         if !moves.is_empty() {
             refuse_failures(&admin.reassign(&moves).await?)?;
         }
-        // What an earlier call began, and left, is waited for too.
+        // Also wait for the moves that an earlier call began.
         wait(&admin, moves.keys().chain(moving.keys())).await
     };
     let moved = moved.await;
@@ -98,7 +98,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     moved
 }
 
-/// What has to change; `None` gives nothing up here.
+/// The reassignments to request; none of them is a cancellation.
 fn changes(
     topic: &TopicName,
     now: &Placed,
@@ -149,7 +149,7 @@ pub(super) async fn wait(
     }
 }
 
-/// What was set for a throttled move, with the names to take back.
+/// The configs set for a throttled move, to be removed afterwards.
 type Set = Vec<(ConfigOwner, [&'static str; 2])>;
 
 async fn throttle(admin: &Admin, topic: &TopicName, brokers: &[BrokerId], rate: u64) -> Result<Set, Failure> {

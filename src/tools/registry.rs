@@ -11,7 +11,7 @@ use super::Failure;
 /// How long the ensemble keeps our session when we vanish.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What to do with the tree.
+/// The subcommands of `loggos registry`.
 #[derive(Subcommand)]
 pub enum Command {
     /// Print the names of the nodes below a node
@@ -47,7 +47,7 @@ impl Named {
     }
 }
 
-/// What to list.
+/// Options of `ls`.
 #[derive(Args)]
 pub struct Ls {
     #[command(flatten)]
@@ -58,7 +58,7 @@ pub struct Ls {
     long: bool,
 }
 
-/// What to write.
+/// Options of `set`.
 #[derive(Args)]
 pub struct Set {
     #[command(flatten)]
@@ -77,7 +77,7 @@ pub struct Set {
     create: bool,
 }
 
-/// What to watch.
+/// Options of `watch`.
 #[derive(Args)]
 pub struct Watch {
     #[command(flatten)]
@@ -128,7 +128,7 @@ async fn list(ls: &Ls) -> Result<(), Failure> {
             continue;
         }
         let child = format!("{}/{name}", path.trim_end_matches('/'));
-        // Who went meanwhile is not listed.
+        // Nodes deleted meanwhile are not listed.
         if let Some(node) = session.get(&child).await.map_err(|error| failed(&child, &error))? {
             writeln!(out, "{} {name}", described(&node))?;
         }

@@ -19,7 +19,7 @@ const SETTLE_PATIENCE: Duration = Duration::from_secs(5);
 /// Between two looks.
 const SETTLE_PAUSE: Duration = Duration::from_millis(50);
 
-/// What to do with topics.
+/// The subcommands of `loggos topic`.
 #[derive(Subcommand)]
 pub enum Command {
     /// Create a topic
@@ -100,7 +100,7 @@ pub struct Alter {
     delete_config: Vec<String>,
 }
 
-/// Does it.
+/// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Create(options) => create(options).await,
@@ -139,7 +139,7 @@ async fn create(options: Create) -> Result<(), Failure> {
     }
 }
 
-/// What was done.
+/// Prints a confirmation.
 fn say(sentence: &str) -> Result<(), Failure> {
     Ok(writeln!(io::stdout().lock(), "{sentence}")?)
 }

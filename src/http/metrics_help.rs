@@ -1,5 +1,4 @@
-//! What the numbers on `/metrics` mean, in a sentence each; the coordinator's are described where they are counted.
-//! Called by `telemetry` and `ops`.
+//! The HELP texts of `/metrics`; the coordinator's are described where they are counted. Called by `metrics`.
 
 use std::collections::BTreeSet;
 
@@ -70,7 +69,7 @@ const MEANINGS: &[(&str, &str)] = &[
     ("process_start_time_seconds", "When this process began, in seconds since 1970"),
 ];
 
-/// Tells the recorder.
+/// Registers the texts with the recorder.
 pub fn describe() {
     for (name, meaning) in MEANINGS {
         // The recorder keeps one sentence for a name, whatever kind it is of.
@@ -78,7 +77,7 @@ pub fn describe() {
     }
 }
 
-/// Gives each family of an exposition its HELP line: what nobody described is told by its own name.
+/// Gives each family of an exposition its HELP line: one without a text gets its name.
 pub fn complete(exposition: &str) -> String {
     let described: BTreeSet<&str> = exposition
         .lines()

@@ -1,10 +1,7 @@
-//! The HTTP port: `/metrics` for Prometheus, `/healthz` (the process answers), `/readyz` (it serves its clients), and
-//! `/`, which says what there is. Lives here so that no library crate needs HTTP. And the signals that end a process.
+//! The HTTP server and its routes: `/`, `/metrics`, `/healthz`, `/readyz`, and `/status` of agents and mirrors.
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -13,94 +10,24 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use axum::routing::get;
-use metrics::gauge;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::guard::{self, Names};
-use crate::{numbers, telemetry};
+use super::metrics;
+use super::origin_check::{self, Names};
 
 /// Samples of histograms are put into their buckets so often, whether somebody asks for them or not.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
-/// What a process that a signal ends before it has begun gives as its code: 128 and the signal's number.
-const INTERRUPTED: [i32; 2] = [128 + 15, 128 + 2];
-/// What a page of `/` says of every process.
+/// The routes that `/` lists for every process.
 const PAGES: [(&str, &str); 3] = [
     ("/metrics", "numbers for Prometheus"),
     ("/healthz", "whether the process lives"),
     ("/readyz", "whether it serves its clients, and what is wrong"),
 ];
 
-/// Whether somebody waits for signals, and ends the process in order.
-static IS_WAITED_FOR: AtomicBool = AtomicBool::new(false);
-
-/// The signals that end a process, from the moment on in which this is made.
-pub struct Ending {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl Ending {
-    /// From now on signals wait to be heard.
-    ///
-    /// # Errors
-    /// The system's.
-    pub fn heed() -> std::io::Result<Self> {
-        let ending = Self::listen()?;
-        IS_WAITED_FOR.store(true, Ordering::Release);
-        Ok(ending)
-    }
-
-    fn listen() -> std::io::Result<Self> {
-        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
-    }
-
-    /// Is done when one has come; gives its name.
-    pub async fn signal(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
-        }
-    }
-}
-
-/// Is done when somebody wants the process to end; gives the signal's name.
-pub async fn ending_signal() -> std::io::Result<&'static str> {
-    Ok(Ending::heed()?.signal().await)
-}
-
-/// The same, for who needs no name; never done where signals can't be had.
-pub async fn wait_for_signal() {
-    if ending_signal().await.is_err() {
-        std::future::pending().await
-    }
-}
-
-/// A container's first process hears no signal that it has no handler for. This one ends it, until somebody waits for
-/// signals who knows better.
-pub fn obey_signals_as_first_process() {
-    if std::process::id() != 1 {
-        return;
-    }
-    let obey = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-        runtime.block_on(async {
-            let name = Ending::listen()?.signal().await;
-            if !IS_WAITED_FOR.load(Ordering::Acquire) {
-                std::process::exit(INTERRUPTED[usize::from(name == "SIGINT")]);
-            }
-            Ok::<_, std::io::Error>(())
-        })
-    };
-    // Without it everything else works.
-    let _ = std::thread::Builder::new().name("signals".to_owned()).spawn(obey);
-}
-
-/// Shared between the roles, which set it, and `/readyz`, which shows it: why there is nothing to be had here yet, or any
-/// more; empty when there is.
+/// The reason why the process isn't ready; empty when it is. The roles set it, `/readyz` shows it.
 #[derive(Clone)]
 pub struct Readiness(Arc<Mutex<&'static str>>);
 
@@ -137,6 +64,13 @@ struct Shared {
     data_dir: Option<PathBuf>,
 }
 
+impl Shared {
+    fn new(data_dir: Option<PathBuf>) -> Result<Self, String> {
+        let metrics = metrics::install()?;
+        Ok(Self { metrics, ready: Readiness::default(), troubles: Arc::new(Vec::new), data_dir })
+    }
+}
+
 /// The port of a role that takes its time to start: it answers from the beginning.
 pub struct Port {
     listener: std::net::TcpListener,
@@ -155,12 +89,7 @@ impl Port {
     pub async fn open(address: SocketAddr, names: Names, data_dir: PathBuf) -> Result<Self, String> {
         let failed = |error: std::io::Error| format!("--http-listen: {error}");
         let listener = bind(address).await?.into_std().map_err(failed)?;
-        let shared = Shared {
-            metrics: telemetry::record_metrics()?,
-            ready: Readiness::default(),
-            troubles: Arc::new(Vec::new),
-            data_dir: Some(data_dir),
-        };
+        let shared = Shared::new(Some(data_dir))?;
         let first = TcpListener::from_std(listener.try_clone().map_err(failed)?).map_err(failed)?;
         let (stop_early, stopped) = oneshot::channel();
         let stop = async move { drop(stopped.await) };
@@ -174,12 +103,12 @@ impl Port {
         self.address
     }
 
-    /// What `/readyz` says.
+    /// The state behind `/readyz`.
     pub fn readiness(&self) -> Readiness {
         self.shared.ready.clone()
     }
 
-    /// Everything is there: serves `commands` too, to nobody's page but our own, until `stop` resolves.
+    /// After start-up: also serves `commands`, behind the origin check, until `stop` resolves.
     ///
     /// # Errors
     /// A sentence.
@@ -196,10 +125,10 @@ impl Port {
         let listener =
             TcpListener::from_std(self.listener).map_err(|error| format!("--http-listen: {error}"))?;
         let pages = if commands.is_some() { COMMANDS } else { &[] };
-        let guarded = commands.unwrap_or_default().layer(from_fn_with_state(self.names, guard::guard));
+        let guarded = commands.unwrap_or_default().layer(from_fn_with_state(self.names, origin_check::guard));
         let shared = Shared { troubles: Arc::new(troubles), ..self.shared };
         let served = tokio::spawn(answer(listener, shared, guarded, pages, stop));
-        // Both accept for a moment; who is connected to the first gets its answer.
+        // Both accept for a moment; clients of the first still get their answers.
         let _ = self.stop_early.send(());
         drop(self.early);
         Ok(served)
@@ -246,12 +175,7 @@ pub fn serve_status(
     status: impl Fn() -> serde_json::Value + Clone + Send + Sync + 'static,
     mut stopped: watch::Receiver<bool>,
 ) -> Result<JoinHandle<std::io::Result<()>>, String> {
-    let shared = Shared {
-        metrics: telemetry::record_metrics()?,
-        ready: Readiness::default(),
-        troubles: Arc::new(Vec::new),
-        data_dir: None,
-    };
+    let shared = Shared::new(None)?;
     shared.ready.set();
     let routes = Router::new().route("/status", get(move || async move { axum::Json(status()) }));
     let stop = async move {
@@ -277,72 +201,17 @@ fn index(pages: &[(&str, &str)]) -> String {
 }
 
 async fn render_metrics(State(shared): State<Shared>) -> ([(&'static str, &'static str); 1], String) {
-    record_process();
-    if let Some(dir) = &shared.data_dir {
-        record_disk(dir);
-    }
-    shared.metrics.run_upkeep();
-    let text = numbers::complete(&(shared.metrics.render() + &processor_time()));
+    let text = metrics::render(&shared.metrics, shared.data_dir.as_deref());
     ([("content-type", "text/plain; version=0.0.4; charset=utf-8")], text)
 }
 
 async fn show_readiness(State(shared): State<Shared>) -> (StatusCode, String) {
     match shared.ready.get() {
-        // What is wrong elsewhere is no reason to send clients away from here.
+        // Problems elsewhere are no reason to send clients away from here.
         "" => {
             let troubles = (shared.troubles)().into_iter().map(|trouble| trouble + "\n");
             (StatusCode::OK, format!("ready\n{}", troubles.collect::<String>()))
         }
         why => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
     }
-}
-
-/// Memory and descriptors, as the kernel counts them.
-fn record_process() {
-    gauge!("loggos_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
-    let page_bytes = rustix::param::page_size() as u64;
-    let resident_pages = std::fs::read_to_string("/proc/self/statm")
-        .ok()
-        .and_then(|text| text.split_ascii_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok()));
-    if let Some(pages) = resident_pages {
-        gauge!("process_resident_memory_bytes").set((pages * page_bytes) as f64);
-    }
-    if let Ok(descriptors) = std::fs::read_dir("/proc/self/fd") {
-        gauge!("process_open_fds").set(descriptors.count() as f64);
-    }
-    if let Some(most) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
-        gauge!("process_max_fds").set(most as f64);
-    }
-    if let Some((_, began)) = times() {
-        gauge!("process_start_time_seconds").set(began);
-    }
-}
-
-/// The file system of the data directory.
-fn record_disk(dir: &std::path::Path) {
-    let Ok(disk) = rustix::fs::statvfs(dir) else { return };
-    let dir = dir.display().to_string();
-    for (kind, blocks) in [("total", disk.f_blocks), ("free", disk.f_bavail)] {
-        gauge!("loggos_disk_bytes", "dir" => dir.clone(), "kind" => kind)
-            .set((blocks * disk.f_frsize) as f64);
-    }
-}
-
-/// A counter with fractions, which the recorder has none of.
-fn processor_time() -> String {
-    times().map_or_else(String::new, |(used, _)| {
-        format!("# TYPE process_cpu_seconds_total counter\nprocess_cpu_seconds_total {used:.2}\n\n")
-    })
-}
-
-/// How long processors worked for this process, and when it began, in seconds.
-fn times() -> Option<(f64, f64)> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name before it may hold anything.
-    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    let ticks = |at: usize| fields.get(at)?.parse::<f64>().ok();
-    let boot = std::fs::read_to_string("/proc/stat").ok()?;
-    let boot: f64 = boot.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
-    let second = rustix::param::clock_ticks_per_second() as f64;
-    Some(((ticks(11)? + ticks(12)?) / second, boot + ticks(19)? / second))
 }

@@ -1,6 +1,6 @@
-//! Who may ask `/commands/*` on the HTTP port: no page of a foreign site in the browser of somebody who can reach it. A
-//! browser names the host that it believes to speak to, and the page that it asks for; other clients go on as before.
-//! Called by `ops`.
+//! Checks `Host` and `Origin` on `/commands/*`, so that a foreign web page can't call it from a user's
+//! browser. Browsers send the host that they address and the page's origin; other clients are unaffected.
+//! Called by `routes`.
 
 use std::net::IpAddr;
 use std::sync::Arc;

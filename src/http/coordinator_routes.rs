@@ -1,8 +1,8 @@
-//! `/commands/*` on the HTTP port: how a coordination server and its cell are, as JSON under the names and keys of
-//! ZooKeeper's AdminServer (3.9's `admin/Commands`) beside our own, and the operator's wishes for the cell. `loggos
-//! coordinator status` and its like ask here.
+//! `/commands/*`: the state of a coordination server and its cell, as JSON under the names and keys of
+//! ZooKeeper's AdminServer (3.9's `admin/Commands`) beside our own, and changes of the cell's membership and
+//! leader. `loggos coordinator status` and its like ask here.
 //!
-//! Questions are GET, wishes are POST. Called by `roles`.
+//! Queries are GET, changes are POST. Called by `roles`.
 
 use axum::Router;
 use axum::extract::{Path, Query, State};
@@ -33,17 +33,17 @@ const SHORT_NAMES: [(&str, &str); 15] = [
     ("stmk", "set_trace_mask"),
     ("wchs", "watch_summary"),
 ];
-/// What a command says of a server that has lost its leader, or its place in the cell.
+/// The error of a server that has lost its leader, or its place in the cell.
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests";
 
-/// What `set_trace_mask` sets.
+/// The parameter of `set_trace_mask`.
 #[derive(Deserialize)]
 struct Mask {
     #[serde(default, rename = "traceMask")]
     trace_mask: Option<String>,
 }
 
-/// Which servers a wish is about.
+/// The servers that a change applies to.
 #[derive(Deserialize)]
 struct Servers {
     /// Numbers with commas in between.
@@ -54,14 +54,14 @@ struct Servers {
 /// The routes of a server.
 pub fn router(operator: Operator) -> Router {
     Router::new()
-        .route("/commands/{name}", get(question))
+        .route("/commands/{name}", get(query))
         .route("/commands/voters", post(set_voters))
         .route("/commands/remove", post(remove))
         .route("/commands/transfer", post(transfer))
         .with_state(operator)
 }
 
-async fn question(
+async fn query(
     State(operator): State<Operator>,
     Path(name): Path<String>,
     Query(mask): Query<Mask>,
@@ -71,7 +71,7 @@ async fn question(
         return (StatusCode::SERVICE_UNAVAILABLE, Json(failed(name, "the coordination server has stopped")));
     };
     let serves = !matches!(status.mode, "looking" | "removed");
-    // What probes ask says so; what operators ask goes on telling how things are.
+    // If it isn't serving, the probes' commands report an error; the operators' still show the state.
     let mut error = None;
     let told = match name {
         "status" => json!(status),
@@ -129,7 +129,7 @@ async fn question(
     (StatusCode::OK, Json(told))
 }
 
-/// What a four-letter word says.
+/// The output of a four-letter command.
 async fn text(operator: &Operator, word: [u8; 4]) -> String {
     operator.word(word).await.unwrap_or_default()
 }

@@ -1,5 +1,5 @@
-//! What a server says when it is up: where it is, what clients are told, what to type next; on stdout for people, and in
-//! `<data-dir>/addresses.json` for programs. Called by `roles`.
+//! The start-up banner: the listeners, the advertised address, the next commands to type; on stdout for
+//! people, and in `<data-dir>/addresses.json` for programs. Called by `roles`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::endpoints::shown;
 const FILE: &str = "addresses.json";
 /// Another, for a port that was free instead of the usual one.
 const PEER_FILE: &str = "peer-address";
-/// What other brokers' images are configured by, and what to give instead.
+/// Environment variables of other brokers' images, each with our equivalent.
 const FOREIGN: [(&str, &str); 6] = [
     ("KAFKA_ADVERTISED_LISTENERS", "LOGGOS_ADVERTISE=HOST:PORT"),
     ("KAFKA_CFG_ADVERTISED_LISTENERS", "LOGGOS_ADVERTISE=HOST:PORT"),
@@ -38,7 +38,7 @@ pub struct Addresses {
     pub peer: Option<SocketAddr>,
     /// Operators.
     pub http: SocketAddr,
-    /// Its number here.
+    /// Its process id.
     pub pid: u32,
 }
 
@@ -72,7 +72,7 @@ pub fn keep_peer(dir: &Path, peer: SocketAddr) -> Result<(), String> {
         .map_err(|error| format!("--data-dir: can't write {}: {error}", path.display()))
 }
 
-/// What clients are told to connect to, in a line.
+/// The advertised address, as one line.
 pub fn told(given: &BrokerOptions, bound: SocketAddr) -> String {
     let (host, port) = given.registered(bound);
     let address = shown(&host, port);
@@ -95,8 +95,7 @@ fn in_container() -> bool {
     ["/.dockerenv", "/run/.containerenv"].iter().any(|sign| Path::new(sign).exists())
 }
 
-/// Says that variables of other brokers mean nothing here: who set them wonders otherwise why clients are told something
-/// else.
+/// Warns that other brokers' variables are ignored, which explains an unexpected advertised address.
 pub fn name_foreign_variables() {
     for (name, instead) in FOREIGN.iter().filter(|(name, _)| std::env::var_os(name).is_some()) {
         tracing::warn!("{name} is set and means nothing to Loggos; give {instead}");

@@ -1,4 +1,4 @@
-//! By which address other machines reach this one, where nobody says: the one that leads to the ensemble, or the one of
+//! Detects this machine's address when none is configured: the one that leads to the ensemble, or the one of
 //! the interface with the default route. Nothing is sent to find out. Called by `roles`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};

@@ -1,0 +1,16 @@
+//! The HTTP port. It is part of the binary, so that no library crate needs HTTP.
+//!
+//! | file | job |
+//! |---|---|
+//! | `routes` | the server; `/`, `/metrics`, `/healthz` (the process answers), `/readyz` (it serves clients), `/status` |
+//! | `coordinator_routes`, `origin_check` | `/commands/*`, and its protection from foreign web pages |
+//! | `metrics`, `metrics_help` | the body of `/metrics`, and its HELP texts |
+
+pub mod coordinator_routes;
+mod metrics;
+mod metrics_help;
+mod origin_check;
+mod routes;
+
+pub use origin_check::Names;
+pub use routes::{Port, bind, serve_status};

@@ -1,0 +1,73 @@
+//! The signals that end a process. Called by the roles, and by tools that must finish in order.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// The exit codes of a process that a signal ends before it has started: 128 plus the signal's number.
+const INTERRUPTED: [i32; 2] = [128 + 15, 128 + 2];
+
+/// Whether a role handles the signals and shuts down in order.
+static IS_WAITED_FOR: AtomicBool = AtomicBool::new(false);
+
+/// SIGTERM and SIGINT, received from the moment that this is created.
+pub struct Shutdown {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl Shutdown {
+    /// Installs the handlers; the caller takes over the shutdown.
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn handle() -> std::io::Result<Self> {
+        let shutdown = Self::listen()?;
+        IS_WAITED_FOR.store(true, Ordering::Release);
+        Ok(shutdown)
+    }
+
+    fn listen() -> std::io::Result<Self> {
+        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+    }
+
+    /// Waits for a signal; returns its name.
+    pub async fn signal(&mut self) -> &'static str {
+        tokio::select! {
+            _ = self.terminate.recv() => "SIGTERM",
+            _ = self.interrupt.recv() => "SIGINT",
+        }
+    }
+}
+
+/// Waits for a shutdown signal; returns its name.
+pub async fn next() -> std::io::Result<&'static str> {
+    Ok(Shutdown::handle()?.signal().await)
+}
+
+/// The same without the name; never returns if the handlers can't be installed.
+pub async fn wait() {
+    if next().await.is_err() {
+        std::future::pending().await
+    }
+}
+
+/// A container's first process hears no signal that it has no handler for. This handler exits, until a role
+/// installs its own.
+pub fn handle_as_pid_1() {
+    if std::process::id() != 1 {
+        return;
+    }
+    let obey = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+        runtime.block_on(async {
+            let name = Shutdown::listen()?.signal().await;
+            if !IS_WAITED_FOR.load(Ordering::Acquire) {
+                std::process::exit(INTERRUPTED[usize::from(name == "SIGINT")]);
+            }
+            Ok::<_, std::io::Error>(())
+        })
+    };
+    // Without it everything else works.
+    let _ = std::thread::Builder::new().name("signals".to_owned()).spawn(obey);
+}
