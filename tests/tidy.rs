@@ -100,7 +100,7 @@ const PURE: &[&str] = &[
     "src/agent/lines.rs",
     "src/mirror/plan.rs",
     "src/load/manifest.rs",
-    "src/load/cut.rs",
+    "src/load/file_limits.rs",
     "src/load/layout.rs",
     "src/load/environment.rs",
     "src/mirror/recreated.rs",

@@ -20,7 +20,7 @@ const SCHEMA_FOLDER: &str = "_schema";
 /// How long a run waits for another one that writes there, and how often it looks.
 const SCHEMA_WAIT: (Duration, Duration) = (Duration::from_secs(60), Duration::from_millis(20));
 
-/// What this run's manifests say, apart from the partition's number.
+/// The subject of this run's manifests, apart from the partition's number.
 pub async fn describe(options: &Options, consumer: &SimpleConsumer, root: &Root) -> Result<Subject, Failure> {
     let topic = TopicName::new(options.topic.as_str());
     let metadata = consumer.cluster().topic(&topic).await?;

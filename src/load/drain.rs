@@ -10,11 +10,12 @@ use loggos_protocol::ids::{Offset, TopicId, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::cut::{Extent, Limits};
+use super::file_limits::{Extent, Limits};
 use super::format::{Format, weight};
 use super::manifest::{Manifest, Span, Subject, another_topic};
 use super::staging::Staging;
-use super::store::{Root, Store, StoreError, blocking, folder_of};
+use super::store::{Root, Store, folder_of};
+use super::store_types::{StoreError, blocking};
 
 /// Bytes of one fetch.
 pub const FETCH_BYTES: usize = 4 * 1024 * 1024;
@@ -24,13 +25,13 @@ const IDLE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_s
 /// Why a partition wasn't loaded to its end.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// What brokers said.
+    /// An error of the brokers.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// What the group said.
+    /// An error of the consumer group.
     #[error("taking part in the group: {0}")]
     Group(#[from] ConsumerError),
-    /// What the store said.
+    /// The store's error.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// A file that can't be written.
@@ -42,14 +43,14 @@ pub enum Failure {
     /// The partition's place holds something else.
     #[error("{place} {why}")]
     Refused {
-        /// Whose place.
+        /// The partition.
         place: TopicPartition,
         /// A sentence's end.
         why: String,
     },
 }
 
-/// What became of a partition.
+/// The result of loading a partition.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Loaded {
     /// Records in new files.
@@ -60,16 +61,16 @@ pub struct Loaded {
     pub taken: bool,
 }
 
-/// What to load, and how.
+/// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct Job {
     /// The records.
     pub consumer: SimpleConsumer,
-    /// Everything's place.
+    /// The destination.
     pub root: Root,
-    /// What files look like.
+    /// The file format.
     pub format: Format,
-    /// What manifests say, apart from the partition's number.
+    /// The subject of the manifests, apart from the partition's number.
     pub subject: Subject,
     /// When files are full.
     pub limits: Limits,
@@ -169,7 +170,7 @@ impl Job {
         let Some((manifest, files)) = self.claim(place, &mut store).await? else { return Ok(taken) };
         let clock = Instant::now();
         let mut drain = Drain { job: self, place, store, manifest, loaded: Loaded::default(), clock };
-        let held = match drain.mend(&files).await? {
+        let held = match drain.recover(&files).await? {
             Ok(()) => drain.run(goal, &mut stop).await?,
             lost => lost,
         };
@@ -223,7 +224,7 @@ pub fn refused(place: &TopicPartition, why: String) -> Failure {
 impl Drain<'_> {
     async fn swap(&mut self, manifest: Manifest) -> Held {
         if !self.store.swap(&manifest.to_bytes()).await? {
-            tracing::warn!(place = %self.place, "another run has taken the partition over");
+            tracing::warn!(place = %self.place, "another run has taken the partition over; this run stops loading it");
             return Ok(Err(Lost));
         }
         self.manifest = manifest;
@@ -231,7 +232,7 @@ impl Drain<'_> {
     }
 
     /// Makes up for what an earlier run or a rewind left half done.
-    async fn mend(&mut self, files: &Files) -> Held {
+    async fn recover(&mut self, files: &Files) -> Held {
         let spans: Vec<Span> = files.keys().copied().collect();
         if let Some(rewind) = self.job.rewind {
             let offset = self.job.consumer.offset(self.place, rewind).await?;
@@ -239,15 +240,15 @@ impl Drain<'_> {
                 held!(self.swap(self.manifest.moved(&self.job.run, offset)).await);
             }
         }
-        let mending = self.manifest.mending(&spans);
-        for gone in mending.remove.iter().flat_map(|span| &files[span]) {
+        let recovery = self.manifest.recovery(&spans);
+        for gone in recovery.remove.iter().flat_map(|span| &files[span]) {
             self.store.remove(gone).await?;
         }
-        if mending.commit {
+        if recovery.commit {
             let records = self.manifest.pending_records();
             held!(self.swap(self.manifest.committed(&self.job.run, records)).await);
         }
-        match mending.repeat {
+        match recovery.repeat {
             Some(span) => self.repeat(span, files.get(&span).map_or(&[], Vec::as_slice)).await,
             None => Ok(Ok(())),
         }
@@ -269,7 +270,7 @@ impl Drain<'_> {
         }
     }
 
-    /// Records from `position` on, and what to ask for next. What retention took before it was loaded is passed over.
+    /// Records from `position` on, and what to ask for next. Records that retention has deleted are skipped.
     async fn fetch(&self, position: Offset) -> Result<(Vec<Record>, Offset), Failure> {
         let outcome = self.job.consumer.fetch(self.place, position, FETCH_BYTES, Duration::ZERO).await;
         if outcome.as_ref().map_or_else(
@@ -281,7 +282,7 @@ impl Drain<'_> {
         match outcome {
             Ok(fetched) => Ok((fetched.records, fetched.next)),
             Err(ClientError::OffsetOutOfRange { log_start, offset, .. }) if offset < log_start => {
-                tracing::error!(place = %self.place, %offset, %log_start, "records were deleted before they were loaded");
+                tracing::error!(place = %self.place, %offset, %log_start, "records were deleted before they were loaded; continuing at the log start");
                 Ok((Vec::new(), log_start))
             }
             Err(ClientError::OffsetOutOfRange { offset, end, .. }) => {
@@ -375,7 +376,7 @@ impl Drain<'_> {
         }
         held!(self.swap(self.manifest.committed(&self.job.run, records)).await);
         self.loaded.records += records;
-        tracing::info!(place = %self.place, first = %span.first, next = %span.next, records, "a file");
+        tracing::info!(place = %self.place, first = %span.first, next = %span.next, records, "file committed");
         Ok(Ok(()))
     }
 }

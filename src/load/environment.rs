@@ -1,4 +1,4 @@
-//! What a load into an object store takes from the environment (P). Called by `object`.
+//! The environment variables of a load into an object store (P). Called by `object`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 use super::columns::Columns;
 use super::layout::TextColumns;
 
-/// What a file looks like.
+/// A file format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
     /// Columns offset, timestamp, key, value, headers
@@ -76,7 +76,7 @@ impl Encoder {
     }
 }
 
-/// What a record weighs where files are cut by size.
+/// A record's size, as counted for the file size limit.
 pub fn weight(record: &Record) -> u64 {
     let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
     let headers: usize = record.headers.iter().map(|header| header.key.len() + length(&header.value)).sum();

@@ -1,5 +1,5 @@
-//! What all files of a dataset share (P): the folders by time, and the types of Parquet's columns. Readers need one
-//! schema for all files, so the first run fixes the layout. Called by `dataset`, `columns` and `staging`.
+//! The layout that all files of a dataset share (P): the folders by time, and the types of Parquet's columns. Readers
+//! need one schema for all files, so the first run fixes the layout. Called by `dataset`, `columns` and `staging`.
 
 use bytes::Bytes;
 use chrono::{DateTime, Timelike};

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{FlockOperation, flock};
 
-use super::store::{Hidden, MANIFEST, StoreError, is_data, is_time_folder};
+use super::store_types::{MANIFEST, StoreError, TempFile, is_data, is_time_folder};
 
-/// What names of files begin with that are not whole.
+/// The name prefix of incomplete files.
 const HIDDEN: &str = "_tmp-";
 /// Held by the run that loads.
 const LOCK: &str = "_lock";
@@ -94,15 +94,15 @@ impl Directory {
     }
 
     /// Begins a file that nobody sees.
-    pub fn begin(&self) -> Result<Hidden, StoreError> {
+    pub fn begin(&self) -> Result<TempFile, StoreError> {
         let name = format!("{HIDDEN}{}", self.begun.fetch_add(1, Ordering::Relaxed));
         let path = self.path.join(&name);
         let file = File::create(&path).map_err(self.failed(&name))?;
-        Ok(Hidden { path: Some(path), file })
+        Ok(TempFile { path: Some(path), file })
     }
 
     /// Syncs a file and renames it; the directory is synced too, so that what comes after it finds it there.
-    pub fn publish(&self, hidden: &Hidden, name: &str) -> Result<(), StoreError> {
+    pub fn publish(&self, hidden: &TempFile, name: &str) -> Result<(), StoreError> {
         let shown = || -> io::Result<()> {
             hidden.file.sync_all()?;
             let path = hidden.path.as_ref().ok_or(io::ErrorKind::InvalidInput)?;

@@ -1,4 +1,4 @@
-//! What a partition's manifest says, how it changes, and what must be mended after a run that was cut short (P).
+//! A partition's manifest, its transitions, and the recovery after an interrupted run (P).
 //!
 //! A file is *declared* in the manifest before it becomes visible, and *committed* after. So whatever kills a run,
 //! at most one file is in doubt, and everybody knows which offsets it holds: the next run sees whether it's there, or
@@ -104,9 +104,9 @@ pub struct Manifest {
     records: u64,
 }
 
-/// What is found in doubt.
+/// The repairs that an interrupted run has made necessary.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mending {
+pub struct Recovery {
     /// Files that nobody vouches for: what a rewind didn't get to, the last one first.
     pub remove: Vec<Span>,
     /// The declared file is visible, so that only its commit is missing.
@@ -238,9 +238,9 @@ impl Manifest {
         Self { next: offset.raw(), pending: None, pending_records: 0, ..self.turned(run) }
     }
 
-    /// What must be done before anything new is loaded. `files` are those that were visible before this run claimed the
-    /// manifest, and after it read it: what it doesn't vouch for then, it never will.
-    pub fn mending(&self, files: &[Span]) -> Mending {
+    /// The repairs to make before anything new is loaded. `files` are those that were visible before this run
+    /// claimed the manifest, and after it read it: what it doesn't vouch for then, it never will.
+    pub fn recovery(&self, files: &[Span]) -> Recovery {
         let mut remove: Vec<Span> = files
             .iter()
             .copied()
@@ -252,7 +252,7 @@ impl Manifest {
         // With folders by time, one visible file doesn't prove that the span's others are visible.
         let commit = self.subject.layout.partition_by == Period::None
             && self.pending.is_some_and(|pending| files.contains(&pending));
-        Mending { remove, commit, repeat: self.pending.filter(|_| !commit) }
+        Recovery { remove, commit, repeat: self.pending.filter(|_| !commit) }
     }
 
     /// Where a rewind to `offset` goes on: as whole files go, at the beginning of the one that holds it. `None` when

@@ -83,7 +83,7 @@ struct Store {
 /// A run, stopped before any of its steps.
 struct Run {
     name: String,
-    /// What it believes to be the manifest.
+    /// The manifest as it saw it last.
     seen: Option<Manifest>,
     /// The files that it saw then.
     files: Vec<Span>,
@@ -142,15 +142,15 @@ impl Run {
                     self.swap(store, held().moved(&self.name, to));
                 }
                 let Some(held) = self.seen.clone() else { return true };
-                let mending = held.mending(&self.files);
+                let recovery = held.recovery(&self.files);
                 self.todo.push(Todo::Declare);
                 if held.pending().is_some() {
                     self.todo.push(Todo::Commit);
                 }
-                if mending.repeat.is_some() {
+                if recovery.repeat.is_some() {
                     self.todo.push(Todo::Show);
                 }
-                self.todo.extend(mending.remove.into_iter().rev().map(Todo::Remove));
+                self.todo.extend(recovery.remove.into_iter().rev().map(Todo::Remove));
             }
             // No compare-and-set in these two: a run that was overtaken does them too.
             Todo::Remove(span) => drop(store.files.remove(&span)),

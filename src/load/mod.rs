@@ -3,25 +3,25 @@
 //! | file | what it does |
 //! |---|---|
 //! | `manifest` (P) | what is loaded, what is in doubt after a kill, what a rewind takes back |
-//! | `cut` (P) | where a file ends |
+//! | `file_limits` (P) | where a file ends |
 //! | `layout` (P), `dataset` | folders by time and column types; which of them a dataset has |
 //! | `staging` | the files of one range of offsets, before they are visible |
 //! | `environment` (P) | the variables that configure an object store |
 //! | `drain` | one partition, from its manifest's offset on |
-//! | `crew` | several runs as members of a group |
-//! | `store`, `local`, `object` | a partition's place: in a directory, in a bucket |
+//! | `group` | several runs as members of a group |
+//! | `store`, `store_types`, `local`, `object` | a partition's place: in a directory, in a bucket |
 //! | `format`, `columns` | JSON lines, raw; Parquet |
 //!
 //! It is a client like any other. Called by `main`.
 
 mod columns;
-mod crew;
-mod cut;
 mod dataset;
 mod drain;
 #[cfg(any(test, feature = "cloud"))]
 mod environment;
+mod file_limits;
 mod format;
+mod group;
 mod layout;
 mod local;
 mod manifest;
@@ -29,6 +29,7 @@ mod manifest;
 mod object;
 mod staging;
 mod store;
+mod store_types;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -41,8 +42,8 @@ use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use self::cut::Limits;
 use self::drain::{Failure, Job, Loaded};
+use self::file_limits::Limits;
 use self::format::Format;
 use self::layout::{ColumnType, Period};
 use self::store::Root;
@@ -63,7 +64,7 @@ pub struct Options {
     #[arg(long, value_name = "DIR|URL")]
     to: String,
 
-    /// What files look like
+    /// The file format
     #[arg(long, value_enum, default_value = "parquet")]
     format: Format,
 
@@ -112,7 +113,7 @@ pub struct Options {
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
     parallel: u32,
 
-    /// Brokers to begin with
+    /// Bootstrap brokers
     #[arg(long, env = "LOGGOS_BOOTSTRAP", value_name = "HOST:PORT,...", default_value = "127.0.0.1:9092")]
     bootstrap: String,
 }
@@ -172,7 +173,7 @@ async fn load(options: &Options, root: Root) -> Result<Vec<Loaded>, Failure> {
         .map(|(partition, goal)| (TopicPartition { topic: topic.clone(), partition }, goal))
         .collect();
     match &options.group {
-        Some(group) => crew::load(&job, group, goals, options.parallel as usize, stopped).await,
+        Some(group) => group::load(&job, group, goals, options.parallel as usize, stopped).await,
         None => alone(&job, goals, options, stopped).await,
     }
 }

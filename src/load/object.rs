@@ -11,9 +11,9 @@ use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutP
 use object_store::{WriteMultipart, parse_url_opts};
 
 use super::environment::{staging_directories, store_options};
-use super::store::{Hidden, MANIFEST, StoreError, blocking, is_data};
+use super::store_types::{MANIFEST, StoreError, TempFile, blocking, is_data};
 
-/// What is larger goes in pieces of this size.
+/// Larger files are uploaded in parts of this size.
 const PIECE: usize = 8 * 1024 * 1024;
 /// Pieces on their way.
 const PIECES: usize = 4;
@@ -50,12 +50,12 @@ fn below(prefix: &Path, name: &str) -> Path {
 }
 
 /// A file without a name in `directory`.
-fn unnamed_file(directory: &std::path::Path) -> Result<Hidden, StoreError> {
+fn unnamed_file(directory: &std::path::Path) -> Result<TempFile, StoreError> {
     let failed = || StoreError::disk(format!("a temporary file in {} (TMPDIR)", directory.display()));
     let path = directory.join(format!("loggos-load-{:016x}", rand::random::<u64>()));
     let file = File::options().read(true).write(true).create_new(true).open(&path).map_err(failed())?;
     std::fs::remove_file(&path).map_err(failed())?;
-    Ok(Hidden { path: None, file })
+    Ok(TempFile { path: None, file })
 }
 
 /// One partition's objects.
@@ -120,14 +120,14 @@ impl Place {
     }
 
     /// A file on this machine's disk without a name: it goes with the process.
-    pub fn begin(&self) -> Result<Hidden, StoreError> {
+    pub fn begin(&self) -> Result<TempFile, StoreError> {
         let directories = staging_directories(std::env::var_os("TMPDIR"));
         let (first, others) = directories.split_first().expect("there is always one");
         others.iter().fold(unnamed_file(first), |begun, other| begun.or_else(|_| unnamed_file(other)))
     }
 
     /// Puts a file, in pieces if it's large: it's visible when all of them are there.
-    pub async fn publish(&self, mut hidden: Hidden, name: &str) -> Result<(), StoreError> {
+    pub async fn publish(&self, mut hidden: TempFile, name: &str) -> Result<(), StoreError> {
         let path = below(&self.prefix, name);
         let unreadable = || StoreError::disk("reading a temporary file back");
         std::io::Seek::rewind(&mut hidden.file).map_err(unreadable())?;

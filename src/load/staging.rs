@@ -11,7 +11,8 @@ use loggos_protocol::batch::Record;
 
 use super::format::{Encoder, Format, weight};
 use super::layout::Layout;
-use super::store::{Hidden, Store};
+use super::store::Store;
+use super::store_types::TempFile;
 
 /// Files that are open at a time.
 const OPEN_FILES: usize = 4;
@@ -45,7 +46,7 @@ impl Staging {
     pub fn write(&mut self, store: &Store, record: Record) -> io::Result<()> {
         let period = self.layout.partition_by.start(record.timestamp);
         if self.open.len() < OPEN_FILES && !self.open.contains_key(&period) {
-            let Hidden { path, file } = store.begin().map_err(io::Error::other)?;
+            let TempFile { path, file } = store.begin().map_err(io::Error::other)?;
             self.open
                 .insert(period, (path, Encoder::begin(self.format, self.layout.text, file, self.partition)?));
         }
@@ -63,13 +64,13 @@ impl Staging {
     }
 
     /// Finishes one file and returns it with its folder; `None` when all are finished.
-    pub fn finish_next(&mut self, store: &Store) -> io::Result<Option<(String, Hidden)>> {
+    pub fn finish_next(&mut self, store: &Store) -> io::Result<Option<(String, TempFile)>> {
         if self.open.is_empty()
             && let Some((_, records)) = self.buffered.pop_first()
         {
             records.into_iter().try_for_each(|record| self.write(store, record))?;
         }
         let Some((period, (path, encoder))) = self.open.pop_first() else { return Ok(None) };
-        Ok(Some((self.layout.partition_by.folder(period), Hidden { path, file: encoder.finish()? })))
+        Ok(Some((self.layout.partition_by.folder(period), TempFile { path, file: encoder.finish()? })))
     }
 }

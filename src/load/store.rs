@@ -3,8 +3,6 @@
 //! A partition's place holds its files, each of which appears whole or not at all, and one manifest, which is changed
 //! by compare-and-set. Names that begin with `_` are no data: Hadoop, Spark and pyarrow leave them out.
 
-use std::fs::File;
-use std::io;
 use std::path::PathBuf;
 
 use loggos_protocol::ids::TopicPartition;
@@ -12,57 +10,14 @@ use loggos_protocol::ids::TopicPartition;
 use super::local;
 #[cfg(feature = "cloud")]
 use super::object;
-
-/// The manifest's name.
-pub const MANIFEST: &str = "_manifest.json";
+use super::store_types::{StoreError, TempFile, blocking};
 
 /// A partition's folder below the root.
 pub fn folder_of(place: &TopicPartition) -> String {
     format!("{}/partition={}", place.topic, place.partition)
 }
 
-/// Whether a name in a partition's folder may be a file of a load: other folders and hidden files are somebody else's.
-pub fn is_data(name: &str) -> bool {
-    let mut parts = name.rsplit('/');
-    parts.next().is_some_and(|file| !file.starts_with(['_', '.'])) && parts.all(is_time_folder)
-}
-
-/// Whether a folder is one of `--partition-by`.
-pub fn is_time_folder(name: &str) -> bool {
-    name.starts_with("date=") || name.starts_with("hour=")
-}
-
-/// Why a store can't.
-#[derive(Debug, thiserror::Error)]
-pub enum StoreError {
-    /// Files here.
-    #[error("{what}: {source}")]
-    Disk {
-        /// What was tried.
-        what: String,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// An object store, after its client's own retries.
-    #[cfg(feature = "cloud")]
-    #[error("{what}: {source}")]
-    Object {
-        /// What was tried.
-        what: String,
-        /// What the store said.
-        source: ::object_store::Error,
-    },
-}
-
-impl StoreError {
-    /// An error of a file.
-    pub fn disk(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
-        let what = what.into();
-        move |source| Self::Disk { what, source }
-    }
-}
-
-/// Everything's place.
+/// The destination.
 #[derive(Clone, Debug)]
 pub enum Root {
     /// A directory.
@@ -70,22 +25,6 @@ pub enum Root {
     /// A bucket, and a prefix in it.
     #[cfg(feature = "cloud")]
     Object(object::Bucket),
-}
-
-/// A file that nobody sees yet.
-#[derive(Debug)]
-pub struct Hidden {
-    /// Where it is; files of an object store have no name.
-    pub path: Option<PathBuf>,
-    /// To write to.
-    pub file: File,
-}
-
-impl Hidden {
-    /// Removes the file.
-    pub fn discard(self) -> io::Result<()> {
-        self.path.map_or(Ok(()), std::fs::remove_file)
-    }
 }
 
 impl Root {
@@ -163,7 +102,7 @@ impl Store {
     }
 
     /// Begins a file that nobody sees.
-    pub fn begin(&self) -> Result<Hidden, StoreError> {
+    pub fn begin(&self) -> Result<TempFile, StoreError> {
         match self {
             Self::Local(directory) => directory.begin(),
             #[cfg(feature = "cloud")]
@@ -172,7 +111,7 @@ impl Store {
     }
 
     /// Makes a file visible under `name`, whole and durable.
-    pub async fn publish(&self, hidden: Hidden, name: &str) -> Result<(), StoreError> {
+    pub async fn publish(&self, hidden: TempFile, name: &str) -> Result<(), StoreError> {
         match self {
             Self::Local(directory) => blocking(|| directory.publish(&hidden, name)),
             #[cfg(feature = "cloud")]
@@ -188,9 +127,4 @@ impl Store {
             Self::Object(place) => place.remove(name).await,
         }
     }
-}
-
-/// Work that waits for a disk; the other tasks go on meanwhile.
-pub fn blocking<R>(work: impl FnOnce() -> R) -> R {
-    tokio::task::block_in_place(work)
 }

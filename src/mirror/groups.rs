@@ -28,7 +28,7 @@ const LIST_VERSION: i16 = 3;
 pub struct Committed {
     /// The offset.
     pub offset: Offset,
-    /// The words.
+    /// The commit's metadata.
     pub metadata: String,
 }
 
@@ -86,7 +86,7 @@ impl Groups {
         self.cluster.connection(broker, Lane::Control).await
     }
 
-    /// What a group has committed.
+    /// A group's committed offsets.
     pub async fn committed(&self, group: &str) -> Result<Offsets, ClientError> {
         let request = OffsetFetchRequest::default()
             .with_group_id(messages::GroupId(text(group)))

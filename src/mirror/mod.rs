@@ -5,14 +5,15 @@
 //! | `plan` (P) | which topics, whose share, gaps, loops |
 //! | `recreated` (P) | source topics that were deleted and created again |
 //! | `source` | which partitions of a source are whose; what is carried beside the records |
-//! | `lines` | partitions on their way, record by record |
+//! | `copier` | copies partitions, record by record |
 //! | `groups` | offsets of consumer groups, and where topics have come from |
-//! | `status` | how far it is |
+//! | `status`, `error` | progress; why a session ends |
 //!
 //! It is a client like any other, of Kafka's protocol on both sides. Called by `main`.
 
+mod copier;
+mod error;
 mod groups;
-mod lines;
 mod plan;
 mod recreated;
 mod source;
@@ -38,7 +39,7 @@ use self::source::{Source, reading};
 use self::status::Status;
 use crate::{config_file, exit, http, signals, telemetry};
 
-/// What the source is called that options name.
+/// The name of the source given on the command line.
 const ONLY: &str = "source";
 /// A mirror never gives a record up.
 const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
@@ -60,19 +61,19 @@ pub struct Options {
     #[arg(long, value_name = "REGEX", default_value = ".*")]
     topics: String,
 
-    /// Which of them not
+    /// Topics to exclude, by such an expression
     #[arg(long, value_name = "REGEX")]
     exclude: Option<String>,
 
-    /// What a topic's name begins with in the target
+    /// The prefix of topic names in the target
     #[arg(long, value_name = "TEXT", default_value = "")]
     prefix: String,
 
-    /// Carry the offsets of these consumer groups
+    /// Mirror the committed offsets of these consumer groups
     #[arg(long, value_name = "REGEX")]
     groups: Option<String>,
 
-    /// What to do with a source topic that was deleted and created again
+    /// How to handle a source topic that was deleted and created again
     #[arg(long, value_enum, value_name = "ACTION", default_value = "pause")]
     on_recreated: OnRecreated,
 
@@ -100,7 +101,7 @@ pub struct Options {
     #[arg(long, value_name = "ADDR:PORT")]
     http_listen: Option<SocketAddr>,
 
-    /// What to log on stderr
+    /// The log level or filter on stderr
     #[arg(long, env = "LOGGOS_LOG", value_name = "FILTER", default_value = telemetry::DEFAULT_FILTER)]
     log: String,
 }
@@ -223,7 +224,7 @@ async fn mirror(options: &Options, sources: Vec<FromFile>, to: &str) -> Result<(
             selection: Selection::new(&one.topics, one.exclude.as_deref(), &one.prefix)?,
             groups: one.groups.as_deref().map(|pattern| whole("groups", pattern)).transpose()?,
             share: options.share,
-            crew: options.group.as_ref().map(|group| crew_of(group, &one.name)),
+            member_group: options.group.as_ref().map(|group| group_of(group, &one.name)),
             once: options.once,
             on_recreated: one.on_recreated.unwrap_or(options.on_recreated),
             from: SimpleConsumer::new(reading(ConsumerConfig { cluster, ..ConsumerConfig::default() })),
@@ -242,7 +243,7 @@ async fn mirror(options: &Options, sources: Vec<FromFile>, to: &str) -> Result<(
     while let Some(ended) = running.join_next().await {
         let outcome = ended.map_err(|error| error.to_string()).and_then(|outcome| outcome);
         if let Err(sentence) = &outcome {
-            tracing::error!(sentence, "a source is mirrored no more");
+            tracing::error!(sentence, "mirroring of a source has failed for good; the others continue");
         }
         first = first.and(outcome);
     }
@@ -250,6 +251,6 @@ async fn mirror(options: &Options, sources: Vec<FromFile>, to: &str) -> Result<(
 }
 
 /// Each source of a file has a group of its own.
-fn crew_of(group: &str, source: &str) -> String {
+fn group_of(group: &str, source: &str) -> String {
     if source == ONLY { group.to_owned() } else { format!("{group}.{source}") }
 }

@@ -1,5 +1,5 @@
-//! What is mirrored where (P): which topics, under which name, whose share a partition is, what a gap in the source
-//! asks for, whether a topic has come from where it would go. Called by `source` and `groups`.
+//! The mirroring rules (P): which topics, under which name, whose share a partition is, what a gap in the
+//! source asks for, whether a topic has come from where it would go. Called by `source` and `groups`.
 
 use loggos_protocol::ids::{Offset, PartitionId, TopicName};
 use regex::Regex;
@@ -87,7 +87,7 @@ impl Share {
     }
 }
 
-/// What must happen before the record at `next` of the source can be written at the target's `end`.
+/// The step needed before the record at `next` of the source can be written at the target's `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// It fits.
@@ -121,7 +121,7 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// What a commit's metadata says.
+    /// Parses a commit's metadata.
     pub fn parse(metadata: &str) -> Option<Self> {
         serde_json::from_str(metadata).ok()
     }

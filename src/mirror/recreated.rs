@@ -1,5 +1,5 @@
 //! Source topics that were deleted and created again (P): how they are recognised, and what the user can do.
-//! Called by `source` and `lines`.
+//! Called by `source` and `copier`.
 
 use clap::ValueEnum;
 use loggos_client::cluster::TopicMetadata;
@@ -7,7 +7,7 @@ use loggos_protocol::ids::{TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use serde::{Deserialize, Serialize};
 
-/// What to do with a source topic that was deleted and created again.
+/// The policy for a source topic that was deleted and created again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnRecreated {
@@ -53,7 +53,7 @@ fn id_of(topic: &TopicMetadata) -> Option<String> {
     (topic.id != TopicId::NONE).then(|| topic.id.to_string())
 }
 
-/// What the user can do about a topic in the target that isn't a copy of the source's.
+/// The user's options for a topic in the target that isn't a copy of the source's.
 pub fn choices(target: &TopicName) -> String {
     format!(
         "delete {target} in the target to mirror from the beginning, keep both with another --prefix, or leave the \

@@ -8,16 +8,17 @@ use std::time::Duration;
 use loggos_client::admin::{ConfigOwner, NewTopic};
 use loggos_client::cluster::TopicMetadata;
 use loggos_client::{
-    Admin, ClientError, Cluster, ConsumerConfig, ConsumerError, Isolation, Membership, OffsetSpec,
-    ProducerConfig, SimpleConsumer,
+    Admin, ClientError, Cluster, ConsumerConfig, Isolation, Membership, OffsetSpec, ProducerConfig,
+    SimpleConsumer,
 };
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::copier::{Copier, Fresh, PartitionCopy};
+use super::error::Ended;
 use super::groups::{Committed, Groups, Offsets};
-use super::lines::{Fresh, Line, Lines};
 use super::plan::{GIVEN, ORIGINS_GROUP, Origin, Selection, Share};
 use super::recreated::{OnRecreated, TopicIds, choices, is_gone};
 use super::status::Status;
@@ -26,10 +27,10 @@ use super::status::Status;
 const REFRESH: Duration = Duration::from_secs(5);
 /// Before the next attempt after something failed.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long the group is told that this member leaves.
-const FAREWELL: Duration = Duration::from_secs(5);
+/// The time-out of leaving the group.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// With `--once`, attempts that copy nothing for so long end the run.
-const ONCE_PATIENCE: Duration = Duration::from_secs(15);
+const ONCE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Topic configs that a mirrored topic takes over.
 const CONFIGS: [&str; 5] = [
     "cleanup.policy",
@@ -39,41 +40,10 @@ const CONFIGS: [&str; 5] = [
     "retention.ms",
 ];
 
-/// Why a session ended.
-#[derive(Debug)]
-pub enum Ended {
-    /// It may go better the next time.
-    Later(ClientError),
-    /// A topic was deleted; the next session looks at what is there now.
-    Changed(String),
-    /// It won't go better.
-    Never(String),
-}
-
-impl From<ClientError> for Ended {
-    fn from(error: ClientError) -> Self {
-        match error {
-            ClientError::RecordTooLarge { .. } => {
-                Self::Never(format!("{error}; raise max.message.bytes of the target's topic"))
-            }
-            error => Self::Later(error),
-        }
-    }
-}
-
-impl From<ConsumerError> for Ended {
-    fn from(error: ConsumerError) -> Self {
-        match error {
-            ConsumerError::Client(error) => error.into(),
-            error => Self::Never(format!("the group doesn't take this mirror: {error}")),
-        }
-    }
-}
-
-/// What to mirror.
+/// A source cluster and its settings.
 #[derive(Debug)]
 pub struct Source {
-    /// What it's called in the status.
+    /// Its name in the status.
     pub name: String,
     /// The topics.
     pub selection: Selection,
@@ -82,10 +52,10 @@ pub struct Source {
     /// Which partitions, if there are several mirrors with fixed shares.
     pub share: Option<Share>,
     /// The group of the target in which several mirrors divide the partitions.
-    pub crew: Option<String>,
+    pub member_group: Option<String>,
     /// Whether to end when everything that was there has been mirrored.
     pub once: bool,
-    /// What to do with a topic that was deleted and created again.
+    /// The policy for a topic that was deleted and created again.
     pub on_recreated: OnRecreated,
     /// The source.
     pub from: SimpleConsumer,
@@ -97,8 +67,8 @@ pub struct Source {
 
 struct Session<'a> {
     source: &'a Source,
-    crew: Option<&'a Membership>,
-    lines: Lines,
+    member: Option<&'a Membership>,
+    copier: Copier,
     /// Topics that are left alone because they have come from the target.
     looped: Vec<TopicName>,
     /// With `once`: up to where others have to copy what isn't ours.
@@ -113,27 +83,31 @@ impl Source {
     /// Mirrors until it's told to stop, or with `once` to the end; the error is a sentence.
     pub async fn run(self, stop: watch::Receiver<bool>) -> Result<(), String> {
         let join = |group: &String| Membership::new(Cluster::new(self.to.cluster.clone()), group.as_str());
-        let crew = self.crew.as_ref().map(join);
-        let outcome = self.sessions(crew.as_ref(), &stop).await;
-        if let Some(crew) = crew {
-            // Who can't be told finds out by the session's timeout.
-            let _ = timeout(FAREWELL, crew.leave()).await;
+        let member = self.member_group.as_ref().map(join);
+        let outcome = self.sessions(member.as_ref(), &stop).await;
+        if let Some(member) = member {
+            // If this fails, the group notices by the session timeout.
+            let _ = timeout(LEAVE_TIMEOUT, member.leave()).await;
         }
         outcome
     }
 
-    async fn sessions(&self, crew: Option<&Membership>, stop: &watch::Receiver<bool>) -> Result<(), String> {
+    async fn sessions(
+        &self,
+        member: Option<&Membership>,
+        stop: &watch::Receiver<bool>,
+    ) -> Result<(), String> {
         let mut paused = BTreeMap::new();
         // Since when attempts have failed, and the error that was logged last.
         let mut failing: Option<(Instant, String)> = None;
         while !*stop.borrow() {
-            let lines = Lines::new(self.from.clone(), self.to.clone());
+            let copier = Copier::new(self.from.clone(), self.to.clone());
             let (looped, goals) = (Vec::new(), BTreeMap::new());
             let mut session =
-                Session { source: self, crew, lines, looped, goals, paused: &mut paused, healthy: false };
+                Session { source: self, member, copier, looped, goals, paused: &mut paused, healthy: false };
             let outcome = session.run(stop.clone()).await;
-            let settled = session.lines.settle().await;
-            if session.healthy || session.lines.has_copied {
+            let settled = session.copier.settle().await;
+            if session.healthy || session.copier.has_copied {
                 failing = None;
             }
             match outcome.and(settled) {
@@ -145,7 +119,7 @@ impl Source {
                 Err(Ended::Never(sentence)) => return Err(format!("{}: {sentence}", self.name)),
                 Err(Ended::Later(error)) => {
                     let (since, logged) = failing.get_or_insert_with(|| (Instant::now(), String::new()));
-                    if self.once && since.elapsed() >= ONCE_PATIENCE {
+                    if self.once && since.elapsed() >= ONCE_TIMEOUT {
                         return Err(format!("{}: {error}", self.name));
                     }
                     if std::mem::replace(logged, error.to_string()) != *logged {
@@ -161,7 +135,7 @@ impl Source {
 
 impl Session<'_> {
     async fn run(&mut self, mut stop: watch::Receiver<bool>) -> Result<(), Ended> {
-        let mut assigned = self.crew.map(Membership::watch);
+        let mut assigned = self.member.map(Membership::watch);
         self.discover().await?;
         if !self
             .source
@@ -180,10 +154,10 @@ impl Session<'_> {
         let mut refreshed = Instant::now();
         loop {
             tokio::select! {
-                copied = self.lines.copy() => copied?,
+                copied = self.copier.copy() => copied?,
                 _ = stop.wait_for(|stop| *stop) => return Ok(()),
             }
-            let copied = self.lines.progress().map(|(place, mirrored, end)| (place, mirrored, end, None));
+            let copied = self.copier.progress().map(|(place, mirrored, end)| (place, mirrored, end, None));
             let paused =
                 self.paused.iter().map(|(place, (end, why))| (place, Offset::ZERO, *end, Some(why.as_str())));
             self.source.status.show(&self.source.name, copied.chain(paused));
@@ -191,10 +165,10 @@ impl Session<'_> {
             if let Some(assigned) = assigned.as_mut().filter(|_| moved) {
                 let kept = assigned.borrow_and_update().clone();
                 self.carry().await?;
-                self.lines.let_go(&kept).await?;
+                self.copier.let_go(&kept).await?;
             }
             let due = refreshed.elapsed() >= REFRESH;
-            let ended = self.source.once && self.lines.are_done() && (due || self.crew.is_none());
+            let ended = self.source.once && self.copier.are_done() && (due || self.member.is_none());
             if ended || due || moved {
                 self.carry().await?;
                 if ended && self.others_are_done().await? {
@@ -209,9 +183,9 @@ impl Session<'_> {
 
     /// Whether what isn't ours is there too, so that nobody is left with a partition whose mirror died.
     async fn others_are_done(&self) -> Result<bool, ClientError> {
-        let ours = self.lines.targets();
+        let ours = self.copier.targets();
         for (target, goal) in self.goals.iter().filter(|(target, _)| !ours.contains(target)) {
-            if self.lines.target.offset(target, OffsetSpec::Latest).await? < *goal {
+            if self.copier.target.offset(target, OffsetSpec::Latest).await? < *goal {
                 return Ok(false);
             }
         }
@@ -222,22 +196,22 @@ impl Session<'_> {
     async fn discover(&mut self) -> Result<(), Ended> {
         let source = self.source;
         let from = Admin::new(source.from.cluster().clone());
-        let to = Admin::new(self.lines.producer.cluster().clone());
+        let to = Admin::new(self.copier.producer.cluster().clone());
         let topics = from.list_topics().await?;
         let there = to.list_topics().await?;
         let ours = to.describe_cluster().await?.cluster_id;
         let origins = self.origins(source.from.cluster()).await?;
-        let copies = self.origins(self.lines.producer.cluster()).await?;
+        let copies = self.origins(self.copier.producer.cluster()).await?;
         self.paused.retain(|place, _| topics.contains_key(&place.topic));
         let (mut fresh, mut targets) = (Vec::new(), BTreeSet::new());
-        let assigned = self.crew.map(Membership::assigned);
+        let assigned = self.member.map(Membership::assigned);
         for (topic, metadata) in &topics {
             let Some(target) = source.selection.target(topic).filter(|_| !metadata.internal) else {
                 continue;
             };
             if origins.get(topic).is_some_and(|origin| origin.has_passed(&ours)) {
                 if !self.looped.contains(topic) {
-                    tracing::info!(%topic, "left alone: it has come from the target");
+                    tracing::info!(%topic, "left alone: the topic has come from the target and would loop");
                     self.looped.push(topic.clone());
                 }
                 continue;
@@ -262,30 +236,30 @@ impl Session<'_> {
             for partition in metadata.partitions.keys() {
                 let place = TopicPartition { topic: topic.clone(), partition: *partition };
                 let target = TopicPartition { topic: target.clone(), partition: *partition };
-                if source.once && self.crew.is_some() && !self.goals.contains_key(&target) {
+                if source.once && self.member.is_some() && !self.goals.contains_key(&target) {
                     self.goals.insert(target.clone(), source.from.offset(&place, OffsetSpec::Latest).await?);
                 }
                 let mine = source.share.is_none_or(|share| share.has(topic, *partition))
                     && assigned.as_ref().is_none_or(|assigned| assigned.contains(&target));
-                if !mine || self.lines.has(&place) {
+                if !mine || self.copier.has(&place) {
                     continue;
                 }
                 let given = match given {
                     Some(given) => given,
                     None => *given.insert(gives_offsets(&to, &target.topic).await?),
                 };
-                let ids = TopicIds::of(metadata, &self.lines.producer.cluster().topic(&target.topic).await?);
+                let ids = TopicIds::of(metadata, &self.copier.producer.cluster().topic(&target.topic).await?);
                 fresh.push(Fresh { place, target, ids, given });
             }
         }
         if !fresh.is_empty() {
-            self.lines.begin(fresh).await?;
+            self.copier.begin(fresh).await?;
             // The ids are stored before the first record, so that a mirror that is killed now has left them.
             self.store_origins().await?;
         }
-        if let Some(crew) = self.crew {
-            crew.subscribe(targets).await?;
-            crew.hold(self.lines.targets()).await?;
+        if let Some(member) = self.member {
+            member.subscribe(targets).await?;
+            member.hold(self.copier.targets()).await?;
         }
         Ok(())
     }
@@ -310,7 +284,7 @@ impl Session<'_> {
             OnRecreated::Stop => return Err(Ended::Never(why)),
             // A mistyped --from must not delete the copies of another source.
             OnRecreated::Replace if same_cluster => {
-                Admin::new(self.lines.producer.cluster().clone()).delete_topic(target).await?;
+                Admin::new(self.copier.producer.cluster().clone()).delete_topic(target).await?;
                 return Err(Ended::Changed(format!(
                     "topic {topic} {what}; its old copy is deleted and made anew"
                 )));
@@ -330,9 +304,9 @@ impl Session<'_> {
 
     /// Ends the session if a topic that it copies was deleted on either side.
     async fn check_topics(&self) -> Result<(), Ended> {
-        self.lines.check_sources(self.lines.iter().map(|(place, _)| place).collect()).await?;
-        let there = self.lines.producer.cluster().refresh_all().await?;
-        for (_, Line { target, ids, .. }) in self.lines.iter() {
+        self.copier.check_sources(self.copier.iter().map(|(place, _)| place).collect()).await?;
+        let there = self.copier.producer.cluster().refresh_all().await?;
+        for (_, PartitionCopy { target, ids, .. }) in self.copier.iter() {
             if is_gone(ids.target.as_deref(), there.topics.get(&target.topic)) {
                 return Err(Ended::Changed(format!(
                     "topic {} was deleted in the target and is made anew",
@@ -356,14 +330,14 @@ impl Session<'_> {
     async fn store_origins(&self) -> Result<(), Ended> {
         let source = self.source;
         let theirs = Admin::new(source.from.cluster().clone()).describe_cluster().await?.cluster_id;
-        let to = Groups::of(self.lines.producer.cluster().clone());
+        let to = Groups::of(self.copier.producer.cluster().clone());
         let earlier = self.origins(source.from.cluster()).await?;
-        let origin = |(place, line): (&TopicPartition, &Line)| {
+        let origin = |(place, copy): (&TopicPartition, &PartitionCopy)| {
             let origin = earlier.get(&place.topic).cloned().unwrap_or_default().through(&theirs);
-            let metadata = serde_json::to_string(&Origin { ids: line.ids.clone(), ..origin }).ok()?;
-            Some((line.target.clone(), Committed { offset: line.acknowledged, metadata }))
+            let metadata = serde_json::to_string(&Origin { ids: copy.ids.clone(), ..origin }).ok()?;
+            Some((copy.target.clone(), Committed { offset: copy.acknowledged, metadata }))
         };
-        let origins: Offsets = self.lines.iter().filter_map(origin).collect();
+        let origins: Offsets = self.copier.iter().filter_map(origin).collect();
         if !origins.is_empty() {
             to.commit(ORIGINS_GROUP, &origins).await?;
         }
@@ -374,16 +348,16 @@ impl Session<'_> {
     async fn carry(&self) -> Result<(), Ended> {
         self.check_topics().await?;
         self.store_origins().await?;
-        let (source, to) = (self.source, Groups::of(self.lines.producer.cluster().clone()));
+        let (source, to) = (self.source, Groups::of(self.copier.producer.cluster().clone()));
         let Some(pattern) = &source.groups else { return Ok(()) };
         let from = Groups::of(source.from.cluster().clone());
         for group in from.list().await?.iter().filter(|group| pattern.is_match(group)) {
-            if group == ORIGINS_GROUP || source.crew.as_ref() == Some(group) {
+            if group == ORIGINS_GROUP || source.member_group.as_ref() == Some(group) {
                 continue;
             }
             let here = from.committed(group).await?;
             let there = to.committed(group).await?;
-            let carried = self.lines.translated(&here, &there);
+            let carried = self.copier.translated(&here, &there);
             if !carried.is_empty() && !to.commit(group, &carried).await? {
                 tracing::debug!(group, "has members in the target and keeps its own offsets");
             }
@@ -424,7 +398,7 @@ async fn create(
         created = to.create_topic(&new).await;
     }
     match created {
-        Ok(()) => tracing::info!(%topic, %target, partitions, "a topic to mirror to"),
+        Ok(()) => tracing::info!(%topic, %target, partitions, "created the target topic"),
         // Another mirror was quicker.
         Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
         Err(error) => return Err(error.into()),

@@ -1,4 +1,4 @@
-//! How far each partition is, as JSON at `/status` and as Prometheus metrics. Written by `lines`.
+//! How far each partition is, as JSON at `/status` and as Prometheus metrics. Written by `copier`.
 
 use std::collections::BTreeMap;
 

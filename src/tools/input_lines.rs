@@ -28,7 +28,7 @@ pub struct Splitter {
     /// Whether the beginning has been checked for a byte-order mark.
     sniffed: bool,
     utf16: Option<Decoder>,
-    /// What ends a line, once that is known.
+    /// The line delimiter, once it is known.
     delimiter: Option<u8>,
     pending: BytesMut,
     /// Bytes at the front of `pending` that hold no delimiter.

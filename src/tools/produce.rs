@@ -27,7 +27,7 @@ const PIECE: usize = 256 * 1024;
 /// Lines that were not written are listed up to this number; the rest are counted.
 const LISTED_FAILURES: usize = 10;
 
-/// What to send, and how.
+/// Options of `loggos produce`.
 #[derive(Args)]
 pub struct Options {
     /// The topic
@@ -37,7 +37,7 @@ pub struct Options {
     /// Files to read; stdin when there's none. CR LF and byte-order marks are removed, and UTF-16 after one becomes UTF-8
     files: Vec<PathBuf>,
 
-    /// Send everything to this partition; by default the key decides, or the turn
+    /// Send everything to this partition; by default the key decides, or round robin
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(i32).range(0..))]
     partition: Option<i32>,
 
@@ -78,7 +78,7 @@ struct Piece {
 /// Where a line is: the index of its file, and its number from 1.
 type Place = (usize, u64);
 
-/// What became of the records.
+/// The outcomes of the records.
 #[derive(Default)]
 struct Tally {
     waiting: VecDeque<(Place, Delivery)>,
@@ -124,7 +124,7 @@ fn name(files: &[PathBuf], index: usize) -> String {
     files.get(index).map_or_else(|| "stdin".to_owned(), |file| file.display().to_string())
 }
 
-/// Does it.
+/// Runs the command.
 pub async fn run(options: Options) -> Result<(), Failure> {
     let started = Instant::now();
     let mut config = options.sending.config(&options.bootstrap);
@@ -154,7 +154,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
         tally.note(place, delivery.await);
     }
     bar.finish_and_clear();
-    // What was read before a file failed is written; the failure is told all the same.
+    // Lines read before a file failed are written; the failure is still reported.
     let failures: Vec<String> = input.err().into_iter().chain(tally.failures(&options.files)).collect();
     if !failures.is_empty() {
         return Err(Failure::Failed(failures.join("; ")));

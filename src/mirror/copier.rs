@@ -1,4 +1,4 @@
-//! Partitions on their way: each record at the offset that it has in the source.
+//! Copies partitions: each record at the offset that it has in the source.
 //!
 //! Where the target ends is where a partition goes on. Into a topic whose producers give the offsets (Loggos, made by a
 //! mirror) nothing else can get in; elsewhere an acknowledgement that names another offset than the source's ends the
@@ -17,10 +17,10 @@ use loggos_protocol::ids::{Offset, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::error::Ended;
 use super::groups::{Committed, Offsets};
 use super::plan::{GAP_HEADER, GAP_LIMIT, Step, step};
 use super::recreated::{TopicIds, choices, is_gone};
-use super::source::Ended;
 use super::status::Status;
 
 /// Records on their way to the target.
@@ -36,8 +36,8 @@ const ONE_RECORD: usize = 1024 * 1024;
 
 /// One partition.
 #[derive(Debug)]
-pub struct Line {
-    /// What it's called there.
+pub struct PartitionCopy {
+    /// Its name in the target.
     pub target: TopicPartition,
     /// Which topics these are.
     pub ids: TopicIds,
@@ -73,20 +73,20 @@ struct Sent {
 
 /// All partitions that this mirror copies now.
 #[derive(Debug)]
-pub struct Lines {
+pub struct Copier {
     /// Writes to the target.
     pub producer: Producer,
     /// Looks at the target.
     pub target: SimpleConsumer,
     from: SimpleConsumer,
     reader: Reader,
-    lines: BTreeMap<TopicPartition, Line>,
+    partitions: BTreeMap<TopicPartition, PartitionCopy>,
     sent: VecDeque<Sent>,
     /// Whether the target has acknowledged any record.
     pub has_copied: bool,
 }
 
-impl Lines {
+impl Copier {
     /// None yet.
     pub fn new(from: SimpleConsumer, to: ProducerConfig) -> Self {
         let producer = Producer::new(to);
@@ -97,7 +97,7 @@ impl Lines {
             target,
             from,
             reader,
-            lines: BTreeMap::new(),
+            partitions: BTreeMap::new(),
             sent: VecDeque::new(),
             has_copied: false,
         }
@@ -105,17 +105,17 @@ impl Lines {
 
     /// Whether a partition is copied.
     pub fn has(&self, place: &TopicPartition) -> bool {
-        self.lines.contains_key(place)
+        self.partitions.contains_key(place)
     }
 
     /// Source and progress of all.
-    pub fn iter(&self) -> impl Iterator<Item = (&TopicPartition, &Line)> {
-        self.lines.iter()
+    pub fn iter(&self) -> impl Iterator<Item = (&TopicPartition, &PartitionCopy)> {
+        self.partitions.iter()
     }
 
     /// Where they are written.
     pub fn targets(&self) -> BTreeSet<TopicPartition> {
-        self.lines.values().map(|line| line.target.clone()).collect()
+        self.partitions.values().map(|copy| copy.target.clone()).collect()
     }
 
     /// Begins with partitions, each where its target ends.
@@ -163,7 +163,7 @@ impl Lines {
         }
         tracing::info!(%place, %target, offset = %end.max(first), "mirroring");
         self.reader.seek(place.clone(), end.max(first));
-        self.lines.insert(place, Line { target, ids, given, end, acknowledged: end, goal });
+        self.partitions.insert(place, PartitionCopy { target, ids, given, end, acknowledged: end, goal });
         Ok(())
     }
 
@@ -258,8 +258,9 @@ impl Lines {
     /// Ends the session if one of these source topics is gone. Fetches go by name, so this stands between each fetch
     /// and its write: records of a new topic must not follow those of the old one.
     pub async fn check_sources(&self, places: Vec<&TopicPartition>) -> Result<(), Ended> {
-        let ids =
-            places.into_iter().filter_map(|place| Some((place.topic.clone(), &self.lines.get(place)?.ids)));
+        let ids = places
+            .into_iter()
+            .filter_map(|place| Some((place.topic.clone(), &self.partitions.get(place)?.ids)));
         let ids: BTreeMap<_, _> = ids.collect();
         if ids.is_empty() {
             return Ok(());
@@ -273,21 +274,21 @@ impl Lines {
 
     async fn write(&mut self, place: &TopicPartition, records: Vec<Record>) -> Result<(), Ended> {
         for record in records {
-            let Some(line) = self.lines.get_mut(place) else { return Ok(()) };
-            let gap = match step(line.end, record.offset) {
+            let Some(copy) = self.partitions.get_mut(place) else { return Ok(()) };
+            let gap = match step(copy.end, record.offset) {
                 Step::Write => 0,
                 Step::Behind => continue,
                 Step::Fill(gap) => gap,
                 Step::TooFar(gap) => {
                     return Err(Ended::Never(format!(
                         "{place} has no record at {gap} offsets from {} on: no more than {GAP_LIMIT} can be filled",
-                        line.end
+                        copy.end
                     )));
                 }
             };
-            let (target, given) = (line.target.clone(), line.given);
-            let mut offset = line.end;
-            line.end = record.offset.next();
+            let (target, given) = (copy.target.clone(), copy.given);
+            let mut offset = copy.end;
+            copy.end = record.offset.next();
             for _ in 0..gap {
                 self.send(place, (&target, given), filler(Some(&record)), offset).await?;
                 offset = offset.next();
@@ -335,12 +336,12 @@ impl Lines {
         offset: Offset,
         outcome: Result<RecordMeta, ClientError>,
     ) -> Result<(), Ended> {
-        let Some(line) = self.lines.get_mut(place) else { return Ok(()) };
+        let Some(copy) = self.partitions.get_mut(place) else { return Ok(()) };
         let written = outcome.map_err(refused)?;
         if written.offset != offset {
-            return Err(another_writer(&line.target, offset, written.offset));
+            return Err(another_writer(&copy.target, offset, written.offset));
         }
-        line.acknowledged = offset.next();
+        copy.acknowledged = offset.next();
         self.has_copied = true;
         Status::count(1);
         Ok(())
@@ -363,9 +364,9 @@ impl Lines {
     /// Lets partitions go that are no longer this mirror's: what was sent of them stands when this returns.
     pub async fn let_go(&mut self, kept: &BTreeSet<TopicPartition>) -> Result<(), Ended> {
         let gone: Vec<TopicPartition> = self
-            .lines
+            .partitions
             .iter()
-            .filter(|(_, line)| !kept.contains(&line.target))
+            .filter(|(_, copy)| !kept.contains(&copy.target))
             .map(|(place, _)| place.clone())
             .collect();
         if gone.is_empty() {
@@ -373,36 +374,36 @@ impl Lines {
         }
         self.settle().await?;
         for place in &gone {
-            tracing::info!(%place, "another mirror goes on");
+            tracing::info!(%place, "partition handed over to another mirror");
             self.reader.remove(place);
-            self.lines.remove(place);
+            self.partitions.remove(place);
         }
         Ok(())
     }
 
     /// Whether all records have been copied that were there when their partitions were begun.
     pub fn are_done(&self) -> bool {
-        let there = |(place, line): (&TopicPartition, &Line)| {
-            self.reader.position(place).is_none_or(|position| position >= line.goal)
+        let there = |(place, copy): (&TopicPartition, &PartitionCopy)| {
+            self.reader.position(place).is_none_or(|position| position >= copy.goal)
         };
-        self.sent.is_empty() && self.lines.iter().all(there)
+        self.sent.is_empty() && self.partitions.iter().all(there)
     }
 
     /// For each partition, up to where it is mirrored and where the source ends.
     pub fn progress(&self) -> impl Iterator<Item = (&TopicPartition, Offset, Offset)> {
-        self.lines.iter().map(|(place, line)| {
-            (place, line.acknowledged, self.reader.high_watermark(place).unwrap_or(line.goal))
+        self.partitions.iter().map(|(place, copy)| {
+            (place, copy.acknowledged, self.reader.high_watermark(place).unwrap_or(copy.goal))
         })
     }
 
     /// A group's offsets under the target's names: never beyond what is mirrored, never back.
     pub fn translated(&self, here: &Offsets, there: &Offsets) -> Offsets {
         let translate = |(place, committed): (&TopicPartition, &Committed)| {
-            let line = self.lines.get(place)?;
-            let offset = committed.offset.min(line.acknowledged);
-            let ahead = there.get(&line.target).is_some_and(|known| known.offset >= offset);
+            let copy = self.partitions.get(place)?;
+            let offset = committed.offset.min(copy.acknowledged);
+            let ahead = there.get(&copy.target).is_some_and(|known| known.offset >= offset);
             let metadata = committed.metadata.clone();
-            (!ahead).then(|| (line.target.clone(), Committed { offset, metadata }))
+            (!ahead).then(|| (copy.target.clone(), Committed { offset, metadata }))
         };
         here.iter().filter_map(translate).collect()
     }

@@ -13,20 +13,20 @@ use tokio::time::{sleep, timeout};
 
 use super::drain::{Failure, Job, Loaded};
 
-/// How often is looked whether others have loaded theirs, and whether what another run had is free.
-const LOOK: Duration = Duration::from_secs(1);
-/// How long the group is told that this member leaves.
-const FAREWELL: Duration = Duration::from_secs(5);
+/// How often to check whether the others have finished, and whether another run's partitions are free.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time-out of leaving the group.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Ended = (TopicPartition, Result<Loaded, Failure>);
 
-/// What this run does.
-struct Crew<'a> {
+/// This run's state as a group member.
+struct GroupRun<'a> {
     job: &'a Arc<Job>,
     goals: BTreeMap<TopicPartition, Offset>,
     turns: Arc<Semaphore>,
     running: JoinSet<Ended>,
-    /// What is being loaded, and how it's told to stop.
+    /// The partitions being loaded, each with its stop signal.
     stops: BTreeMap<TopicPartition, watch::Sender<bool>>,
     /// Loaded to its goal by this run.
     complete: BTreeSet<TopicPartition>,
@@ -44,7 +44,7 @@ pub async fn load(
     let member = Membership::new(Cluster::new(job.consumer.config().cluster.clone()), group);
     member.subscribe(goals.keys().map(|place| place.topic.clone()).collect()).await?;
     let side_by_side = if job.follow { Semaphore::MAX_PERMITS } else { parallel };
-    let mut crew = Crew {
+    let mut run = GroupRun {
         job,
         goals,
         turns: Arc::new(Semaphore::new(side_by_side)),
@@ -57,38 +57,38 @@ pub async fn load(
     let mut outcome = Ok(());
     while outcome.is_ok() {
         let mine = assigned.borrow_and_update().clone();
-        crew.stops.iter().filter(|(place, _)| !mine.contains(*place)).for_each(|(_, stop)| {
+        run.stops.iter().filter(|(place, _)| !mine.contains(*place)).for_each(|(_, stop)| {
             stop.send_replace(true);
         });
-        if job.follow && mine.iter().any(|place| !crew.goals.contains_key(place)) {
+        if job.follow && mine.iter().any(|place| !run.goals.contains_key(place)) {
             // The topic has grown. A follower needs no goal.
-            crew.goals.extend(job.partitions().await.into_iter().map(|place| (place, Offset::ZERO)));
+            run.goals.extend(job.partitions().await.into_iter().map(|place| (place, Offset::ZERO)));
         }
-        crew.begin(&mine);
-        // What is being stopped is held until its last file stands.
-        member.hold(mine.iter().chain(crew.stops.keys()).cloned().collect()).await?;
-        if !job.follow && crew.running.is_empty() && crew.is_all_loaded().await? {
+        run.begin(&mine);
+        // A partition that is being stopped is held until its last file is committed.
+        member.hold(mine.iter().chain(run.stops.keys()).cloned().collect()).await?;
+        if !job.follow && run.running.is_empty() && run.is_all_loaded().await? {
             break;
         }
         tokio::select! {
             _ = assigned.changed() => {}
-            Some(ended) = crew.running.join_next() => outcome = crew.end(ended.map_err(std::io::Error::other)?),
-            () = sleep(LOOK) => {}
+            Some(ended) = run.running.join_next() => outcome = run.end(ended.map_err(std::io::Error::other)?),
+            () = sleep(POLL_INTERVAL) => {}
             _ = stopped.wait_for(|stop| *stop) => break,
         }
     }
-    for stop in crew.stops.values() {
+    for stop in run.stops.values() {
         stop.send_replace(true);
     }
-    while let Some(ended) = crew.running.join_next().await {
-        outcome = outcome.and(crew.end(ended.map_err(std::io::Error::other)?));
+    while let Some(ended) = run.running.join_next().await {
+        outcome = outcome.and(run.end(ended.map_err(std::io::Error::other)?));
     }
-    // Who can't be told finds out by the session's timeout.
-    let _ = timeout(FAREWELL, member.leave()).await;
-    outcome.map(|()| crew.done)
+    // If this fails, the group notices by the session timeout.
+    let _ = timeout(LEAVE_TIMEOUT, member.leave()).await;
+    outcome.map(|()| run.done)
 }
 
-impl Crew<'_> {
+impl GroupRun<'_> {
     fn begin(&mut self, mine: &BTreeSet<TopicPartition>) {
         for place in mine {
             let Some(goal) = self.goals.get(place).copied() else { continue };
@@ -103,7 +103,7 @@ impl Crew<'_> {
                 let outcome = job.drain(&place, goal, stopped).await;
                 if outcome.as_ref().is_ok_and(|loaded| loaded.taken) {
                     // Its last owner hasn't ended yet: not again at once.
-                    sleep(LOOK).await;
+                    sleep(POLL_INTERVAL).await;
                 }
                 (place, outcome)
             });
