@@ -169,16 +169,14 @@ async fn run(
         http: port.address(),
         pid: std::process::id(),
     };
+    // Before the addresses are published: a script that waits for them may ask at once.
+    port.start(
+        coordinator.as_ref().map(|own| coordinator_routes::router(own.operator())),
+        loggos_broker::troubles,
+    );
     addresses.keep(&common.data_dir)?;
     let told = broker.as_ref().map(|(broker, given)| banner::told(given, broker.kafka_addr()));
     banner::announce(&common.data_dir, &addresses, told.as_deref(), started.elapsed());
-    let readiness = port.readiness();
-    readiness.set();
-    let (stop_http, stopped) = tokio::sync::oneshot::channel::<()>();
-    let commands = coordinator.as_ref().map(|own| coordinator_routes::router(own.operator()));
-    let server = port.serve(commands, loggos_broker::troubles, async {
-        let _ = stopped.await;
-    })?;
     let mut coordinator = coordinator;
     let signal = tokio::select! {
         signal = shutdown.signal() => signal,
@@ -188,7 +186,7 @@ async fn run(
         }
     };
     tracing::info!(signal, "stopping");
-    readiness.wait("stopping");
+    port.readiness().wait("stopping");
     let stopping = async {
         if let Some((broker, _)) = broker {
             broker.shutdown().await;
@@ -207,8 +205,7 @@ async fn run(
         );
         ExitCode::FAILURE
     };
-    let _ = stop_http.send(());
-    let _ = tokio::time::timeout(HTTP_STOP_DEADLINE, server).await;
+    let _ = tokio::time::timeout(HTTP_STOP_DEADLINE, port.close()).await;
     Ok(code)
 }
 

@@ -2,18 +2,20 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
+use tower_service::Service as _;
 
 use super::metrics;
 use super::origin_check::{self, Names};
@@ -32,11 +34,6 @@ const PAGES: [(&str, &str); 3] = [
 pub struct Readiness(Arc<Mutex<&'static str>>);
 
 impl Readiness {
-    /// From now on `/readyz` answers 200.
-    pub fn set(&self) {
-        self.wait("");
-    }
-
     /// From now on `/readyz` answers 503, and says why.
     pub fn wait(&self, why: &'static str) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = why;
@@ -53,32 +50,41 @@ impl Default for Readiness {
     }
 }
 
-/// Sentences about what is wrong though this process serves.
-type Troubles = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
+/// The part of the port that a role adds when it has started.
+struct Role {
+    routes: Router,
+    /// Those routes, as `/` lists them.
+    pages: &'static [(&'static str, &'static str)],
+    /// Sentences about what is wrong though this process serves.
+    troubles: fn() -> Vec<String>,
+}
 
 #[derive(Clone)]
 struct Shared {
     metrics: PrometheusHandle,
     ready: Readiness,
-    troubles: Troubles,
+    role: Arc<OnceLock<Role>>,
     data_dir: Option<PathBuf>,
 }
 
 impl Shared {
     fn new(data_dir: Option<PathBuf>) -> Result<Self, String> {
-        let metrics = metrics::install()?;
-        Ok(Self { metrics, ready: Readiness::default(), troubles: Arc::new(Vec::new), data_dir })
+        Ok(Self { metrics: metrics::install()?, ready: Readiness::default(), role: Arc::default(), data_dir })
+    }
+
+    fn start(&self, role: Role) {
+        self.role.get_or_init(|| role);
+        self.ready.wait("");
     }
 }
 
 /// The port of a role that takes its time to start: it answers from the beginning.
 pub struct Port {
-    listener: std::net::TcpListener,
     address: SocketAddr,
     shared: Shared,
     names: Arc<Names>,
-    early: JoinHandle<std::io::Result<()>>,
-    stop_early: oneshot::Sender<()>,
+    server: JoinHandle<std::io::Result<()>>,
+    stop: oneshot::Sender<()>,
 }
 
 impl Port {
@@ -87,15 +93,12 @@ impl Port {
     /// # Errors
     /// A sentence that names the option.
     pub async fn open(address: SocketAddr, names: Names, data_dir: PathBuf) -> Result<Self, String> {
-        let failed = |error: std::io::Error| format!("--http-listen: {error}");
-        let listener = bind(address).await?.into_std().map_err(failed)?;
+        let listener = bind(address).await?;
+        let address = listener.local_addr().map_err(|error| format!("--http-listen: {error}"))?;
         let shared = Shared::new(Some(data_dir))?;
-        let first = TcpListener::from_std(listener.try_clone().map_err(failed)?).map_err(failed)?;
-        let (stop_early, stopped) = oneshot::channel();
-        let stop = async move { drop(stopped.await) };
-        let early = tokio::spawn(answer(first, shared.clone(), Router::new(), &[], stop));
-        let address = listener.local_addr().map_err(failed)?;
-        Ok(Self { listener, address, shared, names: Arc::new(names), early, stop_early })
+        let (stop, stopped) = oneshot::channel();
+        let server = tokio::spawn(answer(listener, shared.clone(), async move { drop(stopped.await) }));
+        Ok(Self { address, shared, names: Arc::new(names), server, stop })
     }
 
     /// Where it listens.
@@ -108,52 +111,38 @@ impl Port {
         self.shared.ready.clone()
     }
 
-    /// After start-up: also serves `commands`, behind the origin check, until `stop` resolves.
-    ///
-    /// # Errors
-    /// A sentence.
-    pub fn serve(
-        self,
-        commands: Option<Router>,
-        troubles: impl Fn() -> Vec<String> + Send + Sync + 'static,
-        stop: impl Future<Output = ()> + Send + 'static,
-    ) -> Result<JoinHandle<std::io::Result<()>>, String> {
+    /// After start-up: the process is ready, and `commands` are served behind the origin check.
+    pub fn start(&self, commands: Option<Router>, troubles: fn() -> Vec<String>) {
         const COMMANDS: &[(&str, &str)] = &[(
             "/commands/status",
             "the coordination server and its cell; also leader, configuration, monitor",
         )];
-        let listener =
-            TcpListener::from_std(self.listener).map_err(|error| format!("--http-listen: {error}"))?;
         let pages = if commands.is_some() { COMMANDS } else { &[] };
-        let guarded = commands.unwrap_or_default().layer(from_fn_with_state(self.names, origin_check::guard));
-        let shared = Shared { troubles: Arc::new(troubles), ..self.shared };
-        let served = tokio::spawn(answer(listener, shared, guarded, pages, stop));
-        // Both accept for a moment; clients of the first still get their answers.
-        let _ = self.stop_early.send(());
-        drop(self.early);
-        Ok(served)
+        let guard = from_fn_with_state(Arc::clone(&self.names), origin_check::guard);
+        self.shared.start(Role { routes: commands.unwrap_or_default().layer(guard), pages, troubles });
+    }
+
+    /// Finishes the answers that are under way.
+    pub async fn close(self) {
+        drop(self.stop);
+        let _ = self.server.await;
     }
 }
 
-/// Serves on `listener` until `stop` resolves. `more` holds routes of the roles that run, which `pages` explains.
+/// Serves on `listener` until `stop` resolves.
 async fn answer(
     listener: TcpListener,
     shared: Shared,
-    more: Router,
-    pages: &'static [(&'static str, &'static str)],
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
     let metrics = shared.metrics.clone();
     let app = Router::new()
-        .route("/", get(move || async move { index(pages) }))
+        .route("/", get(index))
         .route("/metrics", get(render_metrics))
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(show_readiness))
-        .with_state(shared)
-        .merge(more)
-        .fallback(|| async {
-            (StatusCode::NOT_FOUND, "there is no such page; / names those that there are\n")
-        });
+        .fallback(route_of_role)
+        .with_state(shared);
     let upkeep = async {
         loop {
             tokio::time::sleep(UPKEEP_EVERY).await;
@@ -176,13 +165,13 @@ pub fn serve_status(
     mut stopped: watch::Receiver<bool>,
 ) -> Result<JoinHandle<std::io::Result<()>>, String> {
     let shared = Shared::new(None)?;
-    shared.ready.set();
     let routes = Router::new().route("/status", get(move || async move { axum::Json(status()) }));
+    shared.start(Role { routes, pages: &[("/status", "how far it is, as JSON")], troubles: Vec::new });
     let stop = async move {
         // A sender that is gone is an end too.
         let _ = stopped.wait_for(|stop| *stop).await;
     };
-    Ok(tokio::spawn(answer(listener, shared, routes, &[("/status", "how far it is, as JSON")], stop)))
+    Ok(tokio::spawn(answer(listener, shared, stop)))
 }
 
 /// Binds the HTTP port; the error is a sentence that names the option.
@@ -195,7 +184,18 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, String> {
     })
 }
 
-fn index(pages: &[(&str, &str)]) -> String {
+async fn route_of_role(State(shared): State<Shared>, request: Request) -> Response {
+    let Some(role) = shared.role.get() else { return not_ready(shared.ready.get()).into_response() };
+    let unknown = (StatusCode::NOT_FOUND, "there is no such page; / names those that there are\n");
+    role.routes.clone().fallback(unknown).call(request).await.into_response()
+}
+
+fn not_ready(why: &str) -> (StatusCode, String) {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n"))
+}
+
+async fn index(State(shared): State<Shared>) -> String {
+    let pages = shared.role.get().map_or(&[][..], |role| role.pages);
     let lines = PAGES.iter().chain(pages).map(|(path, meaning)| format!("{path:<20}{meaning}\n"));
     format!("Loggos {}\n\n{}", env!("CARGO_PKG_VERSION"), lines.collect::<String>())
 }
@@ -209,9 +209,14 @@ async fn show_readiness(State(shared): State<Shared>) -> (StatusCode, String) {
     match shared.ready.get() {
         // Problems elsewhere are no reason to send clients away from here.
         "" => {
-            let troubles = (shared.troubles)().into_iter().map(|trouble| trouble + "\n");
+            let troubles = shared
+                .role
+                .get()
+                .into_iter()
+                .flat_map(|role| (role.troubles)())
+                .map(|trouble| trouble + "\n");
             (StatusCode::OK, format!("ready\n{}", troubles.collect::<String>()))
         }
-        why => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
+        why => not_ready(why),
     }
 }
