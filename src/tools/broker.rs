@@ -8,8 +8,10 @@ use loggos_client::admin::{Admin, ConfigOwner, Election};
 use loggos_client::metadata::TopicMetadata;
 use loggos_protocol::ids::{BrokerId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
+use serde_json::{Value, json};
 
 use super::Failure;
+use super::json::{self, Shown};
 use super::options::Bootstrap;
 use super::placement::{self, Racks};
 use super::reassign::{refuse_failures, wait};
@@ -19,9 +21,9 @@ use super::table;
 #[derive(Subcommand)]
 pub enum Command {
     /// Print the live brokers, with their numbers of leaders and replicas
-    List(List),
+    List(Shown<List>),
     /// Print a broker's leaders and replicas, and its configurations that differ from the defaults
-    Describe(Named),
+    Describe(Shown<Named>),
     /// Move leadership, and replicas on request, off a broker before it is removed
     Drain(Drain),
 }
@@ -89,10 +91,23 @@ fn shares(topics: &BTreeMap<TopicName, TopicMetadata>) -> BTreeMap<BrokerId, Sha
     shares
 }
 
-async fn list(options: List) -> Result<(), Failure> {
+async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
     let admin = Admin::new(options.bootstrap.cluster().await?);
     let cluster = admin.describe_cluster().await?;
     let shares = shares(&admin.list_topics().await?);
+    let dead = shares.iter().filter(|(id, _)| cluster.brokers.iter().all(|node| node.id != **id));
+    if json {
+        let live = cluster.brokers.iter().map(|node| (node.id, Some(node)));
+        let brokers = live.chain(dead.map(|(id, _)| (*id, None))).map(|(id, node)| {
+            let share = shares.get(&id).copied().unwrap_or_default();
+            json!({
+                "broker": id, "address": node.map(|node| node.address()), "rack": node.map(|node| &node.rack),
+                "leads": share.leads, "keeps": share.keeps, "out_of_sync": share.out_of_sync,
+                "controller": id == cluster.controller,
+            })
+        });
+        return json::print(&brokers.collect());
+    }
     let mut rows =
         vec![["broker", "address", "rack", "leads", "keeps", "out-of-sync", ""].map(str::to_owned)];
     let row = |id: BrokerId, address: String, rack: &str, share: Share, mark: &str| {
@@ -105,14 +120,13 @@ async fn list(options: List) -> Result<(), Failure> {
         let mark = if node.id == cluster.controller { "controller" } else { "" };
         rows.push(row(node.id, node.address(), node.rack.as_deref().unwrap_or("-"), share, mark));
     }
-    let dead = shares.iter().filter(|(id, _)| cluster.brokers.iter().all(|node| node.id != **id));
     rows.extend(dead.map(|(id, share)| row(*id, "not there".to_owned(), "-", *share, "")));
     let mut out = io::stdout().lock();
     table::print(&mut out, &rows)?;
     Ok(out.flush()?)
 }
 
-async fn describe(named: Named) -> Result<(), Failure> {
+async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Failure> {
     let admin = Admin::new(named.bootstrap.cluster().await?);
     let id = BrokerId::new(named.broker);
     let cluster = admin.describe_cluster().await?;
@@ -121,18 +135,30 @@ async fn describe(named: Named) -> Result<(), Failure> {
     };
     let topics = admin.list_topics().await?;
     let configs = admin.describe_configs(&ConfigOwner::Broker(id)).await?;
+    let configs = configs.into_iter().filter(|config| !config.is_default);
+    let replicas = topics.iter().flat_map(|(name, topic)| {
+        let kept = topic.partitions.iter().filter(|(_, known)| known.replicas.contains(&id));
+        kept.map(move |(number, known)| (name, number, known.leader == Some(id), known.isr.contains(&id)))
+    });
+    if json {
+        let replicas = replicas.map(|(name, number, leads, in_sync)| {
+            json!({ "topic": name, "partition": number, "leads": leads, "in_sync": in_sync })
+        });
+        return json::print(&json!({
+            "broker": id, "address": node.address(), "rack": node.rack, "controller": cluster.controller == id,
+            "replicas": Value::from_iter(replicas),
+            "configs": Value::from_iter(configs.map(|config| (config.name, config.value))),
+        }));
+    }
     let mut out = io::stdout().lock();
     writeln!(out, "broker {id}\naddress {}", node.address())?;
     writeln!(out, "rack {}", node.rack.as_deref().unwrap_or("-"))?;
     writeln!(out, "controller {}", if cluster.controller == id { "yes" } else { "no" })?;
-    for (name, topic) in &topics {
-        for (number, partition) in topic.partitions.iter().filter(|(_, known)| known.replicas.contains(&id)) {
-            let leads = if partition.leader == Some(id) { "leads" } else { "follows" };
-            let in_sync = if partition.isr.contains(&id) { "" } else { "  out of sync" };
-            writeln!(out, "{name}-{number}  {leads}{in_sync}")?;
-        }
+    for (name, number, leads, in_sync) in replicas {
+        let role = if leads { "leads" } else { "follows" };
+        writeln!(out, "{name}-{number}  {role}{}", if in_sync { "" } else { "  out of sync" })?;
     }
-    for config in configs.into_iter().filter(|config| !config.is_default) {
+    for config in configs {
         writeln!(out, "{}={}", config.name, config.value.unwrap_or_default())?;
     }
     Ok(out.flush()?)

@@ -9,6 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::Failure;
+use super::json::{self, Shown};
 
 /// A change of the membership takes its time; anything else is answered at once.
 const DEADLINE: Duration = Duration::from_secs(40);
@@ -19,9 +20,9 @@ const ANSWER_MAX: u64 = 4 << 20;
 #[derive(Subcommand)]
 pub enum Command {
     /// Print the state of the server and its cell: the leader, the progress
-    Status(Server),
+    Status(Shown<Server>),
     /// Print the cell's members, with their roles and addresses
-    Members(Server),
+    Members(Shown<Server>),
     /// Make servers that were let in (with --join) voters, beside those that vote already; one that was started with
     /// --witness becomes a witness
     Add(Some),
@@ -62,13 +63,13 @@ pub struct Maybe {
 /// Runs it.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Status(server) => {
+        Command::Status(Shown { options: server, json }) => {
             let status = ask(&server, "GET", "status").await?;
-            print(&show_status(&status))
+            if json { json::print(&status) } else { print(&show_status(&status)) }
         }
-        Command::Members(server) => {
+        Command::Members(Shown { options: server, json }) => {
             let status = ask(&server, "GET", "status").await?;
-            print(&show_members(&status))
+            if json { json::print(&status["members"]) } else { print(&show_members(&status)) }
         }
         Command::Add(change) => {
             let status = ask(&change.server, "GET", "status").await?;

@@ -10,8 +10,10 @@ use loggos_client::group_admin::GroupMember;
 use loggos_client::{ConsumerConfig, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{GroupId, Offset, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
+use serde_json::{Value, json};
 
 use super::instant::place;
+use super::json::{self, Shown};
 use super::options::{Bootstrap, topic_name};
 use super::{Failure, ends};
 
@@ -19,9 +21,9 @@ use super::{Failure, ends};
 #[derive(Subcommand)]
 pub enum Command {
     /// Print the groups: name, protocol, state
-    List(List),
+    List(Shown<List>),
     /// Print a group's members, their partitions, and the lag
-    Describe(Named),
+    Describe(Shown<Named>),
     /// Show new committed offsets for a group without members, and set them with --execute
     ResetOffsets(Box<Reset>),
     /// Delete a group without members, and its offsets
@@ -124,9 +126,15 @@ pub async fn run(command: Command) -> Result<(), Failure> {
     }
 }
 
-async fn list(options: List) -> Result<(), Failure> {
+async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
     let admin = Admin::new(options.bootstrap.cluster().await?);
     let groups = admin.list_groups().await?;
+    if json {
+        let groups = groups
+            .iter()
+            .map(|group| json!({ "group": group.id, "protocol": group.kind, "state": group.state }));
+        return json::print(&groups.collect());
+    }
     let mut rows = vec![["group", "protocol", "state"].map(str::to_owned)];
     rows.extend(groups.into_iter().map(|group| [group.id.to_string(), group.kind, group.state]));
     print(&rows)
@@ -137,7 +145,7 @@ fn consumer(admin: &Admin, bootstrap: &Bootstrap) -> SimpleConsumer {
     SimpleConsumer::with_cluster(admin.cluster().clone(), config)
 }
 
-async fn describe(named: Named) -> Result<(), Failure> {
+async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Failure> {
     let admin = Admin::new(named.bootstrap.cluster().await?);
     let group = admin.describe_group(&named.group).await?;
     let offsets = admin.group_offsets(&named.group).await?;
@@ -154,21 +162,37 @@ async fn describe(named: Named) -> Result<(), Failure> {
         ends::offsets(&reader, fresh, OffsetSpec::Earliest),
         ends::offsets(&reader, places.iter().cloned(), OffsetSpec::Latest)
     );
+    let lag = |place: &TopicPartition| {
+        let from = offsets.get(place).or_else(|| starts.known.get(place))?;
+        Some((ends.known.get(place)?.raw() - from.raw()).max(0))
+    };
+    if json {
+        let members = group
+            .members
+            .iter()
+            .map(|member| json!({ "member": member.id, "instance": member.instance, "host": member.host }));
+        let partitions = places.iter().map(|place| {
+            json!({
+                "topic": place.topic, "partition": place.partition, "committed": offsets.get(place),
+                "end": ends.known.get(place), "lag": lag(place), "member": holders.get(place).map(|member| &member.id),
+            })
+        });
+        return json::print(&json!({
+            "group": group.id, "state": group.state, "protocol": group.kind, "assignor": group.assignor,
+            "broker": group.broker, "members": Value::from_iter(members), "partitions": Value::from_iter(partitions),
+        }));
+    }
     let mut rows =
         vec![["topic", "partition", "committed", "end", "lag", "member", "host"].map(str::to_owned)];
     for place in places {
-        let committed = offsets.get(&place);
-        let from = committed.or_else(|| starts.known.get(&place));
-        let lag =
-            from.zip(ends.known.get(&place)).map(|(from, end)| (end.raw() - from.raw()).max(0).to_string());
         let [member, host] =
             holders.get(&place).map_or_else(|| ["-", "-"].map(str::to_owned), |member| named_at(member));
         rows.push([
             place.topic.to_string(),
             place.partition.to_string(),
-            shown(committed),
+            shown(offsets.get(&place)),
             ends.shown(&place),
-            lag.unwrap_or_else(|| "?".to_owned()),
+            lag(&place).map_or_else(|| "?".to_owned(), |lag| lag.to_string()),
             member,
             host,
         ]);

@@ -13,7 +13,7 @@
 //! | `dump_log` | `loggos dump-log` |
 //! | `cell` | `loggos coordinator status, members, add, remove, transfer` |
 //! | `ends` | offsets of many partitions, each by itself |
-//! | `options`, `instant`, `table` | what several of them take and print |
+//! | `options`, `instant`, `table`, `json` | what several of them take and print |
 //!
 //! All but `dump-log` and `cell` are clients like any other: they see Kafka's wire, or ZooKeeper's, and nothing else.
 //! Called by `main`.
@@ -27,6 +27,7 @@ mod ends;
 mod group;
 mod input_lines;
 pub mod instant;
+mod json;
 mod options;
 mod output;
 mod perf;

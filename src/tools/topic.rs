@@ -9,8 +9,10 @@ use loggos_client::metadata::TopicMetadata;
 use loggos_client::{ClientError, ConsumerConfig, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::json::{self, Shown};
 use super::options::{Bootstrap, pair, topic_name};
 use super::{Failure, ends, reassign, table};
 
@@ -25,9 +27,9 @@ pub enum Command {
     /// Create a topic
     Create(Create),
     /// Print the topics' names
-    List(List),
+    List(Shown<List>),
     /// Print a topic's partitions, and the configurations that differ from the defaults
-    Describe(Named),
+    Describe(Shown<Named>),
     /// Give a topic more partitions, or other configurations
     Alter(Alter),
     /// Delete a topic and its records
@@ -159,17 +161,25 @@ async fn settle(admin: &Admin, topic: &TopicName, done: impl Fn(Result<TopicMeta
     }
 }
 
-async fn list(options: List) -> Result<(), Failure> {
+async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
     let admin = Admin::new(options.bootstrap.cluster().await?);
     let topics = admin.list_topics().await?;
+    let topics = topics.iter().filter(|(_, topic)| options.internal || !topic.internal);
+    if json {
+        return json::print(
+            &topics
+                .map(|(name, topic)| json!({ "topic": name, "partitions": topic.partitions.len() }))
+                .collect(),
+        );
+    }
     let mut out = io::stdout().lock();
-    for (name, _) in topics.iter().filter(|(_, topic)| options.internal || !topic.internal) {
+    for (name, _) in topics {
         writeln!(out, "{name}")?;
     }
     Ok(out.flush()?)
 }
 
-async fn describe(named: Named) -> Result<(), Failure> {
+async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Failure> {
     let (admin, name) = (Admin::new(named.bootstrap.cluster().await?), named.topic);
     let topic = admin.describe_topic(&name).await?;
     let config = ConsumerConfig { cluster: named.bootstrap.config(), ..ConsumerConfig::default() };
@@ -186,6 +196,21 @@ async fn describe(named: Named) -> Result<(), Failure> {
         ends::offsets(&consumer, led.clone(), OffsetSpec::Earliest),
         ends::offsets(&consumer, led, OffsetSpec::Latest)
     );
+    let configs = admin.describe_configs(&ConfigOwner::Topic(name.clone())).await?;
+    let configs = configs.into_iter().filter(|config| !config.is_default);
+    if json {
+        let partitions = topic.partitions.iter().map(|(number, partition)| {
+            json!({
+                "partition": number, "leader": partition.leader, "epoch": partition.leader_epoch,
+                "replicas": partition.replicas, "isr": partition.isr,
+                "first": starts.known.get(&at(*number)), "next": ends.known.get(&at(*number)),
+            })
+        });
+        return json::print(&json!({
+            "topic": name, "id": topic.id.to_string(), "partitions": Value::from_iter(partitions),
+            "configs": Value::from_iter(configs.map(|config| (config.name, config.value))),
+        }));
+    }
     let mut rows =
         vec![["partition", "leader", "epoch", "replicas", "isr", "first", "next"].map(str::to_owned)];
     for (number, partition) in &topic.partitions {
@@ -199,12 +224,11 @@ async fn describe(named: Named) -> Result<(), Failure> {
             ends.shown(&at(*number)),
         ]);
     }
-    let configs = admin.describe_configs(&ConfigOwner::Topic(name.clone())).await?;
     let mut out = io::stdout().lock();
     writeln!(out, "topic {name}")?;
     writeln!(out, "id {}", topic.id)?;
     table::print(&mut out, &rows)?;
-    for config in configs.into_iter().filter(|config| !config.is_default) {
+    for config in configs {
         let origin = if config.is_own { "" } else { "  (the broker's)" };
         writeln!(out, "{}={}{origin}", config.name, config.value.unwrap_or_default())?;
     }

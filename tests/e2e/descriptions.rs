@@ -83,3 +83,34 @@ fn the_quorum_is_the_cell_with_its_leader_and_its_lost_server() {
         leads && (quorum.current_voters.len(), silent) == (3, 1)
     });
 }
+
+#[test]
+fn commands_that_list_and_describe_print_json() {
+    let server = Server::start(&["--broker-id", "1"]);
+    let mut client = Client::connect(&server);
+    client.create("shared", &[1], &[("retention.ms", "-1")]);
+    eventually("the offset is committed", || client.commit("g", &[0]) == [0]);
+    let (kafka, http) = (server.bootstrap(), server.addresses().http.to_string());
+    for (command, pointer, expected) in [
+        ("topic list", "/0/topic", r#""shared""#),
+        ("topic describe shared", "/partitions/0/isr", "[1]"),
+        ("topic describe shared", "/configs/retention.ms", r#""-1""#),
+        ("broker list", "/0/keeps", "1"),
+        ("broker describe 1", "/replicas/0/in_sync", "true"),
+        ("group list", "/0/state", r#""Empty""#),
+        ("group describe g", "/partitions/0/committed", "5"),
+        ("group describe g", "/partitions/0/member", "null"),
+        ("coordinator status", "/mode", r#""standalone""#),
+        ("coordinator members", "/0/server", "1"),
+    ] {
+        let address =
+            if command.starts_with("coordinator") { ["--http", &http] } else { ["--bootstrap", &kafka] };
+        let said = loggos_ok(&command.split(' ').chain(address).chain(["--json"]).collect::<Vec<_>>());
+        let value: serde_json::Value = serde_json::from_str(&said).expect("JSON");
+        assert_eq!(
+            value.pointer(pointer).map(ToString::to_string).as_deref(),
+            Some(expected),
+            "{command}: {said}"
+        );
+    }
+}
