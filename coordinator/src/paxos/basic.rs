@@ -15,7 +15,7 @@
 //! do: ask a majority what it has accepted, and have it promise to accept nothing older from now on.
 //!
 //! The engine runs one such instance per slot, all of a leader's slots sharing their phase 1: its `acceptor` and
-//! `recovery` are this file's [`Acceptor`] and [`Proposer::proposal`], slot by slot, which the tests below show.
+//! `value_choice` are this file's [`Acceptor`] and [`Proposer::proposal`], slot by slot, which the tests below show.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -141,8 +141,8 @@ mod tests {
     use super::super::ballot::Slot;
     use super::super::message::{Promise, Report};
     use super::super::mutation::Mutations;
-    use super::super::recovery::{Finding, Promises};
     use super::super::value::Value;
+    use super::super::value_choice::{Finding, Promises};
     use super::*;
     use proptest::prelude::*;
     use std::collections::btree_map::Entry;

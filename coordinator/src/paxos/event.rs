@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::ballot::{Ballot, CellId, Incarnation, ServerId, Slot};
 use super::digests::Digest;
+pub use super::membership::ChangeError;
 use super::membership::{Change, Config, ConfigHistory};
 use super::message::Envelope;
 use super::moment::Moment;
@@ -225,29 +226,6 @@ pub enum Violation {
         /// The slot.
         slot: Slot,
     },
-}
-
-/// Why a membership change was not made.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-pub enum ChangeError {
-    /// Only the leader changes the membership; ask there.
-    #[error("not the leader (it is {leader})")]
-    NotLeader {
-        /// The leader, or none.
-        leader: ServerId,
-    },
-    /// One change at a time.
-    #[error("a change is in progress")]
-    InProgress,
-    /// A majority of the new membership is not caught up.
-    #[error("the new membership has no live majority")]
-    NoQuorum,
-    /// The wish makes no sense.
-    #[error("{0}")]
-    Invalid(&'static str),
-    /// Leadership was lost on the way: the change may or may not happen.
-    #[error("leadership was lost meanwhile")]
-    Unknown,
 }
 
 /// Who leads, as this server sees it.

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::ballot::{ServerId, Slot};
-use super::event::ChangeError;
 use super::quorum::majority;
 
 /// The most voters that a cell may have.
@@ -119,6 +118,29 @@ pub enum Change {
     Remove(BTreeSet<ServerId>),
     /// As the other two, after an external client's `reconfig`: the members kept, and what each shall be.
     Roles(Vec<(ServerId, Role)>),
+}
+
+/// Why a membership change was not made.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum ChangeError {
+    /// Only the leader changes the membership; ask there.
+    #[error("not the leader (it is {leader})")]
+    NotLeader {
+        /// The leader, or none.
+        leader: ServerId,
+    },
+    /// One change at a time.
+    #[error("a change is in progress")]
+    InProgress,
+    /// A majority of the new membership is not caught up.
+    #[error("the new membership has no live majority")]
+    NoQuorum,
+    /// The wish makes no sense.
+    #[error("{0}")]
+    Invalid(&'static str),
+    /// Leadership was lost on the way: the change may or may not happen.
+    #[error("leadership was lost meanwhile")]
+    Unknown,
 }
 
 /// The memberships that matter: the one in force, those before it that still govern open slots, and a pending one.

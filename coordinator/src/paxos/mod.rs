@@ -30,7 +30,10 @@ pub mod mutation;
 mod outbox;
 mod proposer;
 pub mod quorum;
-pub mod recovery;
 pub mod stalls;
 pub mod succession;
 pub mod value;
+pub mod value_choice;
+
+#[doc(hidden)]
+pub use value_choice as recovery;

@@ -17,8 +17,8 @@ use super::membership::{Config, ConfigHistory};
 use super::moment::{Moment, Now};
 use super::mutation::{Mutation, Mutations};
 use super::quorum::Tally;
-use super::recovery::{Finding, Promises};
 use super::value::Value;
+use super::value_choice::{Finding, Promises};
 
 /// A proposal that is not known to be chosen yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -11,7 +11,7 @@ use loggos_coordinator::paxos::event::{Record, Write};
 use loggos_coordinator::paxos::membership::ConfigHistory;
 use loggos_coordinator::paxos::message::Envelope;
 use loggos_coordinator::paxos::quorum::Tally;
-use loggos_coordinator::paxos::recovery::Promises;
+use loggos_coordinator::paxos::value_choice::Promises;
 use loggos_coordinator::paxos::value::Value;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

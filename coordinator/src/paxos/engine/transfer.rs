@@ -4,7 +4,7 @@
 //! proposed, and tells it to stand. The target's prepare says who released it, so that acceptors need not wait for
 //! the old lease to end.
 
-use super::standing::Standing;
+use super::election::State;
 use super::{Engine, Step};
 use crate::paxos::ballot::{Ballot, ServerId};
 use crate::paxos::message::Message;
@@ -12,14 +12,14 @@ use crate::paxos::moment::Moment;
 
 /// A hand-over under way.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct HandOver {
+pub(super) struct Transfer {
     target: ServerId,
     until: Moment,
     /// When the target may be told, again.
     tell_at: Moment,
 }
 
-impl HandOver {
+impl Transfer {
     /// When it has failed.
     pub fn until(&self) -> Moment {
         self.until
@@ -32,20 +32,20 @@ impl Engine {
     pub(super) fn transfer(&mut self, step: &mut Step<'_>, target: Option<ServerId>) {
         let Some(target) = target.or_else(|| self.best_successor(step.at())) else { return };
         let eligible = self.configs.latest().1.may_lead(target) && target != self.identity.server;
-        let Standing::Leading(leading) = &mut self.standing else { return };
-        if !eligible || leading.hand_over.is_some() {
+        let State::Leader(leading) = &mut self.state else { return };
+        if !eligible || leading.transfer.is_some() {
             return;
         }
         leading.tenure.give_up();
         let until = step.at().after(self.options.election_max * 2);
-        leading.hand_over = Some(HandOver { target, until, tell_at: step.at() });
+        leading.transfer = Some(Transfer { target, until, tell_at: step.at() });
         self.begin_round(step);
-        self.hand_over_on(step);
+        self.advance_transfer(step);
     }
 
     /// The full voter that has answered lately and applied most.
     fn best_successor(&self, now: Moment) -> Option<ServerId> {
-        let Standing::Leading(leading) = &self.standing else { return None };
+        let State::Leader(leading) = &self.state else { return None };
         let (_, config) = self.configs.latest();
         let lately = |heard: Moment| heard.after(self.options.election_min) > now;
         let fit = leading.members.iter().filter(|(id, member)| config.may_lead(**id) && lately(member.heard));
@@ -53,25 +53,25 @@ impl Engine {
     }
 
     /// Tells the target to stand once it has everything; gives up after a while.
-    pub(super) fn hand_over_on(&mut self, step: &mut Step<'_>) {
-        let Standing::Leading(leading) = &mut self.standing else { return };
-        let Some(hand_over) = &mut leading.hand_over else { return };
+    pub(super) fn advance_transfer(&mut self, step: &mut Step<'_>) {
+        let State::Leader(leading) = &mut self.state else { return };
+        let Some(transfer) = &mut leading.transfer else { return };
         let ballot = leading.proposer.ballot();
-        if hand_over.until <= step.at() {
-            return self.take_back(step);
+        if transfer.until <= step.at() {
+            return self.abort_transfer(step);
         }
-        let applied = leading.members.get(&hand_over.target).map(|member| member.applied);
+        let applied = leading.members.get(&transfer.target).map(|member| member.applied);
         let ready = leading.proposer.is_quiet() && applied >= Some(self.learner.chosen_upto());
-        if ready && hand_over.tell_at <= step.at() {
-            hand_over.tell_at = step.at().after(self.options.resend);
-            let target = hand_over.target;
-            self.post.send(step.actions, target, Message::TransferNow { ballot });
+        if ready && transfer.tell_at <= step.at() {
+            transfer.tell_at = step.at().after(self.options.resend);
+            let target = transfer.target;
+            self.addressing.send(step.actions, target, Message::TransferNow { ballot });
         }
     }
 
     /// The target did not take over. The lease can't be had back at this ballot, so stand at a new one.
-    fn take_back(&mut self, step: &mut Step<'_>) {
-        self.stand_down(step);
+    fn abort_transfer(&mut self, step: &mut Step<'_>) {
+        self.step_down(step);
         if self.configs.latest().1.may_lead(self.identity.server) {
             self.prepare(step, Ballot::NONE);
         }
@@ -80,7 +80,7 @@ impl Engine {
     /// The leader asks this server to take over.
     pub(super) fn on_transfer_now(&mut self, step: &mut Step<'_>, from: ServerId, ballot: Ballot) {
         let leads = ballot.owner() == from && self.view.ballot == ballot;
-        if leads && matches!(self.standing, Standing::Following) && self.may_stand() {
+        if leads && matches!(self.state, State::Follower) && self.is_eligible() {
             self.grant.release(ballot);
             self.prepare(step, ballot);
         }

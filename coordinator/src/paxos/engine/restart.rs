@@ -10,7 +10,7 @@ use crate::paxos::mutation::{Mutation, Mutations};
 use crate::paxos::value::Value;
 
 /// What the records, the hint and the snapshot tell of votes and of chosen values.
-pub(super) fn remember(server: ServerId, recovered: &Recovered, mutations: Mutations) -> (Acceptor, Learner) {
+pub(super) fn recover(server: ServerId, recovered: &Recovered, mutations: Mutations) -> (Acceptor, Learner) {
     let voted = recovered.records.iter().filter_map(|record| match record {
         Record::Accepted { ballot, .. } => Some(*ballot),
         Record::Learned { .. } => None,

@@ -1,59 +1,60 @@
-//! One server's part in the agreement: the whole of Multi-Paxos behind `step(now, event, actions)` (design 1).
+//! One server's Multi-Paxos, behind `step(now, event, actions)`.
 //!
-//! The roles of the papers are in `acceptor`, `proposer`, `learner`; leases and elections in `lease`. This file ties
-//! them together, and the files below say what a server does:
+//! The roles of the papers are in `acceptor`, `proposer` and `learner`. This file dispatches events to their handlers:
 //!
-//! | file | what |
+//! | file | job |
 //! |---|---|
-//! | `promising` | the acceptor's answers to canvasses and prepares (phase 1b) |
-//! | `following` | the acceptor's answers to proposals (phase 2b), and what a leader's word is worth |
-//! | `standing` | elections: canvass, prepare, back-off (phase 1a) |
-//! | `leading` | proposals, votes, signs of life (phase 2a) |
-//! | `announcing` | how members learn what is chosen |
-//! | `handing_over` | a leader that gives way |
-//! | `changing` | memberships |
-//! | `reading` | read barriers |
-//! | `touching` | clients' signs of life |
-//! | `remembering` | what a server knows when it starts |
-//! | `settling` | the end of every step: writes, what waited for them, what is chosen |
-//! | `catching_up`, `snapshots` | what one server learns from another |
-//! | `comparing` | whether the servers' states are equal |
-//! | `mending` | damage found while the server runs |
-//! | `post`, `dice` | addresses, randomness |
+//! | `election` | leader election: pre-vote, prepare, back-off (phase 1a) |
+//! | `prepare` | the acceptor's answers to pre-votes and prepares (phase 1b) |
+//! | `leader` | proposals, counting of votes, heartbeat acknowledgements (phase 2a) |
+//! | `follower` | votes (phase 2b) and answers to heartbeats |
+//! | `commit_index` | heartbeats, and the announcement of chosen slots |
+//! | `transfer` | leadership transfer |
+//! | `reconfiguration` | membership changes |
+//! | `read_barrier` | linearizable reads, by lease or read index |
+//! | `keep_alive` | session keep-alives on their way to the leader |
+//! | `restart` | acceptor and learner rebuilt from the ledger |
+//! | `outputs` | the end of every step: writes, messages that waited for them, chosen values |
+//! | `catch_up` | fetching of chosen values |
+//! | `snapshot` | taking, sending and installing snapshots |
+//! | `digest_check` | comparison of the servers' states |
+//! | `repair` | repair of disk damage found while the server runs |
+//! | `addressing` | envelopes and incarnations |
+//! | `rng` | seeded randomness |
 //!
 //! Called by `driver` and by the simulator, with the events and actions of `event`.
 
-mod announcing;
-mod catching_up;
-mod changing;
-mod comparing;
-mod dice;
-mod following;
-mod handing_over;
-mod leading;
-mod mending;
-mod post;
-mod promising;
-mod reading;
-mod remembering;
-mod settling;
-mod snapshots;
-mod standing;
-mod touching;
+mod addressing;
+mod catch_up;
+mod commit_index;
+mod digest_check;
+mod election;
+mod follower;
+mod keep_alive;
+mod leader;
+mod outputs;
+mod prepare;
+mod read_barrier;
+mod reconfiguration;
+mod repair;
+mod restart;
+mod rng;
+mod snapshot;
+mod transfer;
 
 use std::sync::Arc;
 
 use loggos_protocol::ids::Timestamp;
 
-use self::catching_up::Fetch;
-use self::dice::Dice;
-use self::mending::Mending;
-use self::post::{Admission, Post};
-use self::reading::Questions;
-use self::remembering::remember;
-use self::snapshots::{Reception, Stored};
-use self::standing::Standing;
-use self::touching::Touches;
+use self::addressing::{Addressing, Admission};
+use self::catch_up::Fetch;
+use self::election::State;
+use self::keep_alive::Touches;
+use self::read_barrier::FollowerReads;
+use self::repair::Repair;
+use self::restart::recover;
+use self::rng::Rng;
+use self::snapshot::{Download, Stored};
 use super::acceptor::Acceptor;
 use super::ballot::{Ballot, ServerId, Slot};
 use super::digests::Digests;
@@ -92,8 +93,8 @@ pub struct Engine {
     identity: Identity,
     options: Options,
     mutations: Mutations,
-    dice: Dice,
-    post: Post,
+    rng: Rng,
+    addressing: Addressing,
     acceptor: Acceptor,
     learner: Learner,
     configs: ConfigHistory,
@@ -101,7 +102,7 @@ pub struct Engine {
     entry: Arc<Config>,
     outbox: Outbox,
     grant: Grant,
-    standing: Standing,
+    state: State,
     view: LeaderView,
     /// The highest ballot seen anywhere.
     seen: Ballot,
@@ -121,12 +122,12 @@ pub struct Engine {
     /// The last heartbeat answered: its ballot and round.
     answered: (Ballot, u64),
     fetch: Option<Fetch>,
-    reception: Option<Reception>,
+    download: Option<Download>,
     stored: Stored,
-    mending: Option<Mending>,
+    repair: Option<Repair>,
     digests: Digests,
     stalls: Stalls,
-    questions: Questions,
+    reads: FollowerReads,
     /// Promises given, so that the parts of two are told apart.
     answers: u64,
     /// This server's place in the spread of snapshots.
@@ -148,21 +149,21 @@ impl Engine {
         mutations: Mutations,
         seed: u64,
     ) -> Self {
-        let mut dice = Dice::new(seed);
-        let snapshot_share = dice.below(16);
-        let (acceptor, learner) = remember(identity.server, &recovered, mutations);
+        let mut rng = Rng::new(seed);
+        let snapshot_share = rng.below(16);
+        let (acceptor, learner) = recover(identity.server, &recovered, mutations);
         Self {
             identity,
             mutations,
             snapshot_share,
-            dice,
-            post: Post::new(identity, recovered.configs.latest().0),
+            rng,
+            addressing: Addressing::new(identity, recovered.configs.latest().0),
             seen: acceptor.promised(),
             acceptor,
             learner,
             outbox: Outbox::default(),
             grant: Grant::after_start(Ballot::NONE, Moment::ZERO, &options, mutations),
-            standing: Standing::Following,
+            state: State::Follower,
             view: LeaderView::default(),
             announced: (Ballot::NONE, Slot::ZERO),
             election_at: Moment::NEVER,
@@ -173,12 +174,12 @@ impl Engine {
             touches: Touches::default(),
             answered: (Ballot::NONE, 0),
             fetch: None,
-            reception: None,
+            download: None,
             stored: Stored::new(recovered.snapshot),
-            mending: None,
+            repair: None,
             digests: Digests::default(),
             stalls: Stalls::default(),
-            questions: Questions::default(),
+            reads: FollowerReads::default(),
             answers: 0,
             peers_told: Config::default(),
             started: false,
@@ -195,7 +196,7 @@ impl Engine {
             return;
         }
         let mut step = Step { now, actions };
-        let outcome = self.handle(&mut step, event).and_then(|()| self.settle(&mut step));
+        let outcome = self.handle(&mut step, event).and_then(|()| self.finish_step(&mut step));
         if let Err(violation) = outcome {
             self.stopped = true;
             step.act(Action::Stop(violation));
@@ -207,7 +208,7 @@ impl Engine {
         if self.stopped || !self.started {
             return Moment::NEVER;
         }
-        [self.standing_deadline(), self.fetch_deadline(), self.reception_deadline(), self.question_deadline()]
+        [self.state_deadline(), self.fetch_deadline(), self.download_deadline(), self.read_index_deadline()]
             .into_iter()
             .min()
             .unwrap_or(Moment::NEVER)
@@ -235,25 +236,23 @@ impl Engine {
 
     /// Since when this server leads; `None` if it doesn't.
     pub fn leads_since(&self) -> Option<Moment> {
-        match &self.standing {
-            Standing::Leading(leading) => Some(leading.since),
+        match &self.state {
+            State::Leader(leading) => Some(leading.since),
             _ => None,
         }
     }
 
     /// Until when a leader may rely on its lease; `None` if this server doesn't lead.
     pub fn lease_until(&self) -> Option<Moment> {
-        match &self.standing {
-            Standing::Leading(leading) => {
-                Some(leading.lease_until(&self.configs, &self.learner, &self.options))
-            }
+        match &self.state {
+            State::Leader(leading) => Some(leading.lease_until(&self.configs, &self.learner, &self.options)),
             _ => None,
         }
     }
 
     /// Whether this server leads because the majority had heard nobody else for a whole lease.
     pub fn leads_after_silence(&self) -> bool {
-        matches!(&self.standing, Standing::Leading(leading) if !leading.was_given)
+        matches!(&self.state, State::Leader(leading) if !leading.by_transfer)
     }
 
     /// The memberships that are known here.
@@ -264,7 +263,7 @@ impl Engine {
     fn handle(&mut self, step: &mut Step<'_>, event: Event) -> Outcome {
         match event {
             Event::Start => return self.start(step),
-            Event::Tick => return self.on_time(step),
+            Event::Tick => return self.on_tick(step),
             Event::Received(envelope) => return self.receive(step, envelope),
             Event::Persisted(ticket) => self.outbox.persisted(ticket),
             Event::Propose(entries) => self.propose(step, entries),
@@ -279,9 +278,9 @@ impl Engine {
             Event::SnapshotBroken { slot } => self.snapshot_broken(step, slot),
             Event::SnapshotNotStored { .. } => {
                 self.learner.snapshot_failed();
-                self.mending_snapshot(step, None);
+                self.repair_snapshot_done(step, None);
             }
-            Event::Damaged => self.mend(step),
+            Event::Damaged => self.start_repair(step),
             Event::Digest(digest) => return self.on_digest(step, digest),
             Event::Stalled(span) => self.stalled(step, span),
             Event::Transfer(target) => self.transfer(step, target),
@@ -300,40 +299,40 @@ impl Engine {
         self.tell_peers(step);
         self.await_leader(step);
         let voters = self.configs.at(self.learner.chosen_upto().next()).voters();
-        if self.may_stand() && voters.len() == 1 {
+        if self.is_eligible() && voters.len() == 1 {
             // Nobody else could lead, so there is nobody to wait for.
             self.prepare(step, Ballot::NONE);
         }
-        self.seek(step);
+        self.probe_all(step);
         Ok(())
     }
 
-    fn on_time(&mut self, step: &mut Step<'_>) -> Outcome {
-        match &self.standing {
-            Standing::Leading(_) => self.lead_on(step)?,
-            Standing::Following | Standing::Canvassing { .. } if self.election_at <= step.at() => {
+    fn on_tick(&mut self, step: &mut Step<'_>) -> Outcome {
+        match &self.state {
+            State::Leader(_) => self.tick_leader(step)?,
+            State::Follower | State::PreCandidate { .. } if self.election_at <= step.at() => {
                 self.election_due(step);
             }
-            Standing::Preparing(_) => self.prepare_on(step),
+            State::Candidate(_) => self.tick_candidate(step),
             _ => {}
         }
-        self.fetch_on(step);
-        self.receive_on(step);
-        self.ask_on(step);
+        self.retry_fetch(step);
+        self.retry_chunk(step);
+        self.retry_read_index(step);
         Ok(())
     }
 
     fn receive(&mut self, step: &mut Step<'_>, envelope: Envelope) -> Outcome {
         let from = envelope.from;
-        match self.post.admit(&envelope) {
+        match self.addressing.admit(&envelope) {
             Admission::Refused => return Ok(()),
-            Admission::FormerLife => {
+            Admission::StaleIncarnation => {
                 // It may be a member that this server's memberships don't name yet, and so never looked for.
-                self.greet(step, from);
+                self.probe(step, from);
                 return Ok(());
             }
             Admission::Admitted => {}
-            Admission::NewLife => self.greet_new_life(step, from),
+            Admission::NewIncarnation => self.on_peer_restart(step, from),
         }
         let addressed = envelope.to_incarnation == self.identity.incarnation;
         match envelope.message {
@@ -377,8 +376,8 @@ impl Engine {
 
     /// A peer has restarted: what its former life granted or acknowledged counts no more, and if it led, its lease
     /// died with it.
-    fn greet_new_life(&mut self, step: &mut Step<'_>, server: ServerId) {
-        if let Standing::Leading(leading) = &mut self.standing {
+    fn on_peer_restart(&mut self, step: &mut Step<'_>, server: ServerId) {
+        if let State::Leader(leading) = &mut self.state {
             leading.forget(server);
         }
         if self.view.leader == server {
@@ -404,7 +403,7 @@ impl Engine {
         let other = self.view.leader != view.leader || self.view.ballot != view.ballot;
         self.view = view;
         if other {
-            self.refuse_questions(step);
+            self.refuse_reads(step);
         }
         step.act(Action::Leader(view));
     }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 /// Steele, Lea and Flood's SplitMix64 ("Fast splittable pseudorandom number generators", 2014).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Dice {
+pub(super) struct Rng {
     state: u64,
 }
 
-impl Dice {
+impl Rng {
     /// The sequence of this seed.
     pub fn new(seed: u64) -> Self {
         Self { state: seed }
@@ -42,8 +42,8 @@ mod tests {
     fn one_seed_gives_one_sequence_within_bounds() {
         let (least, most) = (Duration::from_millis(300), Duration::from_millis(500));
         let draw = |seed| {
-            let mut dice = Dice::new(seed);
-            (0..50).map(|_| dice.span(least, most)).collect::<Vec<_>>()
+            let mut rng = Rng::new(seed);
+            (0..50).map(|_| rng.span(least, most)).collect::<Vec<_>>()
         };
         assert_eq!(draw(7), draw(7));
         assert_ne!(draw(7), draw(8));

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use super::post::Post;
-use super::standing::Standing;
+use super::addressing::Addressing;
+use super::election::State;
 use super::{Engine, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::event::{Action, Actions, ReadId};
@@ -37,27 +37,27 @@ pub(super) struct Barriers {
 
 impl Barriers {
     /// Leadership is over.
-    pub fn abandon(self, actions: &mut Actions, post: &Post) {
+    pub fn abandon(self, actions: &mut Actions, addressing: &Addressing) {
         let asked = self.asked.map(|(_, _, readers)| readers).unwrap_or_default();
         for reader in asked.into_iter().chain(self.waiting) {
-            refuse(reader, actions, post);
+            refuse(reader, actions, addressing);
         }
     }
 }
 
 /// Reads at a follower.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Questions {
+pub(super) struct FollowerReads {
     last: u64,
     waiting: Vec<ReadId>,
-    asked: Option<Question>,
+    asked: Option<ReadIndexRequest>,
     /// Answered: to be served once so much is applied.
     answered: BTreeMap<Slot, Vec<ReadId>>,
 }
 
 /// A question to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Question {
+struct ReadIndexRequest {
     id: u64,
     reads: Vec<ReadId>,
     sent: Moment,
@@ -67,59 +67,56 @@ struct Question {
 impl Engine {
     /// A client of this server wants to read.
     pub(super) fn read(&mut self, step: &mut Step<'_>, id: ReadId) {
-        if matches!(self.standing, Standing::Leading(_)) {
+        if matches!(self.state, State::Leader(_)) {
             self.admit_reader(step, Reader::Here(id));
-        } else if self.view.leader.is_none()
-            || self.is_witness()
-            || self.questions.waiting.len() >= READS_LIMIT
-        {
+        } else if self.view.leader.is_none() || self.is_witness() || self.reads.waiting.len() >= READS_LIMIT {
             step.act(Action::ReadRefused(id));
         } else {
-            self.questions.waiting.push(id);
-            self.ask(step);
+            self.reads.waiting.push(id);
+            self.request_read_index(step);
         }
     }
 
     /// Another server asks on behalf of its clients.
     pub(super) fn on_read_index(&mut self, step: &mut Step<'_>, from: ServerId, id: u64) {
         let reader = Reader::There { server: from, id };
-        if let Standing::Leading(leading) = &mut self.standing {
-            leading.news.wait(from, step.at(), &self.options);
+        if let State::Leader(leading) = &mut self.state {
+            leading.announcements.wait(from, step.at(), &self.options);
             self.admit_reader(step, reader);
         } else {
-            refuse(reader, step.actions, &self.post);
+            refuse(reader, step.actions, &self.addressing);
         }
     }
 
     fn admit_reader(&mut self, step: &mut Step<'_>, reader: Reader) {
-        let Standing::Leading(leading) = &mut self.standing else { return };
+        let State::Leader(leading) = &mut self.state else { return };
         let lease = leading.lease_until(&self.configs, &self.learner, &self.options);
         if leading.started && self.options.lease_reads && step.at() < lease {
-            answer(reader, self.learner.chosen_upto(), step.actions, &self.post);
+            answer(reader, self.learner.chosen_upto(), step.actions, &self.addressing);
         } else if leading.barriers.waiting.len() >= READS_LIMIT {
-            refuse(reader, step.actions, &self.post);
+            refuse(reader, step.actions, &self.addressing);
         } else {
             leading.barriers.waiting.push(reader);
-            self.barriers_on(step);
+            self.advance_barriers(step);
         }
     }
 
     /// Reads at this leader that wait for a majority's word. Another server's question is one, however many reads it is
     /// for.
     pub fn reads_waiting(&self) -> usize {
-        let Standing::Leading(leading) = &self.standing else { return 0 };
+        let State::Leader(leading) = &self.state else { return 0 };
         let asked = leading.barriers.asked.as_ref().map_or(0, |(_, _, readers)| readers.len());
         leading.barriers.waiting.len() + asked
     }
 
     /// Answers readers whose round is confirmed, and begins a round for those that came meanwhile.
-    pub(super) fn barriers_on(&mut self, step: &mut Step<'_>) {
-        let Standing::Leading(leading) = &mut self.standing else { return };
+    pub(super) fn advance_barriers(&mut self, step: &mut Step<'_>) {
+        let State::Leader(leading) = &mut self.state else { return };
         let confirmed = leading.tenure.confirmed_round(self.configs.open(self.learner.chosen_upto()));
         let barriers = &mut leading.barriers;
         if let Some((_, slot, readers)) = barriers.asked.take_if(|(round, _, _)| *round <= confirmed) {
             for reader in readers {
-                answer(reader, slot, step.actions, &self.post);
+                answer(reader, slot, step.actions, &self.addressing);
             }
         }
         if leading.started && barriers.asked.is_none() && !barriers.waiting.is_empty() {
@@ -131,35 +128,35 @@ impl Engine {
     }
 
     /// Asks the leader for all reads that wait, one question at a time.
-    fn ask(&mut self, step: &mut Step<'_>) {
-        let questions = &mut self.questions;
-        if questions.asked.is_some() || questions.waiting.is_empty() {
+    fn request_read_index(&mut self, step: &mut Step<'_>) {
+        let reads = &mut self.reads;
+        if reads.asked.is_some() || reads.waiting.is_empty() {
             return;
         }
-        questions.last += 1;
-        let (id, reads) = (questions.last, std::mem::take(&mut questions.waiting));
-        questions.asked = Some(Question { id, reads, sent: step.at(), tries: 0 });
-        self.post.send(step.actions, self.view.leader, Message::ReadIndex { id });
+        reads.last += 1;
+        let (id, waiting) = (reads.last, std::mem::take(&mut reads.waiting));
+        reads.asked = Some(ReadIndexRequest { id, reads: waiting, sent: step.at(), tries: 0 });
+        self.addressing.send(step.actions, self.view.leader, Message::ReadIndex { id });
     }
 
     pub(super) fn on_read_index_ok(&mut self, step: &mut Step<'_>, id: u64, slot: Slot) {
-        let Some(question) = self.questions.asked.take_if(|question| question.id == id) else { return };
-        self.questions.answered.entry(slot).or_default().extend(question.reads);
-        self.questions_applied(step, self.learner.chosen_upto());
-        self.ask(step);
+        let Some(request) = self.reads.asked.take_if(|request| request.id == id) else { return };
+        self.reads.answered.entry(slot).or_default().extend(request.reads);
+        self.release_reads(step, self.learner.chosen_upto());
+        self.request_read_index(step);
     }
 
     pub(super) fn on_read_index_no(&mut self, step: &mut Step<'_>, id: u64) {
-        let Some(question) = self.questions.asked.take_if(|question| question.id == id) else { return };
-        for read in question.reads {
+        let Some(request) = self.reads.asked.take_if(|request| request.id == id) else { return };
+        for read in request.reads {
             step.act(Action::ReadRefused(read));
         }
-        self.ask(step);
+        self.request_read_index(step);
     }
 
     /// So much is applied here.
-    pub(super) fn questions_applied(&mut self, step: &mut Step<'_>, upto: Slot) {
-        while let Some(entry) = self.questions.answered.first_entry()
+    pub(super) fn release_reads(&mut self, step: &mut Step<'_>, upto: Slot) {
+        while let Some(entry) = self.reads.answered.first_entry()
             && *entry.key() <= upto
         {
             for read in entry.remove() {
@@ -169,53 +166,50 @@ impl Engine {
     }
 
     /// The leader changed: what was asked of the old one can't be answered.
-    pub(super) fn refuse_questions(&mut self, step: &mut Step<'_>) {
-        let questions = std::mem::take(&mut self.questions);
-        self.questions.last = questions.last;
-        let asked = questions.asked.map(|question| question.reads).unwrap_or_default();
-        let answered = questions.answered.into_values().flatten();
-        for read in asked.into_iter().chain(questions.waiting).chain(answered) {
+    pub(super) fn refuse_reads(&mut self, step: &mut Step<'_>) {
+        let reads = std::mem::take(&mut self.reads);
+        self.reads.last = reads.last;
+        let asked = reads.asked.map(|request| request.reads).unwrap_or_default();
+        let answered = reads.answered.into_values().flatten();
+        for read in asked.into_iter().chain(reads.waiting).chain(answered) {
             step.act(Action::ReadRefused(read));
         }
     }
 
     /// Time has passed: the question or its answer may be lost.
-    pub(super) fn ask_on(&mut self, step: &mut Step<'_>) {
-        let deadline = self.question_deadline();
+    pub(super) fn retry_read_index(&mut self, step: &mut Step<'_>) {
+        let deadline = self.read_index_deadline();
         let leader = self.view.leader;
-        let Some(question) = &mut self.questions.asked else { return };
+        let Some(request) = &mut self.reads.asked else { return };
         if deadline > step.at() {
             return;
         }
-        question.tries += 1;
-        question.sent = step.at();
-        let id = question.id;
-        if question.tries > TRIES_LIMIT {
+        request.tries += 1;
+        request.sent = step.at();
+        let id = request.id;
+        if request.tries > TRIES_LIMIT {
             self.on_read_index_no(step, id);
         } else {
-            self.post.send(step.actions, leader, Message::ReadIndex { id });
+            self.addressing.send(step.actions, leader, Message::ReadIndex { id });
         }
     }
 
-    pub(super) fn question_deadline(&self) -> Moment {
-        self.questions
-            .asked
-            .as_ref()
-            .map_or(Moment::NEVER, |question| question.sent.after(self.options.resend))
+    pub(super) fn read_index_deadline(&self) -> Moment {
+        self.reads.asked.as_ref().map_or(Moment::NEVER, |request| request.sent.after(self.options.resend))
     }
 }
 
-fn answer(reader: Reader, slot: Slot, actions: &mut Actions, post: &Post) {
+fn answer(reader: Reader, slot: Slot, actions: &mut Actions, addressing: &Addressing) {
     match reader {
         // A leader has applied all that it knows to be chosen.
         Reader::Here(id) => actions.push(Action::ReadReady(id)),
-        Reader::There { server, id } => post.send(actions, server, Message::ReadIndexOk { id, slot }),
+        Reader::There { server, id } => addressing.send(actions, server, Message::ReadIndexOk { id, slot }),
     }
 }
 
-fn refuse(reader: Reader, actions: &mut Actions, post: &Post) {
+fn refuse(reader: Reader, actions: &mut Actions, addressing: &Addressing) {
     match reader {
         Reader::Here(id) => actions.push(Action::ReadRefused(id)),
-        Reader::There { server, id } => post.send(actions, server, Message::ReadIndexNo { id }),
+        Reader::There { server, id } => addressing.send(actions, server, Message::ReadIndexNo { id }),
     }
 }

@@ -107,13 +107,13 @@ impl Engine {
     fn refuse(&mut self, step: &mut Step<'_>, to: ServerId, ballot: Ballot) {
         let (promised, chosen_upto) = (self.acceptor.promised(), self.learner.chosen_upto());
         let reject = Message::Reject { ballot, promised, lease_left: Duration::ZERO, chosen_upto };
-        self.post.send(step.actions, to, reject);
+        self.addressing.send(step.actions, to, reject);
     }
 
     /// The leader at `ballot` is alive.
     fn follow(&mut self, step: &mut Step<'_>, ballot: Ballot) {
-        if self.standing_ballot().is_some() {
-            self.stand_down(step);
+        if self.own_ballot().is_some() {
+            self.step_down(step);
         }
         self.failures = 0;
         self.deferred = false;
@@ -205,9 +205,9 @@ impl Engine {
         if !again || new_promise {
             let ack = self.heartbeat_ack(step);
             if new_promise {
-                self.hold_promise(Held::Send(self.post.envelope(from, ack)));
+                self.hold_promise(Held::Send(self.addressing.envelope(from, ack)));
             } else {
-                self.post.send(step.actions, from, ack);
+                self.addressing.send(step.actions, from, ack);
             }
         }
         Ok(())

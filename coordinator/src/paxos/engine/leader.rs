@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::announcing::News;
-use super::changing::ChangeUnderWay;
-use super::handing_over::HandOver;
-use super::post::Post;
-use super::reading::Barriers;
-use super::standing::Standing;
-use super::touching::Hearing;
+use super::addressing::Addressing;
+use super::commit_index::Announcements;
+use super::election::State;
+use super::keep_alive::KeepAlives;
+use super::read_barrier::Barriers;
+use super::reconfiguration::ChangeUnderWay;
+use super::transfer::Transfer;
 use super::{Engine, Outcome, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot, SlotRange};
 use crate::paxos::event::{Actions, LeaderView, Options};
@@ -21,7 +21,7 @@ use crate::paxos::message::{HeartbeatAck, Message};
 use crate::paxos::moment::Moment;
 use crate::paxos::mutation::Mutations;
 use crate::paxos::proposer::{Proposer, View};
-use crate::paxos::recovery::Promises;
+use crate::paxos::value_choice::Promises;
 
 /// What the leader knows of another member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -38,41 +38,41 @@ pub(super) struct Progress {
 
 /// A leadership.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Leading {
+pub(super) struct Leadership {
     pub proposer: Proposer,
     pub tenure: Tenure,
     /// The own `LeaderStart` has been applied: the end of the chosen prefix is known, reads may be answered.
     pub started: bool,
     pub members: BTreeMap<ServerId, Progress>,
-    pub hearing: Hearing,
+    pub keep_alives: KeepAlives,
     pub barriers: Barriers,
-    pub hand_over: Option<HandOver>,
+    pub transfer: Option<Transfer>,
     pub change: Option<ChangeUnderWay>,
     /// When this leadership began.
     pub since: Moment,
     /// The one before gave way, instead of having been silent for a lease.
-    pub was_given: bool,
+    pub by_transfer: bool,
     pub heartbeat_at: Moment,
-    pub news: News,
+    pub announcements: Announcements,
     prepare_at: Moment,
 }
 
-impl Leading {
+impl Leadership {
     /// Phase 1 has just succeeded.
-    pub fn new(promises: Promises, was_given: bool, now: Moment, mutations: Mutations) -> Self {
+    pub fn new(promises: Promises, by_transfer: bool, now: Moment, mutations: Mutations) -> Self {
         Self {
             proposer: Proposer::new(promises.ballot(), promises, mutations),
             tenure: Tenure::new(now, mutations),
             started: false,
             members: BTreeMap::new(),
-            hearing: Hearing::default(),
+            keep_alives: KeepAlives::default(),
             barriers: Barriers::default(),
-            hand_over: None,
+            transfer: None,
             change: None,
             since: now,
-            was_given,
+            by_transfer,
             heartbeat_at: now,
-            news: News::new(),
+            announcements: Announcements::new(),
             prepare_at: now,
         }
     }
@@ -86,17 +86,17 @@ impl Leading {
     pub fn forget(&mut self, server: ServerId) {
         self.tenure.forget(server);
         self.members.remove(&server);
-        self.hearing.forget(server);
+        self.keep_alives.forget(server);
     }
 
     pub fn deadline(&self, options: &Options) -> Moment {
-        let hand_over = self.hand_over.as_ref().map_or(Moment::NEVER, HandOver::until);
-        self.heartbeat_at.min(self.proposer.next_resend(options)).min(hand_over).min(self.news.due())
+        let transfer = self.transfer.as_ref().map_or(Moment::NEVER, Transfer::until);
+        self.heartbeat_at.min(self.proposer.next_resend(options)).min(transfer).min(self.announcements.due())
     }
 
     /// Those who wait for this leadership are told that it is over.
-    pub fn abandon(self, actions: &mut Actions, post: &Post) {
-        self.barriers.abandon(actions, post);
+    pub fn abandon(self, actions: &mut Actions, addressing: &Addressing) {
+        self.barriers.abandon(actions, addressing);
         if let Some(change) = self.change {
             change.abandon(actions);
         }
@@ -106,7 +106,7 @@ impl Leading {
 impl Engine {
     /// Entries to be chosen.
     pub(super) fn propose(&mut self, step: &mut Step<'_>, entries: Vec<Bytes>) {
-        if let Standing::Leading(leading) = &mut self.standing {
+        if let State::Leader(leading) = &mut self.state {
             leading.proposer.enqueue(entries, &self.options);
         } else if !self.view.leader.is_none() && !self.is_witness() {
             self.forward(step, entries);
@@ -122,48 +122,48 @@ impl Engine {
                 piece.len() == self.options.batch_entries || bytes + entry.len() > self.options.batch_bytes;
             if full && !piece.is_empty() {
                 let entries = std::mem::take(&mut piece);
-                self.post.send(step.actions, self.view.leader, Message::Forward { entries });
+                self.addressing.send(step.actions, self.view.leader, Message::Forward { entries });
                 bytes = 0;
             }
             bytes += entry.len();
             piece.push(entry);
         }
         if !piece.is_empty() {
-            self.post.send(step.actions, self.view.leader, Message::Forward { entries: piece });
+            self.addressing.send(step.actions, self.view.leader, Message::Forward { entries: piece });
         }
     }
 
     /// Another server's clients want these chosen. Not forwarded any further: that server asks again.
     pub(super) fn on_forward(&mut self, step: &Step<'_>, from: ServerId, entries: Vec<Bytes>) {
-        if let Standing::Leading(leading) = &mut self.standing {
-            leading.news.wait(from, step.at(), &self.options);
+        if let State::Leader(leading) = &mut self.state {
+            leading.announcements.wait(from, step.at(), &self.options);
             leading.proposer.enqueue(entries, &self.options);
         }
     }
 
     /// Phase 2a: proposes as much as the window allows.
-    pub(super) fn propose_on(&mut self, step: &mut Step<'_>) -> Outcome {
+    pub(super) fn fill_window(&mut self, step: &mut Step<'_>) -> Outcome {
         loop {
             let push_upto = self.push_upto();
-            let Standing::Leading(leading) = &mut self.standing else { return Ok(()) };
+            let State::Leader(leading) = &mut self.state else { return Ok(()) };
             let view = View {
                 learner: &self.learner,
                 configs: &self.configs,
                 options: &self.options,
                 disk_free: self.outbox.is_idle(),
-                paused: leading.hand_over.is_some(),
+                paused: leading.transfer.is_some(),
                 latest: self.latest,
                 push_upto,
             };
             let Some((slot, value)) = leading.proposer.next_proposal(step.now, &view) else { return Ok(()) };
             let ballot = leading.proposer.ballot();
-            leading.news.tell_all(self.learner.chosen_upto());
+            leading.announcements.tell_all(self.learner.chosen_upto());
             for voter in self.acceptors_of(slot, step.at(), false) {
                 self.send_accept(step, voter, ballot, (slot, value.clone()));
             }
             if !self.vote(ballot, slot, &value)? {
                 // It has promised more meanwhile, so that it leads no longer.
-                self.stand_down(step);
+                self.step_down(step);
             }
         }
     }
@@ -175,18 +175,18 @@ impl Engine {
         ballot: Ballot,
         (slot, value): (Slot, crate::paxos::value::Value),
     ) {
-        if let Standing::Leading(leading) = &mut self.standing {
-            leading.news.tell(to, self.learner.chosen_upto());
+        if let State::Leader(leading) = &mut self.state {
+            leading.announcements.tell(to, self.learner.chosen_upto());
         }
         let chosen_upto = self.chosen_for(to);
-        self.post.send(step.actions, to, Message::Accept { ballot, slot, value, chosen_upto });
+        self.addressing.send(step.actions, to, Message::Accept { ballot, slot, value, chosen_upto });
     }
 
     /// Who is asked to accept a proposal: the voters of the slot's membership. A witness only while a full voter
     /// isn't answering (Cheap Paxos' auxiliary acceptor), or for what one has left unanswered (`urgent`).
     fn acceptors_of(&self, slot: Slot, now: Moment, urgent: bool) -> Vec<ServerId> {
         let config = self.configs.at(slot);
-        let Standing::Leading(leading) = &self.standing else { return Vec::new() };
+        let State::Leader(leading) = &self.state else { return Vec::new() };
         let patience = self.options.heartbeat * 3;
         let answers =
             |id: ServerId| leading.members.get(&id).is_some_and(|member| member.heard.after(patience) > now);
@@ -214,7 +214,7 @@ impl Engine {
     /// The prefix that every full voter of an open membership knows to be chosen, whatever happens to it: none of them
     /// will stand for election and ask about it.
     fn known_by_all(&self) -> Slot {
-        let Standing::Leading(leading) = &self.standing else { return Slot::ZERO };
+        let State::Leader(leading) = &self.state else { return Slot::ZERO };
         let chosen_upto = self.learner.chosen_upto();
         let open = self.configs.open(chosen_upto);
         let full = open.flat_map(|config| config.members.iter().filter(|member| member.role == Role::Voter));
@@ -236,7 +236,7 @@ impl Engine {
         ballot: Ballot,
         slots: &[SlotRange],
     ) -> Outcome {
-        let Standing::Leading(leading) = &mut self.standing else { return Ok(()) };
+        let State::Leader(leading) = &mut self.state else { return Ok(()) };
         if leading.proposer.ballot() != ballot {
             return Ok(());
         }
@@ -251,8 +251,8 @@ impl Engine {
     }
 
     /// The prefix has grown to `upto`.
-    pub(super) fn lead_past(&mut self, step: &mut Step<'_>, upto: Slot) {
-        let Standing::Leading(leading) = &mut self.standing else { return };
+    pub(super) fn on_prefix_grown(&mut self, step: &mut Step<'_>, upto: Slot) {
+        let State::Leader(leading) = &mut self.state else { return };
         leading.proposer.chosen(upto);
         let start = leading.proposer.start();
         if !leading.started && start != Slot::ZERO && start <= upto {
@@ -261,20 +261,20 @@ impl Engine {
             self.set_view(step, LeaderView { leader: self.identity.server, ballot, leading: true });
         }
         self.register_own_touches(step);
-        self.barriers_on(step);
-        self.change_on(step, upto);
-        self.hand_over_on(step);
+        self.advance_barriers(step);
+        self.advance_change(step, upto);
+        self.advance_transfer(step);
     }
 
     /// Time has passed.
-    pub(super) fn lead_on(&mut self, step: &mut Step<'_>) -> Outcome {
-        let Standing::Leading(leading) = &mut self.standing else { return Ok(()) };
+    pub(super) fn tick_leader(&mut self, step: &mut Step<'_>) -> Outcome {
+        let State::Leader(leading) = &mut self.state else { return Ok(()) };
         if leading.heartbeat_at <= step.at() {
             let confirmed = leading.tenure.confirmed_at(self.configs.open(self.learner.chosen_upto()));
             let patience = self.options.election_max + self.stalls.stretch(step.at(), &self.options);
             if confirmed.after(patience) <= step.at() {
                 // No majority has answered for so long: another leader may be at work already.
-                self.stand_down(step);
+                self.step_down(step);
                 return Ok(());
             }
             self.begin_round(step);
@@ -283,13 +283,13 @@ impl Engine {
             self.change_automatically(step);
         }
         self.repeat_proposals(step);
-        self.hand_over_on(step);
+        self.advance_transfer(step);
         Ok(())
     }
 
     /// Sends again what was not answered in time, to those who have not answered.
     fn repeat_proposals(&mut self, step: &mut Step<'_>) {
-        let Standing::Leading(leading) = &mut self.standing else { return };
+        let State::Leader(leading) = &mut self.state else { return };
         let ballot = leading.proposer.ballot();
         for (voter, slot, value) in leading.proposer.overdue(step.at(), &self.options, &self.configs) {
             if voter != self.identity.server {
@@ -302,7 +302,7 @@ impl Engine {
     /// uncertain then and may not be by now, this server among them.
     fn ask_for_promises(&mut self, step: &mut Step<'_>) {
         let others = self.other_voters();
-        let Standing::Leading(leading) = &mut self.standing else { return };
+        let State::Leader(leading) = &mut self.state else { return };
         let proposer = &leading.proposer;
         if leading.prepare_at > step.at() || !proposer.lacks_promises(&self.configs) {
             return;
@@ -311,7 +311,7 @@ impl Engine {
         let helps = |voter: &ServerId| !proposer.promises().has(*voter) || proposer.was_uncertain(*voter);
         for voter in others.into_iter().filter(helps) {
             let message = Message::Prepare { ballot, from_slot, released: Ballot::NONE };
-            self.post.send(step.actions, voter, message);
+            self.addressing.send(step.actions, voter, message);
         }
         let anew = helps(&self.identity.server) && !self.acceptor.is_uncertain();
         leading.prepare_at = step.at().after(self.options.resend);
@@ -328,7 +328,7 @@ impl Engine {
         ack: HeartbeatAck,
         config_slot: Slot,
     ) -> Outcome {
-        let Standing::Leading(leading) = &mut self.standing else { return Ok(()) };
+        let State::Leader(leading) = &mut self.state else { return Ok(()) };
         if leading.proposer.ballot() != ack.ballot {
             return Ok(());
         }
@@ -344,9 +344,9 @@ impl Engine {
             self.send_heartbeat(step, from);
         }
         self.inform_witness(step, from, config_slot);
-        self.barriers_on(step);
-        self.hand_over_on(step);
-        self.yield_to_knowledge(step, from, ack.applied_upto);
+        self.advance_barriers(step);
+        self.advance_transfer(step);
+        self.step_down_if_behind(step, from, ack.applied_upto);
         self.on_digest_of(step, from, ack.digest)
     }
 }

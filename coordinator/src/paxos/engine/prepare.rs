@@ -31,13 +31,13 @@ impl Engine {
         let free = self.grant.left(ballot, step.at()) == Duration::ZERO && ballot > promised;
         let current = !self.has_forgotten(candidate_at.next())
             && (self.is_witness() || chosen_upto.since(candidate_at) <= self.options.alpha);
-        let answer = if free && current && self.may_stand_there(from) {
+        let answer = if free && current && self.is_eligible_candidate(from) {
             self.defer(step);
             Message::CanvassOk { ballot }
         } else {
             Message::CanvassNo { ballot, promised, chosen_upto }
         };
-        self.post.send(step.actions, from, answer);
+        self.addressing.send(step.actions, from, answer);
     }
 
     /// Whether this server can't say any more what it accepted in `slot`. A witness forgets what every full voter knows
@@ -49,7 +49,7 @@ impl Engine {
 
     /// Whether `candidate` may lead as far as is known here. A server that was removed finds out by the refusal,
     /// which says how far this one is.
-    fn may_stand_there(&self, candidate: ServerId) -> bool {
+    fn is_eligible_candidate(&self, candidate: ServerId) -> bool {
         self.is_witness()
             || self.configs.open(self.learner.chosen_upto()).any(|config| config.may_lead(candidate))
     }
@@ -77,12 +77,12 @@ impl Engine {
             || !self.is_witness() && chosen_upto.since(from_slot) > self.options.alpha;
         if behind || (ballot > promised && lease_left > Duration::ZERO) {
             let reject = Message::Reject { ballot, promised, lease_left, chosen_upto };
-            return self.post.send(step.actions, from, reject);
+            return self.addressing.send(step.actions, from, reject);
         }
         match self.acceptor.prepare(ballot) {
             Prepared::Refused => {
                 let reject = Message::Reject { ballot, promised, lease_left: Duration::ZERO, chosen_upto };
-                return self.post.send(step.actions, from, reject);
+                return self.addressing.send(step.actions, from, reject);
             }
             Prepared::Promised => {
                 self.outbox.promise(ballot);
@@ -91,7 +91,7 @@ impl Engine {
             Prepared::Again => {}
         }
         for part in self.promise_parts(ballot, from_slot) {
-            let envelope = self.post.envelope(from, Message::Promise(part));
+            let envelope = self.addressing.envelope(from, Message::Promise(part));
             self.hold_promise(Held::Send(envelope));
         }
     }
@@ -108,8 +108,8 @@ impl Engine {
     /// A higher ballot was promised to another server: whatever this one led or wanted to lead is over, and the new
     /// candidate gets time before this one stands itself.
     fn yield_to(&mut self, step: &mut Step<'_>, ballot: Ballot) {
-        if self.standing_ballot().is_some_and(|mine| mine < ballot) {
-            self.stand_down(step);
+        if self.own_ballot().is_some_and(|mine| mine < ballot) {
+            self.step_down(step);
         } else if self.view.ballot < ballot {
             self.forget_leader(step);
         }

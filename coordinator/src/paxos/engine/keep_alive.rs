@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::standing::Standing;
+use super::election::State;
 use super::{Engine, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::Action;
@@ -34,7 +34,7 @@ impl Touches {
 
 /// What a leader has heard of one server's clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Heard {
+struct Batches {
     newest: u64,
     /// A batch that will be registered as soon as all entries up to the number behind it have their slots.
     next: Option<(u64, u64)>,
@@ -43,9 +43,9 @@ struct Heard {
 
 /// What a leader has heard of all servers' clients, itself included.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Hearing(BTreeMap<ServerId, Heard>);
+pub(super) struct KeepAlives(BTreeMap<ServerId, Batches>);
 
-impl Hearing {
+impl KeepAlives {
     /// A server begins a new life, and to count anew.
     pub fn forget(&mut self, server: ServerId) {
         self.0.remove(&server);
@@ -86,12 +86,12 @@ impl Engine {
     /// Sessions were heard of here: the leader is told at once, and again with every sign of life until it has it.
     pub(super) fn touch(&mut self, step: &mut Step<'_>, batch: u64, payload: Bytes) {
         self.touches.pending = Some((batch, payload.clone()));
-        if matches!(self.standing, Standing::Leading(_)) {
+        if matches!(self.state, State::Leader(_)) {
             self.touched(step, self.identity.server, batch, payload);
             self.register_own_touches(step);
         } else if !self.view.leader.is_none() && self.answered.0 == self.view.ballot {
             let ack = self.heartbeat_ack(step);
-            self.post.send(step.actions, self.view.leader, ack);
+            self.addressing.send(step.actions, self.view.leader, ack);
         }
     }
 
@@ -110,8 +110,8 @@ impl Engine {
         batch: u64,
         payload: Bytes,
     ) -> bool {
-        let Standing::Leading(leading) = &mut self.standing else { return false };
-        let is_new = leading.hearing.hear(from, batch, leading.proposer.asked());
+        let State::Leader(leading) = &mut self.state else { return false };
+        let is_new = leading.keep_alives.hear(from, batch, leading.proposer.asked());
         if is_new {
             step.act(Action::Touched { from, payload });
         }
@@ -120,13 +120,13 @@ impl Engine {
 
     /// The last batch of `server` that this leader has registered.
     pub(super) fn registered_touches(&mut self, step: &Step<'_>, server: ServerId) -> u64 {
-        let Standing::Leading(leading) = &mut self.standing else { return 0 };
+        let State::Leader(leading) = &mut self.state else { return 0 };
         // Before the own `LeaderStart` is applied, ends that a former leader decided may still come.
         let may_register = leading.started
-            && leading.hearing.waits(server)
+            && leading.keep_alives.waits(server)
             && step.at() < leading.lease_until(&self.configs, &self.learner, &self.options);
         let (placed, asked) = (leading.proposer.placed(), leading.proposer.asked());
-        leading.hearing.register(server, may_register.then_some(placed), asked)
+        leading.keep_alives.register(server, may_register.then_some(placed), asked)
     }
 
     /// Clients of a leader wait like those of others.
@@ -135,7 +135,7 @@ impl Engine {
             return;
         }
         let batch = self.registered_touches(step, self.identity.server);
-        if let Standing::Leading(leading) = &self.standing {
+        if let State::Leader(leading) = &self.state {
             let (ballot, last_proposed) = (leading.proposer.ballot(), leading.proposer.last_proposed());
             self.touches_registered(step, (ballot, batch, last_proposed));
         }
@@ -169,32 +169,32 @@ mod tests {
     #[test]
     fn a_batch_is_registered_behind_all_that_was_asked_for_before_it() {
         let server = ServerId::new(2);
-        let mut hearing = Hearing::default();
-        assert!(hearing.hear(server, 1, 10));
-        assert!(!hearing.hear(server, 1, 10), "it was heard");
-        assert_eq!(hearing.register(server, None, 10), 0);
-        assert_eq!(hearing.register(server, Some(9), 10), 0);
-        assert_eq!(hearing.register(server, Some(10), 10), 1);
+        let mut keep_alives = KeepAlives::default();
+        assert!(keep_alives.hear(server, 1, 10));
+        assert!(!keep_alives.hear(server, 1, 10), "it was heard");
+        assert_eq!(keep_alives.register(server, None, 10), 0);
+        assert_eq!(keep_alives.register(server, Some(9), 10), 0);
+        assert_eq!(keep_alives.register(server, Some(10), 10), 1);
     }
 
     #[test]
     fn nothing_is_registered_that_may_not_be_though_nothing_was_asked_for() {
         let server = ServerId::new(2);
-        let mut hearing = Hearing::default();
-        hearing.hear(server, 1, 0);
-        assert_eq!(hearing.register(server, None, 0), 0);
-        assert_eq!(hearing.register(server, Some(0), 0), 1);
+        let mut keep_alives = KeepAlives::default();
+        keep_alives.hear(server, 1, 0);
+        assert_eq!(keep_alives.register(server, None, 0), 0);
+        assert_eq!(keep_alives.register(server, Some(0), 0), 1);
     }
 
     #[test]
     fn further_batches_do_not_put_off_the_one_that_waits() {
         let server = ServerId::new(2);
-        let mut hearing = Hearing::default();
+        let mut keep_alives = KeepAlives::default();
         for batch in 1..=20 {
-            hearing.hear(server, batch, 10 * batch);
+            keep_alives.hear(server, batch, 10 * batch);
         }
-        assert_eq!(hearing.register(server, Some(10), 200), 1);
-        assert_eq!(hearing.register(server, Some(199), 210), 1, "the newest came behind 200");
-        assert_eq!(hearing.register(server, Some(200), 210), 20);
+        assert_eq!(keep_alives.register(server, Some(10), 200), 1);
+        assert_eq!(keep_alives.register(server, Some(199), 210), 1, "the newest came behind 200");
+        assert_eq!(keep_alives.register(server, Some(200), 210), 20);
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::standing::Standing;
+use super::election::State;
 use super::{Engine, Outcome, Step};
 use crate::paxos::ballot::{Ballot, Slot, SlotRange};
 use crate::paxos::event::{Action, Violation};
@@ -16,10 +16,10 @@ use crate::paxos::value::Value;
 impl Engine {
     /// Proposes what may be proposed, writes what is to be written, lets out what need wait no longer, until
     /// nothing more comes of it. Each turn ends a write or a window, both of which are bounded.
-    pub(super) fn settle(&mut self, step: &mut Step<'_>) -> Outcome {
+    pub(super) fn finish_step(&mut self, step: &mut Step<'_>) -> Outcome {
         loop {
-            self.propose_on(step)?;
-            self.mend_on(step);
+            self.fill_window(step)?;
+            self.advance_repair(step);
             let (chosen_upto, uncertain) = (self.learner.chosen_upto(), self.acceptor.is_uncertain());
             if let Some(write) = self.outbox.flush(chosen_upto, uncertain, step.at()) {
                 step.act(Action::Persist(write));
@@ -50,7 +50,7 @@ impl Engine {
             if ballot.owner() == self.identity.server {
                 self.count_votes(step, self.identity.server, ballot, &slots)?;
             } else {
-                self.post.send(step.actions, ballot.owner(), Message::Accepted { ballot, slots });
+                self.addressing.send(step.actions, ballot.owner(), Message::Accepted { ballot, slots });
             }
         }
         Ok(any)
@@ -66,7 +66,7 @@ impl Engine {
                 && self.configs.admits(slot)
             {
                 self.configs.push(slot, config.clone());
-                self.post.config_slot = slot;
+                self.addressing.config_slot = slot;
                 membership_changed = true;
             }
             if let Value::LeaderStart { ballot, .. } = &value {
@@ -86,18 +86,18 @@ impl Engine {
         if self.learner.wants_snapshot(&self.options, self.snapshot_share) {
             self.take_snapshot(step);
         }
-        self.lead_past(step, upto);
-        self.questions_applied(step, upto);
+        self.on_prefix_grown(step, upto);
+        self.release_reads(step, upto);
         self.touches_applied(step);
         Ok(())
     }
 
     /// Takes note that `value` is chosen in `slot`, however that became known.
     pub(super) fn learn(&mut self, step: &mut Step<'_>, slot: Slot, value: Value, ballot: Ballot) -> Outcome {
-        if let Standing::Leading(leading) = &mut self.standing
+        if let State::Leader(leading) = &mut self.state
             && !leading.proposer.learned(slot, &value)
         {
-            self.stand_down(step);
+            self.step_down(step);
         }
         self.learner.learn(slot, value, ballot)
     }

@@ -1,6 +1,6 @@
 //! A server that lacks chosen values fetches them from another, in ranges (design 1.7).
 
-use super::standing::Standing;
+use super::election::State;
 use super::{Engine, Outcome, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::Record;
@@ -29,7 +29,7 @@ pub(super) struct Fetch {
 impl Engine {
     /// The slots up to `upto` are chosen, `source` knows them, and some of them are missing here.
     pub(super) fn want_chosen(&mut self, step: &mut Step<'_>, source: ServerId, upto: Slot) {
-        if self.is_witness() || self.reception.is_some() {
+        if self.is_witness() || self.download.is_some() {
             return;
         }
         if let Some(fetch) = &mut self.fetch {
@@ -44,7 +44,7 @@ impl Engine {
 
     fn send_fetch(&self, step: &mut Step<'_>, source: ServerId) {
         let from = self.learner.chosen_upto().next();
-        self.post.send(step.actions, source, Message::FetchChosen { from });
+        self.addressing.send(step.actions, source, Message::FetchChosen { from });
     }
 
     /// A member other than the leader, which has enough to do, if there is one.
@@ -53,24 +53,24 @@ impl Engine {
         let holds = |id: ServerId| self.peers_told.role(id).is_none_or(Role::holds_state);
         let fits = |id: &ServerId| *id != self.identity.server && *id != self.view.leader && holds(*id);
         let others: Vec<ServerId> = everyone.into_iter().filter(fits).collect();
-        let drawn = self.dice.below(others.len() as u64) as usize;
+        let drawn = self.rng.below(others.len() as u64) as usize;
         others.get(drawn).copied().unwrap_or(fallback)
     }
 
     /// Tells everybody that this life has begun, or that no leader is heard here, by asking for what is new.
-    pub(super) fn seek(&mut self, step: &mut Step<'_>) {
+    pub(super) fn probe_all(&mut self, step: &mut Step<'_>) {
         for member in self.sources() {
             if member != self.identity.server {
-                self.greet(step, member);
+                self.probe(step, member);
             }
         }
     }
 
     /// Tells one server that this life has begun.
-    pub(super) fn greet(&self, step: &mut Step<'_>, server: ServerId) {
+    pub(super) fn probe(&self, step: &mut Step<'_>, server: ServerId) {
         // A witness wants no values: it asks beyond all of them.
         let from = if self.is_witness() { Slot::MAX } else { self.learner.chosen_upto().next() };
-        self.post.send(step.actions, server, Message::FetchChosen { from });
+        self.addressing.send(step.actions, server, Message::FetchChosen { from });
     }
 
     /// Another server lacks values from `first` on.
@@ -83,7 +83,7 @@ impl Engine {
             return self.offer_snapshot(step, from);
         }
         let values = self.learner.values_from(first, ANSWER_BYTES);
-        self.post.send(step.actions, from, Message::Chosen { first, values, chosen_upto });
+        self.addressing.send(step.actions, from, Message::Chosen { first, values, chosen_upto });
     }
 
     /// Values that are chosen.
@@ -133,7 +133,7 @@ impl Engine {
                 && slot > self.configs.latest().0
             {
                 self.configs.push(slot, config.clone());
-                self.post.config_slot = slot;
+                self.addressing.config_slot = slot;
                 self.tell_peers(step);
             }
             slot = slot.next();
@@ -150,7 +150,7 @@ impl Engine {
             return;
         };
         fetch.upto = fetch.upto.max(theirs);
-        if fetch.upto <= now_at || matches!(self.standing, Standing::Leading(_)) {
+        if fetch.upto <= now_at || matches!(self.state, State::Leader(_)) {
             self.fetch = None;
         } else if now_at > before && theirs > now_at {
             (fetch.source, fetch.sent, fetch.tries) = (from, step.at(), 0);
@@ -159,7 +159,7 @@ impl Engine {
     }
 
     /// Time has passed: the answer may be lost, or its sender dead.
-    pub(super) fn fetch_on(&mut self, step: &mut Step<'_>) {
+    pub(super) fn retry_fetch(&mut self, step: &mut Step<'_>) {
         if self.fetch_deadline() > step.at() {
             return;
         }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::standing::Standing;
+use super::election::State;
 use super::{Engine, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::event::Options;
@@ -17,23 +17,23 @@ const WAITING_ROUNDS: u32 = 20;
 
 /// What the members have been told of the chosen prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct News {
+pub(super) struct Announcements {
     /// All of them, by a proposal or a round.
     told: Slot,
     /// When what is chosen beyond it is told without either.
     due: Moment,
-    members: BTreeMap<ServerId, Listener>,
+    members: BTreeMap<ServerId, Recipient>,
 }
 
 /// One member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Listener {
+struct Recipient {
     told: Slot,
     /// Its clients are taken to wait for something until then.
     waits_until: Moment,
 }
 
-impl News {
+impl Announcements {
     pub fn new() -> Self {
         Self { told: Slot::ZERO, due: Moment::NEVER, members: BTreeMap::new() }
     }
@@ -60,7 +60,7 @@ impl News {
     }
 
     /// Who is to be told now that `upto` is chosen.
-    fn impatient(&mut self, upto: Slot, now: Moment, options: &Options) -> Vec<ServerId> {
+    fn recipients_due(&mut self, upto: Slot, now: Moment, options: &Options) -> Vec<ServerId> {
         let mut is_due = false;
         if self.told < upto {
             self.due = self.due.min(now.after(options.announce_after));
@@ -78,19 +78,19 @@ impl Engine {
     /// The end of a step: what was chosen in it, or a moment ago, is told where no proposal has said so.
     pub(super) fn announce(&mut self, step: &mut Step<'_>) {
         let chosen_upto = self.learner.chosen_upto();
-        let Standing::Leading(leading) = &mut self.standing else { return };
-        if leading.hand_over.is_some() && leading.news.told < chosen_upto {
+        let State::Leader(leading) = &mut self.state else { return };
+        if leading.transfer.is_some() && leading.announcements.told < chosen_upto {
             // A new round is answered by how far they are, which the hand-over waits for.
             return self.begin_round(step);
         }
-        for server in leading.news.impatient(chosen_upto, step.now.at, &self.options) {
+        for server in leading.announcements.recipients_due(chosen_upto, step.now.at, &self.options) {
             self.send_heartbeat(step, server);
         }
     }
 
     /// A round of heartbeats to every member; its acknowledgements extend the lease and confirm reads.
     pub(super) fn begin_round(&mut self, step: &mut Step<'_>) {
-        let Standing::Leading(leading) = &mut self.standing else { return };
+        let State::Leader(leading) = &mut self.state else { return };
         let round = leading.tenure.begin_round(step.at());
         leading.tenure.acknowledge(self.identity.server, round, step.at());
         leading.heartbeat_at = step.at().after(self.options.heartbeat);
@@ -100,13 +100,13 @@ impl Engine {
         }
         self.send_heartbeats(step);
         self.register_own_touches(step);
-        self.barriers_on(step);
+        self.advance_barriers(step);
     }
 
     fn send_heartbeats(&mut self, step: &mut Step<'_>) {
         let chosen_upto = self.learner.chosen_upto();
-        let Standing::Leading(leading) = &mut self.standing else { return };
-        leading.news.tell_all(chosen_upto);
+        let State::Leader(leading) = &mut self.state else { return };
+        leading.announcements.tell_all(chosen_upto);
         let (ballot, last_proposed) = (leading.proposer.ballot(), leading.proposer.last_proposed());
         self.end_uncertainty(ballot, last_proposed);
         for member in self.configs.everyone(chosen_upto) {
@@ -120,8 +120,8 @@ impl Engine {
     pub(super) fn send_heartbeat(&mut self, step: &mut Step<'_>, member: ServerId) {
         let touches = self.registered_touches(step, member);
         let chosen_upto = self.learner.chosen_upto();
-        let Standing::Leading(leading) = &mut self.standing else { return };
-        leading.news.tell(member, chosen_upto);
+        let State::Leader(leading) = &mut self.state else { return };
+        leading.announcements.tell(member, chosen_upto);
         let (ballot, last_proposed) = (leading.proposer.ballot(), leading.proposer.last_proposed());
         let (round, released) = (leading.tenure.round(), leading.tenure.is_given_up());
         let heartbeat = Heartbeat {
@@ -134,6 +134,6 @@ impl Engine {
             clock: step.at(),
             verdict: self.verdict(),
         };
-        self.post.send(step.actions, member, Message::Heartbeat(heartbeat));
+        self.addressing.send(step.actions, member, Message::Heartbeat(heartbeat));
     }
 }

@@ -1,12 +1,12 @@
 //! Elections: who stands, when, and how a candidate becomes the leader (design 1.4, 1.10).
 //!
-//! `Following -> Canvassing -> Preparing -> Leading`. Time-outs, canvasses and back-off serve liveness alone; safety
+//! `Follower -> PreCandidate -> Candidate -> Leadership`. Time-outs, canvasses and back-off serve liveness alone; safety
 //! rests on ballots, promises and P2c. A candidate's own promise is durable before its prepare leaves, so that no
 //! ballot is used twice with different values, whatever it forgets.
 
 use std::time::Duration;
 
-use super::leading::Leading;
+use super::leader::Leadership;
 use super::{Engine, Step};
 use crate::paxos::acceptor::Prepared;
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
@@ -15,7 +15,7 @@ use crate::paxos::message::{Message, Promise};
 use crate::paxos::moment::Moment;
 use crate::paxos::outbox::Held;
 use crate::paxos::quorum::Tally;
-use crate::paxos::recovery::Promises;
+use crate::paxos::value_choice::Promises;
 
 /// After the first failed candidacy, wait at most this long; twice as long after each further one.
 const BACK_OFF: Duration = Duration::from_millis(50);
@@ -26,20 +26,20 @@ const DOUBLINGS_LIMIT: u32 = 6;
 
 /// Where a server stands.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Standing {
+pub(super) enum State {
     /// Listens.
-    Following,
+    Follower,
     /// Asks whether a candidacy would be welcome.
-    Canvassing {
+    PreCandidate {
         /// The ballot that it would use.
         ballot: Ballot,
         /// Those who said yes.
-        welcomed: Tally,
+        pre_votes: Tally,
     },
     /// Phase 1.
-    Preparing(Candidacy),
+    Candidate(Candidacy),
     /// Phase 2.
-    Leading(Box<Leading>),
+    Leader(Box<Leadership>),
 }
 
 /// A phase 1 under way.
@@ -54,31 +54,31 @@ pub(super) struct Candidacy {
 
 impl Engine {
     /// The ballot that this server leads or wants to lead at.
-    pub(super) fn standing_ballot(&self) -> Option<Ballot> {
-        match &self.standing {
-            Standing::Following => None,
-            Standing::Canvassing { ballot, .. } => Some(*ballot),
-            Standing::Preparing(candidacy) => Some(candidacy.promises.ballot()),
-            Standing::Leading(leading) => Some(leading.proposer.ballot()),
+    pub(super) fn own_ballot(&self) -> Option<Ballot> {
+        match &self.state {
+            State::Follower => None,
+            State::PreCandidate { ballot, .. } => Some(*ballot),
+            State::Candidate(candidacy) => Some(candidacy.promises.ballot()),
+            State::Leader(leading) => Some(leading.proposer.ballot()),
         }
     }
 
-    pub(super) fn standing_deadline(&self) -> Moment {
-        match &self.standing {
-            Standing::Following | Standing::Canvassing { .. } => self.election_at,
-            Standing::Preparing(candidacy) => candidacy.resend_at.min(candidacy.until),
-            Standing::Leading(leading) => leading.deadline(&self.options),
+    pub(super) fn state_deadline(&self) -> Moment {
+        match &self.state {
+            State::Follower | State::PreCandidate { .. } => self.election_at,
+            State::Candidate(candidacy) => candidacy.resend_at.min(candidacy.until),
+            State::Leader(leading) => leading.deadline(&self.options),
         }
     }
 
     /// Whether this server may lead a slot that is open.
-    pub(super) fn may_stand(&self) -> bool {
+    pub(super) fn is_eligible(&self) -> bool {
         self.configs.open(self.learner.chosen_upto()).any(|config| config.may_lead(self.identity.server))
     }
 
     /// Gives the leader, or the next one, a random time to be heard.
     pub(super) fn await_leader(&mut self, step: &Step<'_>) {
-        let patience = self.dice.span(self.options.election_min, self.options.election_max);
+        let patience = self.rng.span(self.options.election_min, self.options.election_max);
         self.election_at = step.at().after(patience + self.stalls.stretch(step.at(), &self.options));
         self.graced = false;
     }
@@ -87,8 +87,8 @@ impl Engine {
     /// stop each other while they wait for their disks. Once only, until this one has stood or heard a leader: the
     /// other may not hear the answer.
     pub(super) fn defer(&mut self, step: &Step<'_>) {
-        if matches!(self.standing, Standing::Following) && !self.deferred {
-            let patience = self.dice.span(self.options.election_min, self.options.election_max);
+        if matches!(self.state, State::Follower) && !self.deferred {
+            let patience = self.rng.span(self.options.election_min, self.options.election_max);
             self.election_at = self.election_at.max(step.at().after(patience));
             self.deferred = true;
         }
@@ -99,7 +99,7 @@ impl Engine {
     pub(super) fn stalled(&mut self, step: &Step<'_>, span: Duration) {
         self.stalls.note(step.at(), span);
         let soon = step.at().after(self.options.heartbeat);
-        if matches!(self.standing, Standing::Following) && self.election_at < soon && !self.graced {
+        if matches!(self.state, State::Follower) && self.election_at < soon && !self.graced {
             self.election_at = soon;
             self.graced = true;
         }
@@ -107,25 +107,25 @@ impl Engine {
 
     /// No leader was heard for too long.
     pub(super) fn election_due(&mut self, step: &mut Step<'_>) {
-        self.standing = Standing::Following;
+        self.state = State::Follower;
         self.forget_leader(step);
         self.await_leader(step);
         self.deferred = false;
-        if self.may_stand() {
+        if self.is_eligible() {
             self.canvass(step);
         } else {
-            self.seek(step);
+            self.probe_all(step);
         }
     }
 
     /// The connection to a peer broke. If it leads, it may be dead: look sooner, but not before its lease ends.
     pub(super) fn unreachable(&mut self, step: &mut Step<'_>, server: ServerId) {
-        let following = matches!(self.standing, Standing::Following);
-        if following && self.view.leader == server && self.may_stand() {
+        let following = matches!(self.state, State::Follower);
+        if following && self.view.leader == server && self.is_eligible() {
             let soon = step
                 .at()
                 .max(self.grant.until())
-                .after(self.dice.span(Duration::ZERO, self.options.heartbeat));
+                .after(self.rng.span(Duration::ZERO, self.options.heartbeat));
             self.election_at = self.election_at.min(soon);
         }
     }
@@ -143,24 +143,24 @@ impl Engine {
         let ballot = self.next_ballot();
         if self.grant.left(ballot, step.at()) > Duration::ZERO {
             self.election_at =
-                self.grant.until().after(self.dice.span(Duration::ZERO, self.options.heartbeat));
+                self.grant.until().after(self.rng.span(Duration::ZERO, self.options.heartbeat));
             return;
         }
-        let mut welcomed = Tally::new();
-        welcomed.add(self.identity.server);
-        self.standing = Standing::Canvassing { ballot, welcomed };
+        let mut pre_votes = Tally::new();
+        pre_votes.add(self.identity.server);
+        self.state = State::PreCandidate { ballot, pre_votes };
         let chosen_upto = self.learner.chosen_upto();
         for voter in self.other_voters() {
-            self.post.send(step.actions, voter, Message::Canvass { ballot, chosen_upto });
+            self.addressing.send(step.actions, voter, Message::Canvass { ballot, chosen_upto });
         }
         self.canvassed(step);
     }
 
     pub(super) fn on_canvass_ok(&mut self, step: &mut Step<'_>, from: ServerId, answered: Ballot) {
-        if let Standing::Canvassing { ballot, welcomed } = &mut self.standing
+        if let State::PreCandidate { ballot, pre_votes } = &mut self.state
             && *ballot == answered
         {
-            welcomed.add(from);
+            pre_votes.add(from);
             self.canvassed(step);
         }
     }
@@ -180,8 +180,8 @@ impl Engine {
 
     fn canvassed(&mut self, step: &mut Step<'_>) {
         let voters = self.configs.at(self.learner.chosen_upto().next()).voters();
-        if let Standing::Canvassing { welcomed, .. } = &self.standing
-            && welcomed.is_majority_of(&voters)
+        if let State::PreCandidate { pre_votes, .. } = &self.state
+            && pre_votes.is_majority_of(&voters)
         {
             self.prepare(step, Ballot::NONE);
         }
@@ -193,7 +193,7 @@ impl Engine {
         let ballot = self.next_ballot();
         let blocked = self.grant.left(ballot, step.at()) > Duration::ZERO;
         if blocked || self.acceptor.prepare(ballot) != Prepared::Promised {
-            self.standing = Standing::Following;
+            self.state = State::Follower;
             return;
         }
         self.see(ballot);
@@ -202,11 +202,11 @@ impl Engine {
         let from = self.learner.chosen_upto().next();
         for voter in self.other_voters() {
             let message = Message::Prepare { ballot, from_slot: from, released };
-            self.hold_promise(Held::Send(self.post.envelope(voter, message)));
+            self.hold_promise(Held::Send(self.addressing.envelope(voter, message)));
         }
         self.outbox.hold(Held::OwnPromise(ballot));
-        let patience = self.dice.span(self.options.election_min, self.options.election_max);
-        self.standing = Standing::Preparing(Candidacy {
+        let patience = self.rng.span(self.options.election_min, self.options.election_max);
+        self.state = State::Candidate(Candidacy {
             promises: Promises::new(ballot, from, self.mutations),
             released,
             resend_at: step.at().after(self.options.resend),
@@ -215,9 +215,9 @@ impl Engine {
     }
 
     /// Time has passed in phase 1: ask again, or give up for now.
-    pub(super) fn prepare_on(&mut self, step: &mut Step<'_>) {
+    pub(super) fn tick_candidate(&mut self, step: &mut Step<'_>) {
         let others = self.other_voters();
-        let Standing::Preparing(candidacy) = &mut self.standing else { return };
+        let State::Candidate(candidacy) = &mut self.state else { return };
         if candidacy.until <= step.at() {
             return self.fail(step);
         }
@@ -232,14 +232,14 @@ impl Engine {
         for voter in asked {
             let (ballot, from_slot) = (promises.ballot(), promises.from());
             let message = Message::Prepare { ballot, from_slot, released: candidacy.released };
-            self.post.send(step.actions, voter, message);
+            self.addressing.send(step.actions, voter, message);
         }
     }
 
     /// This server's own promise is durable.
     pub(super) fn own_promise(&mut self, step: &mut Step<'_>, ballot: Ballot) {
-        let from = match &self.standing {
-            Standing::Preparing(candidacy) => candidacy.promises.from(),
+        let from = match &self.state {
+            State::Candidate(candidacy) => candidacy.promises.from(),
             _ => return,
         };
         for part in self.promise_parts(ballot, from) {
@@ -249,33 +249,32 @@ impl Engine {
 
     /// Phase 1b has come in. With a majority, lead.
     pub(super) fn on_promise(&mut self, step: &mut Step<'_>, from: ServerId, promise: Promise) {
-        match &mut self.standing {
-            Standing::Preparing(candidacy) if candidacy.promises.ballot() == promise.ballot => {
+        match &mut self.state {
+            State::Candidate(candidacy) if candidacy.promises.ballot() == promise.ballot => {
                 candidacy.promises.add(from, promise);
                 let voters = self.configs.at(candidacy.promises.from()).voters();
                 if candidacy.promises.is_majority_of(&voters) && candidacy.promises.has(self.identity.server)
                 {
-                    self.lead(step);
+                    self.become_leader(step);
                 }
             }
-            Standing::Leading(leading) if leading.proposer.ballot() == promise.ballot => {
+            State::Leader(leading) if leading.proposer.ballot() == promise.ballot => {
                 leading.proposer.add_promise(from, promise);
             }
             _ => {}
         }
     }
 
-    fn lead(&mut self, step: &mut Step<'_>) {
-        let Standing::Preparing(candidacy) = std::mem::replace(&mut self.standing, Standing::Following)
-        else {
+    fn become_leader(&mut self, step: &mut Step<'_>) {
+        let State::Candidate(candidacy) = std::mem::replace(&mut self.state, State::Follower) else {
             return;
         };
         let ballot = candidacy.promises.ballot();
         self.failures = 0;
         self.fetch = None;
-        let was_given = !candidacy.released.is_none();
-        let leading = Leading::new(candidacy.promises, was_given, step.at(), self.mutations);
-        self.standing = Standing::Leading(Box::new(leading));
+        let by_transfer = !candidacy.released.is_none();
+        let leading = Leadership::new(candidacy.promises, by_transfer, step.at(), self.mutations);
+        self.state = State::Leader(Box::new(leading));
         self.set_view(step, LeaderView { leader: self.identity.server, ballot, leading: false });
         self.begin_round(step);
         self.touch_again(step);
@@ -291,25 +290,25 @@ impl Engine {
         chosen_upto: Slot,
     ) {
         self.see(promised);
-        let leading = matches!(self.standing, Standing::Leading(_));
+        let leading = matches!(self.state, State::Leader(_));
         if !leading && chosen_upto > self.learner.chosen_upto() {
             self.want_chosen(step, from, chosen_upto);
         }
-        if promised > ballot && self.standing_ballot() == Some(ballot) {
+        if promised > ballot && self.own_ballot() == Some(ballot) {
             self.fail(step);
             // Somebody else stands: to come back at once would only stop it.
-            let patience = self.dice.span(self.options.election_min, self.options.election_max);
+            let patience = self.rng.span(self.options.election_min, self.options.election_max);
             self.election_at = self.election_at.max(step.at().after(patience));
         }
-        self.yield_to_knowledge(step, from, chosen_upto);
+        self.step_down_if_behind(step, from, chosen_upto);
     }
 
     /// `from` knows chosen values up to `theirs`. A leader that lacks promises for its next slot (its own votes may be
     /// lost, and others are too far ahead to report theirs) does better to learn first than to stand in the way.
-    pub(super) fn yield_to_knowledge(&mut self, step: &mut Step<'_>, from: ServerId, theirs: Slot) {
-        let Standing::Leading(leading) = &self.standing else { return };
+    pub(super) fn step_down_if_behind(&mut self, step: &mut Step<'_>, from: ServerId, theirs: Slot) {
+        let State::Leader(leading) = &self.state else { return };
         if theirs > self.learner.chosen_upto() && leading.proposer.lacks_promises(&self.configs) {
-            self.stand_down(step);
+            self.step_down(step);
             self.want_chosen(step, from, theirs);
         }
     }
@@ -317,19 +316,19 @@ impl Engine {
     /// This candidacy or leadership has failed: wait a random time, longer after each failure, so that duelling
     /// candidates part.
     fn fail(&mut self, step: &mut Step<'_>) {
-        self.stand_down(step);
+        self.step_down(step);
         self.failures += 1;
         let limit = (BACK_OFF * (1 << self.failures.min(DOUBLINGS_LIMIT))).min(BACK_OFF_LIMIT);
-        let wait = self.dice.span(Duration::ZERO, limit);
+        let wait = self.rng.span(Duration::ZERO, limit);
         self.election_at = step.at().max(self.grant.until()).after(wait);
     }
 
     /// Whatever this server led or wanted to lead is over.
-    pub(super) fn stand_down(&mut self, step: &mut Step<'_>) {
-        let standing = std::mem::replace(&mut self.standing, Standing::Following);
-        if let Standing::Leading(leading) = standing {
+    pub(super) fn step_down(&mut self, step: &mut Step<'_>) {
+        let state = std::mem::replace(&mut self.state, State::Follower);
+        if let State::Leader(leading) = state {
             self.forget_leader(step);
-            leading.abandon(step.actions, &self.post);
+            leading.abandon(step.actions, &self.addressing);
         }
         self.await_leader(step);
     }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::standing::Standing;
+use super::election::State;
 use super::{Engine, Outcome, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::codec::{decode_history, encode_history};
@@ -52,7 +52,7 @@ impl Stored {
 
 /// A snapshot being received.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Reception {
+pub(super) struct Download {
     source: ServerId,
     slot: Slot,
     offset: u64,
@@ -81,34 +81,34 @@ impl Engine {
             self.configs.forget_below(upto);
             step.act(Action::Release { upto });
         }
-        self.mending_snapshot(step, Some(slot));
+        self.repair_snapshot_done(step, Some(slot));
     }
 
     /// `to` is below the log.
     pub(super) fn offer_snapshot(&mut self, step: &mut Step<'_>, to: ServerId) {
         if let Some(SnapshotMark { slot, bytes }) = self.stored.newest() {
-            self.post.send(step.actions, to, Message::SnapOffer { slot, bytes });
+            self.addressing.send(step.actions, to, Message::SnapOffer { slot, bytes });
         }
     }
 
     pub(super) fn on_snap_offer(&mut self, step: &mut Step<'_>, from: ServerId, slot: Slot, _bytes: u64) {
-        let leads = matches!(self.standing, Standing::Leading(_));
-        let busy = self.reception.as_ref().is_some_and(|reception| {
+        let leads = matches!(self.state, State::Leader(_));
+        let busy = self.download.as_ref().is_some_and(|download| {
             // The one under way goes on, unless its source has it no more.
-            reception.source != from || reception.slot >= slot || reception.storing
+            download.source != from || download.slot >= slot || download.storing
         });
         if leads || busy || self.is_witness() || slot <= self.learner.chosen_upto() {
             return;
         }
         self.fetch = None;
-        self.reception =
-            Some(Reception { source: from, slot, offset: 0, sent: step.at(), tries: 0, storing: false });
+        self.download =
+            Some(Download { source: from, slot, offset: 0, sent: step.at(), tries: 0, storing: false });
         self.ask_chunk(step);
     }
 
     fn ask_chunk(&self, step: &mut Step<'_>) {
-        if let Some(Reception { source, slot, offset, .. }) = self.reception {
-            self.post.send(step.actions, source, Message::SnapFetch { slot, offset });
+        if let Some(Download { source, slot, offset, .. }) = self.download {
+            self.addressing.send(step.actions, source, Message::SnapFetch { slot, offset });
         }
     }
 
@@ -116,7 +116,7 @@ impl Engine {
         match self.stored.find(slot) {
             Some(mark) => {
                 let chunk = Message::SnapChunk { slot, offset, total: mark.bytes, bytes: Bytes::new() };
-                step.act(Action::SendSnapshotChunk { envelope: self.post.envelope(from, chunk) });
+                step.act(Action::SendSnapshotChunk { envelope: self.addressing.envelope(from, chunk) });
             }
             None => self.offer_snapshot(step, from),
         }
@@ -129,32 +129,32 @@ impl Engine {
         (slot, offset, total): (Slot, u64, u64),
         bytes: Bytes,
     ) {
-        let awaited = self.reception.as_mut().filter(|reception| {
-            (reception.source, reception.slot, reception.offset) == (from, slot, offset) && !reception.storing
+        let awaited = self.download.as_mut().filter(|download| {
+            (download.source, download.slot, download.offset) == (from, slot, offset) && !download.storing
         });
-        let Some(reception) = awaited else { return };
+        let Some(download) = awaited else { return };
         if bytes.is_empty() {
             // The sender has it no more.
-            self.reception = None;
+            self.download = None;
             return;
         }
-        reception.storing = true;
+        download.storing = true;
         step.act(Action::StoreSnapshotChunk { slot, offset, total, bytes });
     }
 
     pub(super) fn chunk_stored(&mut self, step: &mut Step<'_>, slot: Slot, offset: u64) {
-        if let Some(reception) = self.reception.as_mut().filter(|reception| reception.slot == slot) {
-            (reception.offset, reception.storing) = (offset, false);
-            (reception.sent, reception.tries) = (step.at(), 0);
+        if let Some(download) = self.download.as_mut().filter(|download| download.slot == slot) {
+            (download.offset, download.storing) = (offset, false);
+            (download.sent, download.tries) = (step.at(), 0);
             self.ask_chunk(step);
         }
     }
 
     /// It begins anew after a pause: a disk without space would refuse the same bytes as fast as they can come.
     pub(super) fn snapshot_broken(&mut self, step: &Step<'_>, slot: Slot) {
-        if let Some(reception) = self.reception.as_mut().filter(|reception| reception.slot == slot) {
-            (reception.offset, reception.storing) = (0, false);
-            reception.sent = step.at();
+        if let Some(download) = self.download.as_mut().filter(|download| download.slot == slot) {
+            (download.offset, download.storing) = (0, false);
+            download.sent = step.at();
         }
     }
 
@@ -166,47 +166,47 @@ impl Engine {
         bytes: u64,
         head: Bytes,
     ) -> Outcome {
-        let leads = matches!(self.standing, Standing::Leading(_));
-        self.reception = None;
+        let leads = matches!(self.state, State::Leader(_));
+        self.download = None;
         if leads || slot <= self.learner.chosen_upto() {
             return Ok(());
         }
         // A head that can't be read is as good as no snapshot: the leader's next word starts over.
         let Ok(configs) = decode_history(head, self.options.alpha) else { return Ok(()) };
-        self.stand_down(step);
+        self.step_down(step);
         self.configs = configs;
-        self.post.config_slot = self.configs.latest().0;
+        self.addressing.config_slot = self.configs.latest().0;
         let mark = SnapshotMark { slot, bytes };
         self.learner.restored(mark);
         self.acceptor.chosen(slot, &self.configs);
         self.stored = Stored::new(Some(mark));
-        self.mending_snapshot(step, Some(slot));
+        self.repair_snapshot_done(step, Some(slot));
         step.act(Action::Restore { slot });
         step.act(Action::Release { upto: slot });
-        self.questions_applied(step, slot);
+        self.release_reads(step, slot);
         self.deliver(step)?;
         self.tell_peers(step);
         self.confirm(step)
     }
 
     /// Time has passed: a chunk may be lost, or its sender dead.
-    pub(super) fn receive_on(&mut self, step: &mut Step<'_>) {
-        if self.reception_deadline() > step.at() {
+    pub(super) fn retry_chunk(&mut self, step: &mut Step<'_>) {
+        if self.download_deadline() > step.at() {
             return;
         }
-        let Some(reception) = &mut self.reception else { return };
-        reception.tries += 1;
-        reception.sent = step.at();
-        if reception.tries > TRIES_LIMIT {
-            self.reception = None;
+        let Some(download) = &mut self.download else { return };
+        download.tries += 1;
+        download.sent = step.at();
+        if download.tries > TRIES_LIMIT {
+            self.download = None;
         } else {
             self.ask_chunk(step);
         }
     }
 
-    pub(super) fn reception_deadline(&self) -> Moment {
-        match &self.reception {
-            Some(reception) if !reception.storing => reception.sent.after(self.options.resend * PATIENCE),
+    pub(super) fn download_deadline(&self) -> Moment {
+        match &self.download {
+            Some(download) if !download.storing => download.sent.after(self.options.resend * PATIENCE),
             _ => Moment::NEVER,
         }
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::standing::Standing;
+use super::election::State;
 use super::{Engine, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::event::{Action, Actions, ChangeError, RequestId};
@@ -55,8 +55,8 @@ impl Engine {
         let leader = self.view.leader;
         let live = self.live_members(now);
         let chosen_upto = self.learner.chosen_upto();
-        let leading = match &mut self.standing {
-            Standing::Leading(leading) if leading.started && leading.hand_over.is_none() => leading,
+        let leading = match &mut self.state {
+            State::Leader(leading) if leading.started && leading.transfer.is_none() => leading,
             _ => return Err(ChangeError::NotLeader { leader }),
         };
         let (_, latest) = self.configs.latest();
@@ -87,8 +87,8 @@ impl Engine {
 
     /// Whether a change of the membership is under way, as far as this server can tell.
     pub fn is_changing(&self) -> bool {
-        let begun = match &self.standing {
-            Standing::Leading(leading) => leading.change.is_some() || leading.proposer.has_config(),
+        let begun = match &self.state {
+            State::Leader(leading) => leading.change.is_some() || leading.proposer.has_config(),
             _ => false,
         };
         begun || self.configs.pending(self.learner.chosen_upto())
@@ -101,7 +101,7 @@ impl Engine {
 
     /// Members that answer this leader and lie behind it by at most `lag` slots, itself among them.
     pub fn members_within(&self, now: Moment, lag: u64) -> BTreeSet<ServerId> {
-        let Standing::Leading(leading) = &self.standing else { return BTreeSet::new() };
+        let State::Leader(leading) = &self.state else { return BTreeSet::new() };
         let (_, latest) = self.configs.latest();
         let stateless = |id: ServerId| latest.role(id).is_some_and(|role| !role.holds_state());
         let close = |id: ServerId, behind: u64| stateless(id) || behind <= lag;
@@ -122,23 +122,23 @@ impl Engine {
     }
 
     /// The prefix has grown: a change may be through, or this leader's time over.
-    pub(super) fn change_on(&mut self, step: &mut Step<'_>, upto: Slot) {
+    pub(super) fn advance_change(&mut self, step: &mut Step<'_>, upto: Slot) {
         let (_, latest) = self.configs.latest();
         if self.configs.pending(upto) {
             return;
         }
         let removed = !latest.may_lead(self.identity.server);
-        let Standing::Leading(leading) = &mut self.standing else { return };
+        let State::Leader(leading) = &mut self.state else { return };
         if let Some(ChangeUnderWay { id, .. }) =
             leading.change.take_if(|change| change.config.as_ref() == latest.as_ref())
             && let Some(id) = id
         {
             step.act(Action::Reconfigured { id, outcome: Ok(()) });
         }
-        if removed && leading.started && leading.hand_over.is_none() {
+        if removed && leading.started && leading.transfer.is_none() {
             self.transfer(step, None);
-            if matches!(&self.standing, Standing::Leading(leading) if leading.hand_over.is_none()) {
-                self.stand_down(step);
+            if matches!(&self.state, State::Leader(leading) if leading.transfer.is_none()) {
+                self.step_down(step);
             }
         }
     }
@@ -148,7 +148,7 @@ impl Engine {
     pub(super) fn change_automatically(&mut self, step: &mut Step<'_>) {
         let (_, latest) = self.configs.latest();
         let stand_by = latest.members.iter().any(|member| !member.role.votes());
-        let Standing::Leading(leading) = &self.standing else { return };
+        let State::Leader(leading) = &self.state else { return };
         if !self.options.auto_promote || !stand_by || !leading.started || leading.change.is_some() {
             return;
         }
@@ -177,7 +177,7 @@ impl Engine {
         if slot > config_slot && latest.role(to).is_some_and(|role| !role.holds_state()) {
             let values = vec![Value::Config { config: latest.clone(), time: self.latest }];
             let chosen_upto = self.learner.chosen_upto();
-            self.post.send(step.actions, to, Message::Chosen { first: slot, values, chosen_upto });
+            self.addressing.send(step.actions, to, Message::Chosen { first: slot, values, chosen_upto });
         }
     }
 

@@ -17,7 +17,7 @@ const PIECE_BYTES: usize = 1 << 20;
 
 /// A repair under way.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Mending {
+pub(super) struct Repair {
     /// The prefix that a snapshot must stand for.
     covered: Slot,
     /// Slots whose votes and values are still to be written again.
@@ -28,7 +28,7 @@ pub(super) struct Mending {
 
 impl Engine {
     /// The shell has found damage, and calls everything up to now doubtful.
-    pub(super) fn mend(&mut self, step: &mut Step<'_>) {
+    pub(super) fn start_repair(&mut self, step: &mut Step<'_>) {
         let covered = self.learner.chosen_upto();
         let beyond = self.learner.beyond().map(|(slot, _)| slot);
         let mut slots: Vec<Slot> =
@@ -36,33 +36,33 @@ impl Engine {
         slots.sort_unstable();
         slots.dedup();
         let snapshot = self.is_witness() || covered == Slot::ZERO;
-        self.mending = Some(Mending { covered, slots: slots.into(), snapshot });
-        self.want_mending_snapshot(step);
+        self.repair = Some(Repair { covered, slots: slots.into(), snapshot });
+        self.request_repair_snapshot(step);
     }
 
-    fn want_mending_snapshot(&mut self, step: &mut Step<'_>) {
-        if self.mending.as_ref().is_some_and(|mending| !mending.snapshot) && self.learner.begin_snapshot() {
+    fn request_repair_snapshot(&mut self, step: &mut Step<'_>) {
+        if self.repair.as_ref().is_some_and(|repair| !repair.snapshot) && self.learner.begin_snapshot() {
             self.take_snapshot(step);
         }
     }
 
     /// A snapshot is stored, or couldn't be.
-    pub(super) fn mending_snapshot(&mut self, step: &mut Step<'_>, stored: Option<Slot>) {
-        let Some(mending) = &mut self.mending else { return };
-        mending.snapshot |= stored.is_some_and(|slot| slot >= mending.covered);
+    pub(super) fn repair_snapshot_done(&mut self, step: &mut Step<'_>, stored: Option<Slot>) {
+        let Some(repair) = &mut self.repair else { return };
+        repair.snapshot |= stored.is_some_and(|slot| slot >= repair.covered);
         if stored.is_some() {
-            self.want_mending_snapshot(step);
+            self.request_repair_snapshot(step);
         }
     }
 
     /// Writes the next piece when the one before is durable, and tells when all are.
-    pub(super) fn mend_on(&mut self, step: &mut Step<'_>) {
-        if self.mending.is_none() || !self.outbox.is_clean() {
+    pub(super) fn advance_repair(&mut self, step: &mut Step<'_>) {
+        if self.repair.is_none() || !self.outbox.is_clean() {
             return;
         }
         let mut bytes = 0;
         while bytes < PIECE_BYTES
-            && let Some(slot) = self.mending.as_mut().and_then(|mending| mending.slots.pop_front())
+            && let Some(slot) = self.repair.as_mut().and_then(|repair| repair.slots.pop_front())
         {
             let accepted = self.acceptor.accepted(slot);
             let vote =
@@ -75,8 +75,8 @@ impl Engine {
                 self.outbox.record(record);
             }
         }
-        let done = |mending: &mut Mending| mending.slots.is_empty() && mending.snapshot && bytes == 0;
-        if let Some(Mending { covered, .. }) = self.mending.take_if(done) {
+        let done = |repair: &mut Repair| repair.slots.is_empty() && repair.snapshot && bytes == 0;
+        if let Some(Repair { covered, .. }) = self.repair.take_if(done) {
             step.act(Action::Mended { upto: covered });
         }
     }

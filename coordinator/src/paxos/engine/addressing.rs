@@ -12,26 +12,26 @@ pub(super) enum Admission {
     /// Not for this server, or from or to a life that is over.
     Refused,
     /// A request to a former life of this server: not to be read, but its sender must hear of the present one.
-    FormerLife,
+    StaleIncarnation,
     /// To be read.
     Admitted,
     /// To be read, and it is the first of a new life of its sender.
-    NewLife,
+    NewIncarnation,
 }
 
 /// Writes and reads envelopes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Post {
+pub(super) struct Addressing {
     identity: Identity,
-    lives: BTreeMap<ServerId, Incarnation>,
+    incarnations: BTreeMap<ServerId, Incarnation>,
     /// The slot of the latest membership applied here.
     pub config_slot: Slot,
 }
 
-impl Post {
+impl Addressing {
     /// Knows no other life yet.
     pub fn new(identity: Identity, config_slot: Slot) -> Self {
-        Self { identity, lives: BTreeMap::new(), config_slot }
+        Self { identity, incarnations: BTreeMap::new(), config_slot }
     }
 
     /// Checks an envelope and remembers its sender's life.
@@ -40,17 +40,17 @@ impl Post {
         let mine = envelope.cell == me.cell && envelope.to == me.server && envelope.from != me.server;
         let unaddressed = envelope.to_incarnation == Incarnation::UNKNOWN && !envelope.message.is_reply();
         let present = envelope.to_incarnation == me.incarnation || unaddressed;
-        let known = self.lives.get(&envelope.from).copied();
+        let known = self.incarnations.get(&envelope.from).copied();
         if !mine || known.is_some_and(|life| envelope.from_incarnation < life) {
             return Admission::Refused;
         }
         if !present {
             let former = envelope.to_incarnation < me.incarnation && !envelope.message.is_reply();
-            return if former { Admission::FormerLife } else { Admission::Refused };
+            return if former { Admission::StaleIncarnation } else { Admission::Refused };
         }
-        self.lives.insert(envelope.from, envelope.from_incarnation);
+        self.incarnations.insert(envelope.from, envelope.from_incarnation);
         match known {
-            Some(life) if life < envelope.from_incarnation => Admission::NewLife,
+            Some(life) if life < envelope.from_incarnation => Admission::NewIncarnation,
             _ => Admission::Admitted,
         }
     }
@@ -62,7 +62,7 @@ impl Post {
             from: self.identity.server,
             from_incarnation: self.identity.incarnation,
             to,
-            to_incarnation: self.lives.get(&to).copied().unwrap_or(Incarnation::UNKNOWN),
+            to_incarnation: self.incarnations.get(&to).copied().unwrap_or(Incarnation::UNKNOWN),
             config_slot: self.config_slot,
             message,
         }
@@ -79,21 +79,21 @@ mod tests {
     use super::*;
     use crate::paxos::ballot::{Ballot, CellId};
 
-    fn post(server: u16, incarnation: u64) -> Post {
+    fn addressing(server: u16, incarnation: u64) -> Addressing {
         let identity = Identity {
             cell: CellId::new(5),
             server: ServerId::new(server),
             incarnation: Incarnation::new(incarnation),
         };
-        Post::new(identity, Slot::ZERO)
+        Addressing::new(identity, Slot::ZERO)
     }
 
     #[test]
     fn messages_of_and_to_former_lives_are_dropped() {
-        let (mut one, mut two) = (post(1, 4), post(2, 9));
-        let question = || Message::FetchChosen { from: Slot::FIRST };
+        let (mut one, mut two) = (addressing(1, 4), addressing(2, 9));
+        let request = || Message::FetchChosen { from: Slot::FIRST };
         let answer = || Message::CanvassOk { ballot: Ballot::NONE };
-        let unaddressed = one.envelope(ServerId::new(2), question());
+        let unaddressed = one.envelope(ServerId::new(2), request());
         assert_eq!(two.admit(&unaddressed), Admission::Admitted);
         assert_eq!(
             two.admit(&one.envelope(ServerId::new(2), answer())),
@@ -102,12 +102,12 @@ mod tests {
         );
         let reply = two.envelope(ServerId::new(1), answer());
         assert_eq!(one.admit(&reply), Admission::Admitted);
-        let mut reborn = post(1, 5);
+        let mut reborn = addressing(1, 5);
         assert_eq!(reborn.admit(&reply), Admission::Refused, "meant for the former life");
-        let late = two.envelope(ServerId::new(1), question());
-        assert_eq!(reborn.admit(&late), Admission::FormerLife, "its sender must hear of the new life");
-        assert_eq!(two.admit(&reborn.envelope(ServerId::new(2), question())), Admission::NewLife);
+        let late = two.envelope(ServerId::new(1), request());
+        assert_eq!(reborn.admit(&late), Admission::StaleIncarnation, "its sender must hear of the new life");
+        assert_eq!(two.admit(&reborn.envelope(ServerId::new(2), request())), Admission::NewIncarnation);
         assert_eq!(two.admit(&unaddressed), Admission::Refused, "from the former life");
-        assert_eq!(two.admit(&two.envelope(ServerId::new(2), question())), Admission::Refused, "from itself");
+        assert_eq!(two.admit(&two.envelope(ServerId::new(2), request())), Admission::Refused, "from itself");
     }
 }
