@@ -1,27 +1,26 @@
-//! The coordination server: a tree of small nodes with sessions and watches, spoken to in ZooKeeper's protocol.
+//! The coordination server: a tree of small nodes with sessions and watches, served in ZooKeeper's protocol.
 //!
-//! | room | what it knows |
+//! | module | job |
 //! |---|---|
-//! | [`config`] | options |
-//! | [`error`] | why it can't start |
-//! | `tree` | the state machine: nodes, ACLs, sessions |
-//! | [`paxos`] | the agreement of several servers on one order of entries |
-//! | [`ledger`] | promise, votes and snapshots on disk |
-//! | `peer` | the wire between the servers of a cell |
-//! | `forming` | how a cell begins, and how a server is let in |
-//! | `driver` | one task that owns engine and tree: events, actions, application, replies |
-//! | [`watches`] | who is told of which change |
-//! | [`session_expiry`] | who was silent for too long |
 //! | `start` | starting and stopping |
-//! | `server` | sockets, connections, four-letter words |
-//! | `metrics` | numbers |
+//! | `bootstrap` | founding or joining a cell |
+//! | `server` | client sockets |
+//! | `driver` | the task that owns engine and tree: events, actions, replies |
+//! | `wire` | requests, replies and four-letter words, without sockets |
+//! | `peer` | connections between the servers of a cell |
+//! | [`paxos`] | agreement on one order of entries |
+//! | [`tree`] | the state machine: nodes, ACLs, sessions |
+//! | [`ledger`] | promise, votes and snapshots on disk |
+//! | [`watches`] | the watches of each connection |
+//! | [`session_expiry`] | session deadlines |
+//! | [`config`], [`error`], `metrics` | options, errors, metrics |
 //!
 //! Called by the binary: [`Coordinator::start`], and [`CoordinatorHandle::shutdown`] at the end.
 
+mod bootstrap;
 pub mod config;
 mod driver;
 pub mod error;
-mod forming;
 pub mod ledger;
 mod metrics;
 pub mod paxos;
@@ -31,6 +30,7 @@ pub mod session_expiry;
 mod start;
 pub mod tree;
 pub mod watches;
+mod wire;
 
 pub use config::CoordinatorOptions;
 pub use driver::{CellStatus, MemberStatus};

@@ -13,12 +13,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
+use crate::bootstrap::{self, Listening};
 use crate::config::CoordinatorOptions;
 use crate::driver::{
-    self, CellRequest, CellStatus, Ears, HEARD_MAX, INPUTS_MAX, Input, QUESTIONS_MAX, Start, config_text,
+    self, CellStatus, INPUTS_MAX, Inbox, Input, PEER_EVENTS_MAX, QUESTIONS_MAX, Replica, Start, config_text,
 };
 use crate::error::{CoordinatorError, DriverError, LedgerError};
-use crate::forming::{self, Listening};
 use crate::ledger::{Identity, IdentityFile, Ledger, Memory, refuse_old_layout};
 use crate::metrics;
 use crate::paxos::ballot::{ServerId, Slot};
@@ -27,17 +27,17 @@ use crate::paxos::engine::Engine;
 use crate::paxos::event::{self, Options, Recovered};
 use crate::paxos::membership::{Change, Config, ConfigHistory};
 use crate::paxos::mutation::Mutations;
-use crate::peer::door::{Asked, Behind, Door, accept};
-use crate::peer::handshake::{Answer, Card, Question};
+use crate::peer::handshake::{Answer, Question, ServerInfo};
+use crate::peer::listener::{ListenerState, PendingQuestion, SharedState, accept};
 use crate::peer::{Links, ask};
 use crate::server::connection::Limits;
-use crate::server::flood::Dam;
-use crate::server::four_letter::{self, Word};
-use crate::server::listener::{self, Most};
-use crate::server::outbox::Unsent;
-use crate::server::porch::Porch;
-use crate::server::reasons::Reasons;
+use crate::server::early_clients::EarlyClients;
+use crate::server::listener::{self, ConnectionLimits};
 use crate::tree::Tree;
+use crate::wire::backpressure::RequestBudget;
+use crate::wire::client_log::ClientLog;
+use crate::wire::four_letter::{self, Word};
+use crate::wire::outbox::Unsent;
 
 /// An operator's wish is passed on to the leader so many times before it is given up.
 const FORWARDS_MAX: usize = 4;
@@ -58,17 +58,17 @@ pub struct CoordinatorHandle {
     driver: JoinHandle<Result<(), DriverError>>,
     accepting: Option<JoinHandle<()>>,
     stop_accepting: Option<oneshot::Sender<()>>,
-    peers: Doors,
+    peers: PeerListeners,
 }
 
 /// The tasks that accept peers; they end with the server.
 #[derive(Debug)]
-struct Doors {
-    door: Door,
+struct PeerListeners {
+    state: SharedState,
     tasks: [JoinHandle<()>; 2],
 }
 
-impl Drop for Doors {
+impl Drop for PeerListeners {
     fn drop(&mut self) {
         self.tasks.iter().for_each(JoinHandle::abort);
     }
@@ -115,37 +115,37 @@ impl Coordinator {
             zone: options.zone.clone(),
         };
         metrics::describe();
-        let card = listening.card(&options, file.get());
-        let door: Door = Arc::new(RwLock::new(Behind::Card(Box::new(card.clone()))));
-        let tasks = [peers, bulk].map(|listener| tokio::spawn(accept(listener, Arc::clone(&door))));
-        let doors = Doors { door, tasks };
-        let settling = async {
-            let file = forming::settle(&options, &listening, &card, file).await?;
-            let memory = remember(&options, file.get(), listening.clone()).await?;
+        let info = listening.info(&options, file.get());
+        let state: SharedState = Arc::new(RwLock::new(ListenerState::ServerInfo(Box::new(info.clone()))));
+        let tasks = [peers, bulk].map(|listener| tokio::spawn(accept(listener, Arc::clone(&state))));
+        let peer_listeners = PeerListeners { state, tasks };
+        let joining = async {
+            let file = bootstrap::ensure_member(&options, &listening, &info, file).await?;
+            let memory = restore(&options, file.get(), listening.clone()).await?;
             Ok::<_, CoordinatorError>((file, memory))
         };
-        let mut porch = Porch::default();
+        let mut early_clients = EarlyClients::default();
         let (file, memory) = match &clients {
             Some(listener) => tokio::select! {
-                settled = settling => settled?,
-                never = porch.mind(listener) => match never {},
+                joined = joining => joined?,
+                never = early_clients.accept(listener) => match never {},
             },
-            None => settling.await?,
+            None => joining.await?,
         };
-        let clients = clients.map(|clients| (clients, porch.into_waiting()));
-        Ok(Self::serve(options, file, card, memory, clients, doors))
+        let clients = clients.map(|clients| (clients, early_clients.into_waiting()));
+        Ok(Self::serve(options, file, info, memory, clients, peer_listeners))
     }
 
     fn serve(
         options: CoordinatorOptions,
         file: IdentityFile,
-        card: Card,
-        remembered: Remembered,
+        info: ServerInfo,
+        restored: Restored,
         clients: Option<(TcpListener, Vec<(TcpStream, SocketAddr)>)>,
-        peers: Doors,
+        peers: PeerListeners,
     ) -> CoordinatorHandle {
         let identity = file.get().clone();
-        let Remembered { ledger, engine, tree, applied, configs } = remembered;
+        let Restored { ledger, engine, tree, applied, configs } = restored;
         let (client_addr, peer_addr) = (options.client_listen, options.peer_listen);
         let own = identity.of_engine();
         let takes_clients = clients.is_some();
@@ -156,38 +156,32 @@ impl Coordinator {
             zxid = tree.zxid().raw(),
             "the coordinator serves"
         );
-        let reasons = Reasons::default();
+        let client_log = ClientLog::default();
         let limits = Limits {
             frame: options.frame_limit,
-            dam: Dam::default(),
+            budget: RequestBudget::default(),
             unsent: Unsent::default(),
-            reasons: reasons.clone(),
+            client_log: client_log.clone(),
         };
-        let most = Most { all: options.connections_max, of_one: options.connections_per_address };
+        let most =
+            ConnectionLimits { all: options.connections_max, per_address: options.connections_per_address };
         let (inputs, received) = mpsc::channel(INPUTS_MAX);
-        let (frames, heard) = mpsc::channel(HEARD_MAX);
+        let (frames, heard) = mpsc::channel(PEER_EVENTS_MAX);
         let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
         let (stop, stopped) = oneshot::channel();
-        *peers.door.write() =
-            Behind::Member { identity: own, bulk_port: card.bulk_port, frames: frames.clone(), questions };
-        let card = Card { cell: own.cell, server: own.server, founding: identity.founding, ..card };
+        *peers.state.write() = ListenerState::Member {
+            identity: own,
+            bulk_port: info.bulk_port,
+            frames: frames.clone(),
+            questions,
+        };
+        let info = ServerInfo { cell: own.cell, server: own.server, founding: identity.founding, ..info };
         let links = Links::new(own, frames);
         let stateless = (!takes_clients).then_some(file);
-        let start = Start {
-            options,
-            identity: own,
-            card,
-            engine,
-            tree,
-            applied,
-            configs,
-            ledger,
-            links,
-            stateless,
-            reasons,
-        };
-        let ears = Ears { inputs: received, heard, questions: asked, stop: stopped };
-        let driver = tokio::spawn(driver::run(start, ears));
+        let replica = Replica::new(options, own, engine, tree, applied, configs);
+        let start = Start { replica, info, ledger, links, stateless, client_log };
+        let inbox = Inbox { inputs: received, peers: heard, questions: asked, stop: stopped };
+        let driver = tokio::spawn(driver::run(start, inbox));
         let (stop_accepting, accept_until) = oneshot::channel();
         let accepting = clients.map(|clients| {
             tokio::spawn(listener::accept(clients, inputs.clone(), limits, most, accept_until))
@@ -260,7 +254,7 @@ impl Operator {
     /// How the server and its cell are; `None` when it has stopped.
     pub async fn status(&self) -> Option<CellStatus> {
         let (answer, answered) = oneshot::channel();
-        self.inputs.send(Input::Cell(CellRequest::Status(answer))).await.ok()?;
+        self.inputs.send(Input::Status(answer)).await.ok()?;
         answered.await.ok()
     }
 
@@ -315,19 +309,19 @@ impl Operator {
     /// Asks this server, and then the one that it names, until the leader has answered.
     async fn through_leader(&self, question: Question) -> Result<(), String> {
         let (answer, answered) = oneshot::channel();
-        let asked = Asked { question: question.clone(), answer };
+        let asked = PendingQuestion { question: question.clone(), answer };
         let stopped = || "the server stops".to_owned();
-        self.inputs.send(Input::Cell(CellRequest::Ask(asked))).await.map_err(|_| stopped())?;
+        self.inputs.send(Input::Question(asked)).await.map_err(|_| stopped())?;
         let mut heard = answered.await.map_err(|_| stopped())?;
         for _ in 0..FORWARDS_MAX {
             match heard {
-                Answer::Done | Answer::Card(_) => return Ok(()),
+                Answer::Done | Answer::ServerInfo(_) => return Ok(()),
                 Answer::Refused(why) => return Err(why),
                 Answer::Configured(_) | Answer::Failed(_) => return Err("that is no answer".to_owned()),
-                Answer::Elsewhere(leader) if leader.is_empty() => {
+                Answer::Redirect(leader) if leader.is_empty() => {
                     return Err("no leader is known; try again".to_owned());
                 }
-                Answer::Elsewhere(leader) => {
+                Answer::Redirect(leader) => {
                     let asking = ask(&leader, Some(self.identity), &question).await;
                     heard =
                         asking.map_err(|error| format!("the leader at {leader} can't be asked: {error}"))?.0;
@@ -399,7 +393,7 @@ async fn open_identity(dir: &Path) -> Result<IdentityFile, CoordinatorError> {
 }
 
 /// What the data directory holds, ready to go on.
-struct Remembered {
+struct Restored {
     ledger: Arc<Ledger>,
     engine: Engine,
     tree: Tree,
@@ -407,34 +401,34 @@ struct Remembered {
     configs: ConfigHistory,
 }
 
-async fn remember(
+async fn restore(
     options: &CoordinatorOptions,
     identity: &Identity,
     listening: Listening,
-) -> Result<Remembered, CoordinatorError> {
+) -> Result<Restored, CoordinatorError> {
     let (dir, settings, identity) = (options.data_dir.clone(), options.engine(), identity.clone());
     on_disk(&options.data_dir, move || {
         let (ledger, memory) = Ledger::open(Arc::new(FsDisk), &dir, settings.keep_slots, false)?;
-        wake(&dir, &settings, &identity, listening, ledger, memory)
+        rebuild(&dir, &settings, &identity, listening, ledger, memory)
     })
     .await
 }
 
-fn wake(
+fn rebuild(
     dir: &Path,
     settings: &Options,
     identity: &Identity,
     listening: Listening,
     ledger: Ledger,
     memory: Memory,
-) -> Result<Remembered, LedgerError> {
+) -> Result<Restored, LedgerError> {
     let damaged = |why: &str| LedgerError::Damaged { path: dir.to_owned(), why: why.to_owned() };
     let configs = match &memory.snapshot {
         Some(snapshot) => decode_history(snapshot.head.clone(), settings.alpha)
             .map_err(|_| damaged("the head of a snapshot is of another version"))?,
         None => ConfigHistory::founding(identity.entry.clone(), settings.alpha),
     };
-    let configs = where_it_is_now(configs, identity, &listening, settings.alpha);
+    let configs = with_current_addresses(configs, identity, &listening, settings.alpha);
     if memory.uncertain_above.is_some() && configs.latest().1.voters().len() == 1 {
         // Nobody else has what is lost here.
         return Err(damaged("entries that were acknowledged can't be read any more"));
@@ -463,11 +457,11 @@ fn wake(
     };
     let engine =
         Engine::new(identity.of_engine(), recovered, settings.clone(), Mutations::NONE, rand::random());
-    Ok(Remembered { ledger: Arc::new(ledger), engine, tree, applied, configs })
+    Ok(Restored { ledger: Arc::new(ledger), engine, tree, applied, configs })
 }
 
 /// A server of its own may have moved to other ports since it was made: nobody else has to be told.
-fn where_it_is_now(
+fn with_current_addresses(
     configs: ConfigHistory,
     identity: &Identity,
     listening: &Listening,

@@ -81,7 +81,9 @@ const BYTES: usize = 1 << 30;
 
 /// There are too many watches: this one is not set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Flood;
+pub struct TooManyWatches;
+#[doc(hidden)]
+pub use TooManyWatches as Flood;
 
 /// What one connection watches.
 #[derive(Clone, Debug, Default)]
@@ -115,8 +117,13 @@ impl Watches {
     /// Sets a watch; setting it twice is setting it once.
     ///
     /// # Errors
-    /// `Flood` when the connection's watches, or all of them, take too much memory.
-    pub fn add(&mut self, connection: ConnectionId, kind: WatchKind, path: &str) -> Result<(), Flood> {
+    /// `TooManyWatches` when the connection's watches, or all of them, take too much memory.
+    pub fn add(
+        &mut self,
+        connection: ConnectionId,
+        kind: WatchKind,
+        path: &str,
+    ) -> Result<(), TooManyWatches> {
         // The path's text is shared by the table and every watcher's list.
         let shared = match self.table(kind).get_key_value(path) {
             Some((shared, _)) => Arc::clone(shared),
@@ -130,7 +137,7 @@ impl Watches {
             if own.watches.is_empty() {
                 self.by_connection.remove(&connection);
             }
-            return Err(Flood);
+            return Err(TooManyWatches);
         }
         if own.watches.insert(watch) {
             own.bytes += bytes;
@@ -385,7 +392,7 @@ mod tests {
         for number in 0..most {
             watches.add(ONE, WatchKind::Data, &path(number)).expect("room");
         }
-        assert_eq!(watches.add(ONE, WatchKind::Data, &path(most)), Err(Flood));
+        assert_eq!(watches.add(ONE, WatchKind::Data, &path(most)), Err(TooManyWatches));
         assert_eq!(watches.add(ONE, WatchKind::Data, &path(0)), Ok(()), "it is set already");
         assert_eq!(watches.add(TWO, WatchKind::Data, &path(most)), Ok(()), "others have room");
         assert!(watches.remove(ONE, &[WatchKind::Data], &path(7)));

@@ -1,204 +1,193 @@
-//! Who was heard of: touches, the pings that are answered by them, and expiry (design 2.6).
+//! Keep-alives ("touches"), and the expiry of sessions and nodes.
 //!
-//! The leader alone decides that a session has been silent for too long, and only under a valid lease. A server that
-//! doesn't lead collects the sessions that it hears of and tells the leader. A ping is answered when the engine says that
-//! the leader has it, on the leader too, so that an answered ping is a promise of the whole time-out (decision C8).
-//! Called by `driver` alone.
+//! Only the leader expires a session, and only under a valid lease. Other servers collect the sessions that they hear
+//! from and report them in batches. A ping is answered when the leader has registered its batch, on the leader too,
+//! so an answered ping guarantees the session a full time-out.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use loggos_protocol::ids::SessionId;
-use loggos_protocol::zookeeper::Reply;
-use loggos_protocol::zookeeper::code::{XID_PING, op};
 
-use super::clients::Asked;
-use super::{Driver, millis};
+use super::replica::{Replica, clocks};
 use crate::metrics;
+use crate::paxos::ballot::ServerId;
 use crate::paxos::event::Event;
 use crate::session_expiry::SessionExpiry;
-use crate::tree::Command;
+use crate::tree::{Applied, Command};
 use crate::watches::ConnectionId;
 
-/// Touches go to the leader at once, but not more often than this: what ten thousand idle sessions cost is decided here.
-const COLLECT: Duration = Duration::from_millis(20);
-/// An expiry that was proposed and isn't applied by then is proposed again.
+/// The shortest time between two batches of a follower. It bounds the cost of many idle sessions.
+const BATCH_INTERVAL: Duration = Duration::from_millis(20);
+/// An expiry that isn't applied within this time is proposed again.
 const EXPIRE_AGAIN: Duration = Duration::from_secs(1);
+/// The most nodes of each kind that one sweep removes.
+const SWEEP_NODES: usize = 10_000;
 
-/// A ping that waits until the leader knows of it.
-struct Ping {
+/// A ping that waits for the leader to register its batch.
+pub(super) struct Ping {
     batch: u64,
-    connection: ConnectionId,
-    at: Instant,
+    pub connection: ConnectionId,
+    pub at: Instant,
 }
 
-/// What is known of who was heard of.
+/// The owner of session liveness.
 #[derive(Default)]
 pub(super) struct Sessions {
-    /// The leader's deadlines.
+    /// Deadlines; empty unless this server leads.
     expiry: SessionExpiry,
-    /// Heard of here, and not registered by the leader yet.
+    /// Sessions heard from here that the leader hasn't registered yet.
     touched: BTreeSet<SessionId>,
-    /// Something new is in `touched`, or a ping waits.
-    news: bool,
-    /// When touches were handed over last.
-    told: Option<Instant>,
-    /// The last batch that was handed over.
+    /// A touch or a ping has arrived since the last batch.
+    changed: bool,
+    /// The number of the last batch.
     batch: u64,
+    batch_sent: Option<Instant>,
     pings: VecDeque<Ping>,
+    /// The leader before the latest one.
+    former_leader: ServerId,
+    /// The uptime at the last search for unused nodes.
+    swept: Duration,
 }
 
 impl Sessions {
-    /// When the sessions that are watched over end, if nobody hears of them.
-    pub fn deadlines(&self, now: Duration) -> Vec<(Duration, Vec<SessionId>)> {
-        self.expiry.deadlines(now)
-    }
-
-    /// A session is no more.
-    pub fn ended(&mut self, session: SessionId) {
-        self.expiry.forget(session);
-        self.touched.remove(&session);
-    }
-}
-
-impl Driver {
-    /// A client of this server was heard.
-    pub(super) fn touch(&mut self, session: SessionId) {
-        if self.view.leading {
-            self.touch_here(session);
-        } else if self.sessions.touched.insert(session) {
-            self.sessions.news = true;
+    /// A client of this server sent a request.
+    pub fn touch(&mut self, replica: &Replica, session: SessionId) {
+        if replica.view.leading {
+            self.expiry.touch(session, replica.uptime());
+        } else {
+            self.changed |= self.touched.insert(session);
         }
     }
 
-    /// This server leads: the session gets its whole time-out again.
-    pub(super) fn touch_here(&mut self, session: SessionId) {
-        let now = self.now();
-        self.sessions.expiry.touch(session, now);
+    /// A ping waits for the next batch, even if its session was in the last one.
+    pub fn ping(&mut self, connection: ConnectionId, session: SessionId, at: Instant) {
+        self.touched.insert(session);
+        self.changed = true;
+        self.pings.push_back(Ping { batch: self.batch + 1, connection, at });
     }
 
-    /// This server leads: the session is watched over from now on.
-    pub(super) fn track(&mut self, session: SessionId) {
-        let now = self.now();
-        if let Some(timeout_ms) = self.tree.session_timeout_ms(session) {
-            self.sessions.expiry.track(session, millis(timeout_ms), now);
-        }
-    }
-
-    /// A client asks whether it is heard.
-    pub(super) fn ping(&mut self, connection: ConnectionId, session: SessionId, at: Instant) {
-        self.sessions.touched.insert(session);
-        let batch = self.sessions.batch + 1;
-        // The session may have been among the touches already: the next batch says it again.
-        self.sessions.news = true;
-        self.sessions.pings.push_back(Ping { batch, connection, at });
-    }
-
-    fn pong(&mut self, connection: ConnectionId, at: Instant) {
-        let zxid = self.tree.zxid();
-        let Some(client) = self.clients.get_mut(&connection) else { return };
-        let bytes = client.reply(Asked { xid: XID_PING, op: op::PING, at }, zxid, &Ok(Reply::Empty));
-        self.dirty.insert(connection);
-        self.statistics.answered(false, at, bytes);
-    }
-
-    /// When the collected touches are to be handed over.
-    pub(super) fn touches_due(&self) -> Duration {
-        match self.sessions.told {
-            _ if !self.sessions.news => Duration::MAX,
-            Some(told) if !self.view.leading => COLLECT.saturating_sub(told.elapsed()),
+    /// The time until the next batch is due.
+    pub fn touches_due(&self, replica: &Replica) -> Duration {
+        match self.batch_sent {
+            _ if !self.changed => Duration::MAX,
+            Some(sent) if !replica.view.leading => BATCH_INTERVAL.saturating_sub(sent.elapsed()),
             _ => Duration::ZERO,
         }
     }
 
-    /// Hands the collected touches over, if it is time.
-    pub(super) fn tell_touches(&mut self) {
-        if !self.touches_due().is_zero() {
-            return;
+    /// The next batch, if it is due.
+    pub fn take_touches(&mut self, replica: &Replica) -> Option<Event> {
+        if !self.touches_due(replica).is_zero() {
+            return None;
         }
-        self.sessions.news = false;
-        self.sessions.told = Some(Instant::now());
-        self.sessions.batch += 1;
-        let mut payload = BytesMut::with_capacity(self.sessions.touched.len() * 8);
-        self.sessions.touched.iter().for_each(|session| payload.put_i64(session.raw()));
-        let batch = self.sessions.batch;
-        self.event(Event::Touches { batch, payload: payload.freeze() });
+        self.changed = false;
+        self.batch_sent = Some(Instant::now());
+        self.batch += 1;
+        let mut payload = BytesMut::with_capacity(self.touched.len() * 8);
+        self.touched.iter().for_each(|session| payload.put_i64(session.raw()));
+        Some(Event::Touches { batch: self.batch, payload: payload.freeze() })
     }
 
-    /// The leader has this server's touches up to a batch.
-    pub(super) fn touches_registered(&mut self, batch: u64) {
-        if batch >= self.sessions.batch && !self.sessions.news {
-            self.sessions.touched.clear();
+    /// The leader has registered the batches up to `batch`. Returns the pings that may be answered.
+    pub fn on_registered(&mut self, batch: u64) -> impl Iterator<Item = Ping> {
+        if batch >= self.batch && !self.changed {
+            self.touched.clear();
         }
-        while let Some(ping) = self.sessions.pings.pop_front_if(|ping| ping.batch <= batch) {
-            self.pong(ping.connection, ping.at);
-        }
+        std::iter::from_fn(move || self.pings.pop_front_if(|ping| ping.batch <= batch))
     }
 
-    /// This server leads, and hears of sessions that are connected anywhere.
-    pub(super) fn touched_elsewhere(&mut self, mut payload: &[u8]) {
-        let now = self.now();
+    /// This server leads, and has received a batch.
+    pub fn on_touched(&mut self, replica: &Replica, mut payload: &[u8]) {
+        let now = replica.uptime();
         while let Ok(session) = payload.try_get_i64() {
-            self.sessions.expiry.touch(SessionId::new(session), now);
+            self.expiry.touch(SessionId::new(session), now);
         }
     }
 
-    /// This server leads from now on: nobody could be heard before, so everybody gets a whole time-out.
-    ///
-    /// But not who lives beside the leader before, if that one was silent. Its last `sync` can't have been answered
-    /// without a majority's word, which nobody of the majority that chose this server has given it for the time of a
-    /// lease; and it acts on that for three quarters of its time-out alone (`tree/setting`).
-    pub(super) fn begin_to_lead(&mut self) {
-        self.sessions.expiry = SessionExpiry::default();
-        let now = self.now();
-        let silent = self.former.owner();
-        let is_lost = |session| {
-            let beside = self.tree.server_beside(session);
-            beside != 0 && beside == silent.raw() && silent != self.identity.server
-        };
-        for (session, timeout_ms) in self.tree.sessions() {
-            let timeout = millis(timeout_ms);
-            let spent = if self.engine.leads_after_silence() && is_lost(session) {
-                self.options.lease + timeout / 4
-            } else {
-                Duration::ZERO
-            };
-            self.sessions.expiry.track_silent(session, timeout, spent, now);
-        }
-    }
-
-    /// Another server decides from now on; it must hear of everybody who is connected here.
-    pub(super) fn stop_leading(&mut self) {
-        self.sessions.expiry = SessionExpiry::default();
-        self.sessions.touched.extend(self.connected.keys().copied());
-        self.sessions.news = true;
-    }
-
-    pub(super) fn tick_sessions(&mut self) {
-        // Who isn't listened to can't be found silent: the gap is a stall of our own.
-        if !self.has_room() || !self.may_decide() {
-            return;
-        }
-        let now = self.now();
-        let expired = self.sessions.expiry.expired(now);
-        if expired.is_empty() {
-            return;
-        }
-        metrics::expired(expired.len());
-        let epoch = self.tree.epoch();
-        let mut ends: Vec<Bytes> = Vec::with_capacity(expired.len());
-        for session in expired {
-            let shown = session.raw();
-            tracing::info!(session = format_args!("{shown:#x}"), "a session expires");
-            if let Some(timeout_ms) = self.tree.session_timeout_ms(session) {
-                let timeout = millis(timeout_ms);
-                let spent = timeout.saturating_sub(EXPIRE_AGAIN);
-                self.sessions.expiry.track_silent(session, timeout, spent, now);
+    /// Follows the sessions that a command has created, moved or ended.
+    pub fn on_applied(&mut self, replica: &Replica, command: &Command, applied: &Applied) {
+        if let Some(session) = applied.session().filter(|_| replica.view.leading && !applied.skipped) {
+            if matches!(command, Command::Attach { .. }) {
+                self.touch(replica, session);
+            } else if let Some(timeout_ms) = replica.tree.session_timeout_ms(session) {
+                self.expiry.track(session, Duration::from_millis(timeout_ms.into()), replica.uptime());
             }
-            ends.push(Command::Expire { session, epoch }.encode());
         }
-        // At once: a ping that comes from now on must find these ends proposed.
-        self.event(Event::Propose(ends));
+        for session in &applied.ended {
+            self.expiry.forget(*session);
+            self.touched.remove(session);
+        }
+    }
+
+    pub fn set_former_leader(&mut self, server: ServerId) {
+        self.former_leader = server;
+    }
+
+    /// A new leader gives every session a full time-out, because it couldn't hear them before.
+    ///
+    /// A client inside the process of a former leader that fell silent gets less. Its last `sync` needed a majority,
+    /// and the majority that elected this server hasn't answered that leader for a whole lease. The client relies on a
+    /// `sync` for three quarters of its time-out only (see `tree/setting`).
+    pub fn on_elected(&mut self, replica: &Replica) {
+        self.expiry = SessionExpiry::default();
+        let (now, former) = (replica.uptime(), self.former_leader);
+        let fell_silent =
+            replica.engine.leads_after_silence() && !former.is_none() && former != replica.identity.server;
+        for (session, timeout_ms) in replica.tree.sessions() {
+            let timeout = Duration::from_millis(timeout_ms.into());
+            let lost = fell_silent && replica.tree.server_beside(session) == former.raw();
+            let spent = if lost { replica.options.lease + timeout / 4 } else { Duration::ZERO };
+            self.expiry.track_silent(session, timeout, spent, now);
+        }
+    }
+
+    /// The next leader must hear of all sessions that are connected here.
+    pub fn on_step_down(&mut self, connected: impl Iterator<Item = SessionId>) {
+        self.expiry = SessionExpiry::default();
+        self.touched.extend(connected);
+        self.changed = true;
+    }
+
+    /// The proposal that ends the sessions whose deadlines have passed.
+    pub fn expire(&mut self, replica: &Replica) -> Option<Event> {
+        if !replica.holds_lease() {
+            return None;
+        }
+        let now = replica.uptime();
+        let mut entries = Vec::new();
+        for session in self.expiry.expired(now) {
+            metrics::expired(1);
+            tracing::info!(session = format_args!("{:#x}", session.raw()), "a session expires");
+            if let Some(timeout_ms) = replica.tree.session_timeout_ms(session) {
+                let timeout = Duration::from_millis(timeout_ms.into());
+                self.expiry.track_silent(session, timeout, timeout.saturating_sub(EXPIRE_AGAIN), now);
+            }
+            entries.push(Command::Expire { session, epoch: replica.tree.epoch() }.encode());
+        }
+        (!entries.is_empty()).then_some(Event::Propose(entries))
+    }
+
+    /// Entries that remove overdue lingering nodes and, at longer intervals, unused containers and TTL nodes.
+    pub fn sweep(&mut self, replica: &Replica) -> Vec<Bytes> {
+        if !replica.holds_lease() {
+            return Vec::new();
+        }
+        let time_ms = clocks().wall.raw();
+        let mut paths = replica.tree.lingered(time_ms, SWEEP_NODES);
+        if replica.uptime().saturating_sub(self.swept) >= replica.options.unused_check {
+            self.swept = replica.uptime();
+            paths.extend(replica.tree.removable(time_ms, SWEEP_NODES));
+        }
+        paths.into_iter().map(|path| Command::Remove { path }.encode()).collect()
+    }
+
+    /// Session ids by their wall-clock deadline, for the four-letter word `dump`.
+    pub fn deadlines(&self, replica: &Replica) -> Vec<(i64, Vec<i64>)> {
+        let wall = clocks().wall.raw();
+        let at = |left: Duration| wall.saturating_add(i64::try_from(left.as_millis()).unwrap_or(i64::MAX));
+        let deadlines = self.expiry.deadlines(replica.uptime()).into_iter();
+        deadlines.map(|(left, all)| (at(left), all.into_iter().map(SessionId::raw).collect())).collect()
     }
 }

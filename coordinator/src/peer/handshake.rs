@@ -2,7 +2,7 @@
 //! belong to one cell, or on an operator's behalf (P).
 //!
 //! A connection begins with a [`Hello`]. On the agreement and the bulk channel a [`Welcome`] answers, and envelopes
-//! follow; a question is followed by one [`Question`] and answered by one [`Answer`]. Called by `peer`, `door`.
+//! follow; a question is followed by one [`Question`] and answered by one [`Answer`]. Called by `peer`, `listener`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -50,18 +50,18 @@ pub(crate) struct Welcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Question {
     /// Who are you, and what do you belong to?
-    Who,
+    Info,
     /// Change the membership: let me in, or what an operator wishes.
     Change(Change),
     /// Give the lead to this server, or to the best one.
     Transfer(Option<ServerId>),
     /// A client wishes another membership.
-    Reconfig(Wish),
+    Reconfig(ReconfigRequest),
 }
 
 /// What a client's `reconfig` says, and who the client is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Wish {
+pub(crate) struct ReconfigRequest {
     /// Servers that join or change, as `server.NUMBER=…`, apart by commas.
     pub joining: Option<String>,
     /// Numbers of those that leave.
@@ -79,7 +79,7 @@ const IDENTITIES_MAX: usize = 1024;
 
 /// What a server says of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Card {
+pub(crate) struct ServerInfo {
     /// Drawn at each start: who meets its own number has dialled itself.
     pub boot: u64,
     pub cell: CellId,
@@ -106,12 +106,12 @@ pub(crate) struct Card {
 /// What is answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// To `Who`.
-    Card(Box<Card>),
+    /// To `Info`.
+    ServerInfo(Box<ServerInfo>),
     /// The change governs.
     Done,
     /// Ask the leader, at this peer address; empty if none is known.
-    Elsewhere(String),
+    Redirect(String),
     /// It is not done, and this is why.
     Refused(String),
     /// A client's change governs, and clients know it by this version.
@@ -183,7 +183,7 @@ impl Question {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
-            Self::Who => out.put_u8(1),
+            Self::Info => out.put_u8(1),
             Self::Change(change) => {
                 out.put_u8(2);
                 put_change(&mut out, change);
@@ -192,9 +192,9 @@ impl Question {
                 out.put_u8(3);
                 out.put_u16(target.unwrap_or_default().raw());
             }
-            Self::Reconfig(wish) => {
+            Self::Reconfig(request) => {
                 out.put_u8(4);
-                put_wish(&mut out, wish);
+                put_wish(&mut out, request);
             }
         }
         out.freeze()
@@ -203,7 +203,7 @@ impl Question {
     pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         let mut reader = Reader::new(bytes);
         let question = match reader.u8()? {
-            1 => Self::Who,
+            1 => Self::Info,
             2 => Self::Change(take_change(&mut reader)?),
             3 => Self::Transfer(Some(reader.server()?).filter(|server| !server.is_none())),
             4 => Self::Reconfig(take_wish(&mut reader)?),
@@ -213,20 +213,20 @@ impl Question {
     }
 }
 
-fn put_wish(out: &mut BytesMut, wish: &Wish) {
-    for text in [&wish.joining, &wish.leaving, &wish.members] {
+fn put_wish(out: &mut BytesMut, request: &ReconfigRequest) {
+    for text in [&request.joining, &request.leaving, &request.members] {
         put_list(out, text.iter(), |out, text| put_bytes(out, text.as_bytes()));
     }
-    out.put_i64(wish.version);
-    put_list(out, wish.identities.iter(), |out, (scheme, id)| {
+    out.put_i64(request.version);
+    put_list(out, request.identities.iter(), |out, (scheme, id)| {
         put_bytes(out, scheme.as_bytes());
         put_bytes(out, id.as_bytes());
     });
 }
 
-fn take_wish(reader: &mut Reader) -> Result<Wish, CodecError> {
+fn take_wish(reader: &mut Reader) -> Result<ReconfigRequest, CodecError> {
     let text = |reader: &mut Reader| Ok(reader.list(1, Reader::text)?.pop());
-    Ok(Wish {
+    Ok(ReconfigRequest {
         joining: text(reader)?,
         leaving: text(reader)?,
         members: text(reader)?,
@@ -273,23 +273,23 @@ impl Answer {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
-            Self::Card(card) => {
+            Self::ServerInfo(info) => {
                 out.put_u8(1);
-                out.put_u64(card.boot);
-                out.put_u128(card.cell.raw());
-                out.put_u16(card.server.raw());
-                out.put_u64(card.token);
-                put_list(&mut out, card.servers.iter(), |out, server| put_bytes(out, server.as_bytes()));
-                out.put_u16(card.bulk_port);
-                put_bytes(&mut out, card.client.as_bytes());
-                out.put_u8(card.witness.into());
-                put_bytes(&mut out, card.zone.as_bytes());
-                put_config(&mut out, &card.founding);
-                put_config(&mut out, &card.config);
-                out.put_u16(card.leader.raw());
+                out.put_u64(info.boot);
+                out.put_u128(info.cell.raw());
+                out.put_u16(info.server.raw());
+                out.put_u64(info.token);
+                put_list(&mut out, info.servers.iter(), |out, server| put_bytes(out, server.as_bytes()));
+                out.put_u16(info.bulk_port);
+                put_bytes(&mut out, info.client.as_bytes());
+                out.put_u8(info.witness.into());
+                put_bytes(&mut out, info.zone.as_bytes());
+                put_config(&mut out, &info.founding);
+                put_config(&mut out, &info.config);
+                out.put_u16(info.leader.raw());
             }
             Self::Done => out.put_u8(2),
-            Self::Elsewhere(address) => {
+            Self::Redirect(address) => {
                 out.put_u8(3);
                 put_bytes(&mut out, address.as_bytes());
             }
@@ -312,7 +312,7 @@ impl Answer {
     pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         let mut reader = Reader::new(bytes);
         let answer = match reader.u8()? {
-            1 => Self::Card(Box::new(Card {
+            1 => Self::ServerInfo(Box::new(ServerInfo {
                 boot: reader.u64()?,
                 cell: CellId::new(reader.u128()?),
                 server: reader.server()?,
@@ -327,7 +327,7 @@ impl Answer {
                 leader: reader.server()?,
             })),
             2 => Self::Done,
-            3 => Self::Elsewhere(reader.text()?),
+            3 => Self::Redirect(reader.text()?),
             4 => Self::Refused(reader.text()?),
             5 => Self::Configured(reader.u64()?.cast_signed()),
             6 => Self::Failed(reader.u32()?.cast_signed()),
@@ -370,7 +370,7 @@ mod tests {
             Change::Remove([3].map(ServerId::new).into()),
             Change::Roles(vec![(server, Role::Learner), (ServerId::new(1), Role::Witness)]),
         ];
-        let wish = Wish {
+        let request = ReconfigRequest {
             joining: Some("server.4=a:1:2;3".to_owned()),
             leaving: None,
             members: Some(String::new()),
@@ -378,15 +378,15 @@ mod tests {
             identities: vec![("ip".to_owned(), "::1".to_owned())],
         };
         let others = [
-            Question::Who,
+            Question::Info,
             Question::Transfer(None),
             Question::Transfer(Some(server)),
-            Question::Reconfig(wish),
+            Question::Reconfig(request),
         ];
         for question in changes.map(Question::Change).into_iter().chain(others) {
             assert_eq!(Question::decode(question.encode()), Ok(question));
         }
-        let card = Card {
+        let info = ServerInfo {
             boot: 5,
             cell,
             server,
@@ -401,9 +401,9 @@ mod tests {
             leader: ServerId::new(1),
         };
         let answers = [
-            Answer::Card(Box::new(card)),
+            Answer::ServerInfo(Box::new(info)),
             Answer::Done,
-            Answer::Elsewhere("a:2888".to_owned()),
+            Answer::Redirect("a:2888".to_owned()),
             Answer::Refused("no".to_owned()),
             Answer::Configured(31),
             Answer::Failed(-14),

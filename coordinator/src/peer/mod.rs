@@ -3,19 +3,19 @@
 //! | file | what it knows |
 //! |---|---|
 //! | `peer` | links: one connection per channel to each peer, dialled again whenever it breaks |
-//! | `door` | connections of others: frames to the driver, questions to whoever can answer |
+//! | `listener` | connections of others: frames to the driver, questions to whoever can answer |
 //! | `handshake` | the first frames, and questions |
-//! | `pipe` | frames on their way to one peer |
-//! | `wire` | frames on a socket, with deadlines |
+//! | `send_queue` | frames on their way to one peer |
+//! | `framing` | frames on a socket, with deadlines |
 //!
 //! Each server dials each other one for what it has to say, twice: the agreement channel, and the bulk channel for
 //! catching up, which can't delay the other. Messages may be lost: a queue that is full drops, a broken connection
-//! forgets what waited. Names are resolved anew at every connection. Called by `driver`, `start`, `forming`.
+//! forgets what waited. Names are resolved anew at every connection. Called by `driver`, `start`, `bootstrap`.
 
-pub(crate) mod door;
+mod framing;
 pub(crate) mod handshake;
-mod pipe;
-mod wire;
+pub(crate) mod listener;
+mod send_queue;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,9 +32,9 @@ use crate::paxos::ballot::ServerId;
 use crate::paxos::event::Identity;
 use crate::paxos::membership::Config;
 use crate::paxos::message::Envelope;
+use framing::{FramedSocket, address_on};
 use handshake::{Answer, Channel, Hello, Question, Welcome};
-use pipe::Pipe;
-use wire::{Wire, address_on};
+use send_queue::SendQueue;
 
 /// A peer that doesn't answer a dial or a hello by then is dialled again.
 const DIAL_DEADLINE: Duration = Duration::from_secs(2);
@@ -49,7 +49,7 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
 
 /// What the links and the door tell the driver.
 #[derive(Debug)]
-pub(crate) enum Heard {
+pub(crate) enum PeerEvent {
     /// A frame of our cell.
     Frame(Envelope),
     /// A peer's socket was refused or reset: its process is gone, or was.
@@ -61,8 +61,8 @@ pub(crate) enum Heard {
 struct Link {
     peer: String,
     bulk_port: u16,
-    agreement: Arc<Pipe>,
-    bulk: Arc<Pipe>,
+    agreement: Arc<SendQueue>,
+    bulk: Arc<SendQueue>,
     tasks: [JoinHandle<()>; 2],
 }
 
@@ -76,14 +76,14 @@ impl Drop for Link {
 #[derive(Debug)]
 pub(crate) struct Links {
     identity: Identity,
-    heard: mpsc::Sender<Heard>,
+    events: mpsc::Sender<PeerEvent>,
     links: BTreeMap<ServerId, Link>,
 }
 
 impl Links {
     /// None yet.
-    pub fn new(identity: Identity, heard: mpsc::Sender<Heard>) -> Self {
-        Self { identity, heard, links: BTreeMap::new() }
+    pub fn new(identity: Identity, events: mpsc::Sender<PeerEvent>) -> Self {
+        Self { identity, events, links: BTreeMap::new() }
     }
 
     /// Links to all members but this server, where they are now.
@@ -106,7 +106,7 @@ impl Links {
         // The membership says where the bulk channel was; the peer's welcome says where it is.
         let port = Arc::new(AtomicU16::new(bulk_port));
         let start = |channel| {
-            let pipe = Arc::new(Pipe::default());
+            let queue = Arc::new(SendQueue::default());
             let dialler = Dialler {
                 to,
                 peer: peer.to_owned(),
@@ -117,10 +117,10 @@ impl Links {
                     from: self.identity.server,
                     incarnation: self.identity.incarnation,
                 },
-                pipe: Arc::clone(&pipe),
-                heard: self.heard.clone(),
+                queue: Arc::clone(&queue),
+                events: self.events.clone(),
             };
-            (pipe, tokio::spawn(dialler.run()))
+            (queue, tokio::spawn(dialler.run()))
         };
         let (agreement, first) = start(Channel::Agreement);
         let (bulk, second) = start(Channel::Bulk);
@@ -130,8 +130,8 @@ impl Links {
     /// Has a message sent at the next [`Links::flush`], or drops it.
     pub fn send(&self, envelope: &Envelope) {
         if let Some(link) = self.links.get(&envelope.to) {
-            let pipe = if envelope.message.is_bulk() { &link.bulk } else { &link.agreement };
-            pipe.send(envelope);
+            let queue = if envelope.message.is_bulk() { &link.bulk } else { &link.agreement };
+            queue.send(envelope);
         }
     }
 
@@ -150,8 +150,8 @@ struct Dialler {
     peer: String,
     bulk_port: Arc<AtomicU16>,
     hello: Hello,
-    pipe: Arc<Pipe>,
-    heard: mpsc::Sender<Heard>,
+    queue: Arc<SendQueue>,
+    events: mpsc::Sender<PeerEvent>,
 }
 
 impl Dialler {
@@ -164,7 +164,7 @@ impl Dialler {
                     tracing::debug!(peer = %self.to, address = self.address(), "connected");
                     (pause, complained) = (PAUSE_MIN, false);
                     let error = self.pump(Arc::new(stream)).await;
-                    self.pipe.lead_to(None);
+                    self.queue.set_stream(None);
                     tracing::debug!(peer = %self.to, address = self.address(), %error, "disconnected");
                     self.hint(&error);
                 }
@@ -192,7 +192,7 @@ impl Dialler {
                 | io::ErrorKind::UnexpectedEof
         );
         if gone && self.hello.channel == Channel::Agreement {
-            drop(self.heard.try_send(Heard::Unreachable(self.to)));
+            drop(self.events.try_send(PeerEvent::Unreachable(self.to)));
         }
     }
 
@@ -205,9 +205,9 @@ impl Dialler {
 
     async fn dial(&self) -> io::Result<TcpStream> {
         let dialling = async {
-            let mut wire = Wire::dial(&self.address()).await?;
-            wire.send(&self.hello.encode()).await?;
-            let welcome = Welcome::decode(wire.frame().await?).map_err(io::Error::other)?;
+            let mut socket = FramedSocket::dial(&self.address()).await?;
+            socket.send(&self.hello.encode()).await?;
+            let welcome = Welcome::decode(socket.frame().await?).map_err(io::Error::other)?;
             if (welcome.cell, welcome.server) != (self.hello.cell, self.to) {
                 return Err(io::Error::other(format!(
                     "server {} of cell {} answers there",
@@ -215,20 +215,20 @@ impl Dialler {
                 )));
             }
             self.bulk_port.store(welcome.bulk_port, Ordering::Relaxed);
-            Ok(wire.into_stream())
+            Ok(socket.into_stream())
         };
         timeout(DIAL_DEADLINE, dialling).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
     /// Writes what the socket had no room for until the connection breaks; says how it did.
     async fn pump(&self, stream: Arc<TcpStream>) -> io::Error {
-        self.pipe.lead_to(Some(Arc::clone(&stream)));
+        self.queue.set_stream(Some(Arc::clone(&stream)));
         loop {
             let rest = tokio::select! {
-                rest = self.pipe.rest() => rest,
-                end = pipe::ended(&stream) => return end,
+                rest = self.queue.rest() => rest,
+                end = send_queue::ended(&stream) => return end,
             };
-            match timeout(WRITE_DEADLINE, pipe::write_all(&stream, &rest)).await {
+            match timeout(WRITE_DEADLINE, send_queue::write_all(&stream, &rest)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => return error,
                 Err(_) => return io::ErrorKind::TimedOut.into(),
@@ -244,21 +244,21 @@ pub(crate) async fn ask(
     question: &Question,
 ) -> io::Result<(Answer, std::net::SocketAddr)> {
     let asking = async {
-        let mut wire = timeout(DIAL_DEADLINE, Wire::dial(address))
+        let mut socket = timeout(DIAL_DEADLINE, FramedSocket::dial(address))
             .await
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
-        let local = wire.local_addr()?;
+        let local = socket.local_addr()?;
         let hello = Hello {
             channel: Channel::Question,
             cell: identity.map(|own| own.cell).unwrap_or_default(),
             from: identity.map(|own| own.server).unwrap_or_default(),
             incarnation: identity.map(|own| own.incarnation).unwrap_or_default(),
         };
-        wire.send(&hello.encode()).await?;
-        wire.send(&question.encode()).await?;
-        let answer = Answer::decode(wire.frame().await?).map_err(io::Error::other)?;
+        socket.send(&hello.encode()).await?;
+        socket.send(&question.encode()).await?;
+        let answer = Answer::decode(socket.frame().await?).map_err(io::Error::other)?;
         Ok((answer, local))
     };
-    let deadline = if *question == Question::Who { DIAL_DEADLINE } else { ANSWER_DEADLINE };
+    let deadline = if *question == Question::Info { DIAL_DEADLINE } else { ANSWER_DEADLINE };
     timeout(deadline, asking).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

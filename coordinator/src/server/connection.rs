@@ -17,12 +17,13 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::flood::Dam;
-use super::four_letter::{self, Word};
-use super::outbox::{Outbox, Unsent};
-use super::reasons::{Reasons, Why};
-use crate::driver::{Arrival, Input};
+use crate::driver::Input;
 use crate::watches::ConnectionId;
+use crate::wire::backpressure::RequestBudget;
+use crate::wire::client_log::{ClientLog, Reason};
+use crate::wire::four_letter::{self, Word};
+use crate::wire::outbox::{Outbox, Unsent};
+use crate::wire::request::Arrival;
 
 /// A client has this long to say what it wants.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
@@ -39,11 +40,11 @@ pub(crate) struct Limits {
     /// The longest frame in bytes.
     pub frame: usize,
     /// What all of them together may have under way.
-    pub dam: Dam,
+    pub budget: RequestBudget,
     /// What all of them together have not taken yet.
     pub unsent: Unsent,
     /// Told why a connection ended.
-    pub reasons: Reasons,
+    pub client_log: ClientLog,
 }
 
 /// Why a client isn't listened to any more.
@@ -51,7 +52,7 @@ enum End {
     /// Its connection broke, or it left.
     Left(io::Error),
     /// It can't be served.
-    CutOff(Why),
+    CutOff(Reason),
 }
 
 impl From<io::Error> for End {
@@ -77,7 +78,7 @@ pub(crate) async fn serve(
     let connect = match timeout(HANDSHAKE_DEADLINE, first(&mut read, &mut buffer, decoder)).await {
         Ok(Ok(First::Connect(connect))) => connect,
         Ok(Ok(First::Word(word))) => return answer_word(word, read, write, driver).await,
-        Ok(Err(End::CutOff(why))) => return limits.reasons.tell(peer, &why),
+        Ok(Err(End::CutOff(why))) => return limits.client_log.report(peer, &why),
         Ok(Err(End::Left(error))) => {
             return tracing::debug!(%peer, %error, "a client left before it said what it wants");
         }
@@ -90,14 +91,20 @@ pub(crate) async fn serve(
     }
     let _end = EndOnDrop(&outbox);
     let sender = tokio::spawn(send(write, Arc::clone(&outbox)));
-    let arriving = Arriving { decoder, connection: id, outbox: &outbox, driver, dam: limits.dam.of_one() };
-    match arriving.receive(&mut read, &mut buffer).await {
+    let reader = RequestReader {
+        decoder,
+        connection: id,
+        outbox: &outbox,
+        driver,
+        budget: limits.budget.for_connection(),
+    };
+    match reader.receive(&mut read, &mut buffer).await {
         Ok(()) => {}
         Err(End::Left(error)) => tracing::debug!(%peer, %error, "a client's connection broke"),
-        Err(End::CutOff(why)) => limits.reasons.tell(peer, &why),
+        Err(End::CutOff(why)) => limits.client_log.report(peer, &why),
     }
     if outbox.is_unread() {
-        limits.reasons.tell(peer, &Why::Unread);
+        limits.client_log.report(peer, &Reason::Unread);
     }
     // Whoever can't be told has stopped, and with it all that it knew of this connection.
     let _ = driver.send(Input::Closed { connection: id }).await;
@@ -131,10 +138,10 @@ async fn first(read: &mut OwnedReadHalf, buffer: &mut BytesMut, decoder: FrameDe
     }
     loop {
         // Nobody's first frame is long: this is no length.
-        let frame = decoder.decode(buffer).map_err(|_| End::CutOff(Why::of_first_bytes(begins)))?;
+        let frame = decoder.decode(buffer).map_err(|_| End::CutOff(Reason::of_first_bytes(begins)))?;
         if let Some(frame) = frame {
             let connect = ConnectRequest::decode(frame).map(First::Connect);
-            return connect.map_err(|_| End::CutOff(Why::NoSession));
+            return connect.map_err(|_| End::CutOff(Reason::NoSession));
         }
         fill(read, buffer).await?;
     }
@@ -160,15 +167,15 @@ async fn fill(read: &mut OwnedReadHalf, buffer: &mut BytesMut) -> io::Result<()>
 }
 
 /// A client's requests on their way in.
-struct Arriving<'a> {
+struct RequestReader<'a> {
     decoder: FrameDecoder,
     connection: ConnectionId,
     outbox: &'a Outbox,
     driver: &'a mpsc::Sender<Input>,
-    dam: Dam,
+    budget: RequestBudget,
 }
 
-impl Arriving<'_> {
+impl RequestReader<'_> {
     async fn receive(&self, read: &mut OwnedReadHalf, buffer: &mut BytesMut) -> Result<(), End> {
         let Self { connection, outbox, .. } = *self;
         loop {
@@ -176,12 +183,13 @@ impl Arriving<'_> {
                 if !outbox.room().await {
                     return Ok(());
                 }
-                let room = tokio::select! {
-                    room = self.dam.room(frame.len()) => room,
+                let permit = tokio::select! {
+                    permit = self.budget.acquire(frame.len()) => permit,
                     () = outbox.ended() => return Ok(()),
                 };
-                let (header, request) = Request::decode(frame).map_err(|_| End::CutOff(Why::Unreadable))?;
-                let arrival = Arrival { header, request, at: Instant::now(), room };
+                let (header, request) =
+                    Request::decode(frame).map_err(|_| End::CutOff(Reason::Unreadable))?;
+                let arrival = Arrival { header, request, at: Instant::now(), permit };
                 outbox.began();
                 if self.driver.send(Input::Request { connection, arrival }).await.is_err() {
                     return Ok(());
@@ -203,10 +211,10 @@ impl Arriving<'_> {
 }
 
 /// Of a length that no request may have.
-const fn why(error: FrameError) -> Why {
+const fn why(error: FrameError) -> Reason {
     match error {
-        FrameError::Oversize { length, limit } => Why::TooLong { bytes: length, most: limit },
-        FrameError::Negative { .. } => Why::Unreadable,
+        FrameError::Oversize { length, limit } => Reason::TooLong { bytes: length, most: limit },
+        FrameError::Negative { .. } => Reason::Unreadable,
     }
 }
 
@@ -233,11 +241,11 @@ async fn answer_word(word: Word, read: OwnedReadHalf, write: OwnedWriteHalf, dri
         Err(_) => None,
     }
     .map_or_else(|| four_letter::NOT_SERVING.to_owned(), |report| four_letter::answer(word, &report));
-    say(read, write, &text).await;
+    send_text(read, write, &text).await;
 }
 
 /// Sends a text, and closes.
-pub(super) async fn say(mut read: OwnedReadHalf, mut write: OwnedWriteHalf, text: &str) {
+pub(super) async fn send_text(mut read: OwnedReadHalf, mut write: OwnedWriteHalf, text: &str) {
     // Whoever doesn't take it doesn't want it.
     let _ = timeout(WORD_DEADLINE, async {
         write.write_all(text.as_bytes()).await?;

@@ -12,13 +12,12 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::connection::{self, Limits};
-use super::reasons::Why;
 use crate::driver::Input;
 use crate::error::CoordinatorError;
 use crate::watches::ConnectionId;
+use crate::wire::BACKLOG;
+use crate::wire::client_log::Reason;
 
-/// How many connections the kernel keeps for us while we are busy.
-pub(crate) const BACKLOG: u32 = 1024;
 /// Out of descriptors or memory, accepting rests for this long.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// At the end, connections may take this long to send what is queued.
@@ -41,9 +40,9 @@ pub(crate) fn bind(option: &'static str, address: SocketAddr) -> Result<TcpListe
 
 /// How many clients may be connected: in all, and from one address (0: as many as in all).
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Most {
+pub(crate) struct ConnectionLimits {
     pub all: usize,
-    pub of_one: usize,
+    pub per_address: usize,
 }
 
 /// Who is connected, by address.
@@ -51,24 +50,24 @@ pub(crate) struct Most {
 struct ByAddress(Mutex<HashMap<IpAddr, usize>>);
 
 /// One client's place among those of its address.
-struct PlaceOfAddress {
+struct AddressPermit {
     of: Arc<ByAddress>,
     address: IpAddr,
 }
 
 impl ByAddress {
-    fn take(self: &Arc<Self>, address: IpAddr, most: usize) -> Option<PlaceOfAddress> {
+    fn take(self: &Arc<Self>, address: IpAddr, most: usize) -> Option<AddressPermit> {
         let mut taken = self.0.lock();
         let count = taken.entry(address).or_default();
         if most > 0 && *count >= most {
             return None;
         }
         *count += 1;
-        Some(PlaceOfAddress { of: Arc::clone(self), address })
+        Some(AddressPermit { of: Arc::clone(self), address })
     }
 }
 
-impl Drop for PlaceOfAddress {
+impl Drop for AddressPermit {
     fn drop(&mut self) {
         let mut taken = self.of.0.lock();
         if let Some(count) = taken.get_mut(&self.address) {
@@ -86,7 +85,7 @@ pub(crate) async fn accept(
     (listener, waiting): (TcpListener, Vec<(TcpStream, SocketAddr)>),
     driver: mpsc::Sender<Input>,
     limits: Limits,
-    most: Most,
+    most: ConnectionLimits,
     mut stop: oneshot::Receiver<()>,
 ) {
     let places = Arc::new(Semaphore::new(most.all));
@@ -112,18 +111,18 @@ pub(crate) async fn accept(
             }
         };
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
-            limits.reasons.tell(peer, &Why::Full { most: most.all });
+            limits.client_log.report(peer, &Reason::Full { most: most.all });
             continue;
         };
-        let Some(place_of_address) = by_address.take(peer.ip().to_canonical(), most.of_one) else {
-            limits.reasons.tell(peer, &Why::FullOfAddress { most: most.of_one });
+        let Some(address_permit) = by_address.take(peer.ip().to_canonical(), most.per_address) else {
+            limits.client_log.report(peer, &Reason::FullOfAddress { most: most.per_address });
             continue;
         };
         id = id.next();
         let (driver, limits) = (driver.clone(), limits.clone());
         connections.spawn(async move {
             connection::serve(stream, peer, id, &driver, limits).await;
-            drop((place, place_of_address));
+            drop((place, address_permit));
         });
     }
     let all = async { while connections.join_next().await.is_some() {} };

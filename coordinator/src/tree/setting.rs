@@ -1,5 +1,5 @@
 //! What a session sets for itself, by setting the data of a node to a number. Such a node is nobody's, stands in no list and
-//! shows each session its own setting. Called by `apply`, `server::request` and the driver.
+//! shows each session its own setting. Called by `apply`, `wire::request` and the driver.
 
 use bytes::Bytes;
 use loggos_protocol::ids::SessionId;

@@ -12,34 +12,34 @@ use std::time::Duration;
 use tokio::io::ReadBuf;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::connection::say;
-use super::four_letter::{self, Report, Word};
+use super::connection::send_text;
+use crate::wire::four_letter::{self, Report, Word};
 
 /// How often those who wait are looked at.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Clients that wait at most; the kernel keeps some more.
 const WAITING_MAX: usize = 1024;
 
 /// Who waits.
 #[derive(Debug, Default)]
-pub(crate) struct Porch {
+pub(crate) struct EarlyClients {
     waiting: Vec<(TcpStream, SocketAddr)>,
 }
 
-impl Porch {
+impl EarlyClients {
     /// Minds the clients for as long as it's polled.
-    pub async fn mind(&mut self, listener: &TcpListener) -> Infallible {
-        let mut looks = tokio::time::interval(LOOK);
+    pub async fn accept(&mut self, listener: &TcpListener) -> Infallible {
+        let mut polls = tokio::time::interval(POLL_INTERVAL);
         loop {
             tokio::select! {
                 accepted = listener.accept(), if self.waiting.len() < WAITING_MAX => match accepted {
                     Ok(client) => self.waiting.push(client),
                     Err(error) => {
                         tracing::warn!(%error, "can't accept a client");
-                        tokio::time::sleep(LOOK).await;
+                        tokio::time::sleep(POLL_INTERVAL).await;
                     }
                 },
-                _ = looks.tick() => self.look(),
+                _ = polls.tick() => self.answer_words(),
             }
         }
     }
@@ -49,7 +49,7 @@ impl Porch {
         self.waiting
     }
 
-    fn look(&mut self) {
+    fn answer_words(&mut self) {
         for (stream, peer) in std::mem::take(&mut self.waiting) {
             let mut begins = [0; 4];
             // Nobody is woken by it: they are looked at often enough.
@@ -67,7 +67,7 @@ impl Porch {
             let text = four_letter::answer(word, &Report { mode: "looking", ..Report::default() });
             tokio::spawn(async move {
                 let (read, write) = stream.into_split();
-                say(read, write, &text).await;
+                send_text(read, write, &text).await;
             });
         }
     }

@@ -28,7 +28,7 @@ const REMEMBERED: usize = 4096;
 
 /// The reason, and what helps.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Why {
+pub(crate) enum Reason {
     /// A request is longer than any may be.
     TooLong { bytes: usize, most: usize },
     /// It speaks HTTP.
@@ -36,7 +36,7 @@ pub(crate) enum Why {
     /// It speaks TLS.
     Tls,
     /// What it sent first is nothing that ZooKeeper's clients send.
-    Stranger { begins: [u8; 4] },
+    UnknownProtocol { begins: [u8; 4] },
     /// Its first request doesn't begin a session.
     NoSession,
     /// A request has no header.
@@ -48,7 +48,7 @@ pub(crate) enum Why {
     /// Its session has expired, or never was here.
     SessionGone { session: i64 },
     /// It doesn't know its session's password.
-    SessionOfOthers { session: i64 },
+    WrongPassword { session: i64 },
     /// It has seen more than has arrived here.
     Ahead { seen: i64, here: i64 },
     /// It can't prove who it is.
@@ -68,7 +68,7 @@ pub(crate) enum Why {
 /// The longest answer that clients in Java take unless they are told otherwise, in bytes.
 const ANSWER_USUAL: usize = 0xf_ffff;
 
-impl Why {
+impl Reason {
     /// Of a connection whose first bytes announce a frame that can't be.
     pub fn of_first_bytes(begins: [u8; 4]) -> Self {
         const METHODS: [&[u8; 4]; 9] =
@@ -76,7 +76,7 @@ impl Why {
         match begins {
             [0x16, 3, ..] => Self::Tls,
             _ if METHODS.contains(&&begins) => Self::Http,
-            _ => Self::Stranger { begins },
+            _ => Self::UnknownProtocol { begins },
         }
     }
 
@@ -91,7 +91,7 @@ impl Why {
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooLong { bytes, most } => write!(
@@ -103,7 +103,7 @@ impl fmt::Display for Why {
                 "it speaks HTTP, and this port speaks ZooKeeper's protocol: pages and health checks are at --http-listen",
             ),
             Self::Tls => f.write_str("it speaks TLS, which isn't served here: have it connect without"),
-            Self::Stranger { begins } => write!(
+            Self::UnknownProtocol { begins } => write!(
                 f,
                 "it began with '{}', which is nothing of ZooKeeper's protocol: is it meant for another port?",
                 begins.escape_ascii()
@@ -125,7 +125,7 @@ impl fmt::Display for Why {
                 "its session {session:#x} has expired, or never was here: it has to begin a new one; if that happens often, \
                  have it ask for a longer time-out"
             ),
-            Self::SessionOfOthers { session } => write!(
+            Self::WrongPassword { session } => write!(
                 f,
                 "it showed another password than that of session {session:#x}: it has to begin a session of its own"
             ),
@@ -161,17 +161,17 @@ impl fmt::Display for Why {
 
 /// Tells reasons. Clones are the same.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Reasons(Arc<Mutex<Told>>);
+pub(crate) struct ClientLog(Arc<Mutex<RateLimit>>);
 
-impl Reasons {
+impl ClientLog {
     /// A client's connection ends for this.
-    pub fn tell(&self, peer: SocketAddr, why: &Why) {
+    pub fn report(&self, peer: SocketAddr, why: &Reason) {
         let Some(untold) = self.0.lock().admit(peer.ip().to_canonical(), why, Instant::now()) else { return };
         // Only where there is anything to say of it.
         let untold = (untold > 0).then_some(untold);
         let what = match why {
-            Why::OverQuota { .. } => "a client exceeds a quota",
-            Why::LongAnswer { .. } => "a client may close its connection",
+            Reason::OverQuota { .. } => "a client exceeds a quota",
+            Reason::LongAnswer { .. } => "a client may close its connection",
             _ => "a client's connection is closed",
         };
         if why.is_usual() {
@@ -184,12 +184,12 @@ impl Reasons {
 
 /// What was told when.
 #[derive(Debug, Default)]
-struct Told {
+struct RateLimit {
     /// When the lines were told that count now.
     lines: Vec<Instant>,
     /// Since the last line.
     untold: u64,
-    quiet: HashMap<(IpAddr, Discriminant<Why>), Quiet>,
+    quiet: HashMap<(IpAddr, Discriminant<Reason>), Quiet>,
 }
 
 /// An address isn't told of again for the same reason.
@@ -199,9 +199,9 @@ struct Quiet {
     pause: Duration,
 }
 
-impl Told {
+impl RateLimit {
     /// Whether there is to be a line now; gives how many there weren't since the last one.
-    fn admit(&mut self, address: IpAddr, why: &Why, now: Instant) -> Option<u64> {
+    fn admit(&mut self, address: IpAddr, why: &Reason, now: Instant) -> Option<u64> {
         self.lines.retain(|at| now.saturating_duration_since(*at) < WINDOW);
         let key = (address, discriminant(why));
         let before = self.quiet.get(&key).copied();
@@ -237,23 +237,23 @@ mod tests {
 
     #[test]
     fn a_health_check_that_speaks_http_is_told_of_a_few_times_a_day() {
-        let (mut told, begin) = (Told::default(), Instant::now());
+        let (mut told, begin) = (RateLimit::default(), Instant::now());
         let day = 24 * 3600;
         let lines = (0..day)
-            .filter_map(|second| told.admit(address(1), &Why::Http, begin + Duration::from_secs(second)));
+            .filter_map(|second| told.admit(address(1), &Reason::Http, begin + Duration::from_secs(second)));
         let lines: Vec<u64> = lines.collect();
         assert_eq!(lines.len(), 11);
         assert_eq!((lines[0], lines[1], lines[2]), (0, 59, 119));
         // Another reason is another matter, and so is another client.
         let now = begin + Duration::from_secs(day);
-        assert!(told.admit(address(1), &Why::TooLong { bytes: 2, most: 1 }, now).is_some());
-        assert!(told.admit(address(2), &Why::Http, now).is_some());
+        assert!(told.admit(address(1), &Reason::TooLong { bytes: 2, most: 1 }, now).is_some());
+        assert!(told.admit(address(2), &Reason::Http, now).is_some());
     }
 
     #[test]
     fn a_crowd_gets_a_few_lines() {
-        let (mut told, begin) = (Told::default(), Instant::now());
-        let why = Why::SessionGone { session: 1 };
+        let (mut told, begin) = (RateLimit::default(), Instant::now());
+        let why = Reason::SessionGone { session: 1 };
         let lines = (0..=255).filter(|last| told.admit(address(*last), &why, begin).is_some()).count();
         assert_eq!(lines, LINES_MAX);
         assert_eq!(told.admit(address(255), &why, begin + WINDOW), Some(256 - LINES_MAX as u64));
@@ -261,9 +261,9 @@ mod tests {
 
     #[test]
     fn first_bytes_tell_who_took_the_wrong_port() {
-        assert_eq!(Why::of_first_bytes(*b"GET "), Why::Http);
-        assert_eq!(Why::of_first_bytes([0x16, 3, 1, 2]), Why::Tls);
-        let stranger = Why::of_first_bytes(*b"SSH-").to_string();
+        assert_eq!(Reason::of_first_bytes(*b"GET "), Reason::Http);
+        assert_eq!(Reason::of_first_bytes([0x16, 3, 1, 2]), Reason::Tls);
+        let stranger = Reason::of_first_bytes(*b"SSH-").to_string();
         assert!(stranger.contains("'SSH-'"), "{stranger}");
     }
 }

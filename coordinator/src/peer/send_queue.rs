@@ -20,7 +20,7 @@ const WAITING_MAX: usize = 32 << 20;
 
 /// The way to one peer; closed while there is no connection.
 #[derive(Debug, Default)]
-pub(super) struct Pipe {
+pub(super) struct SendQueue {
     state: Mutex<State>,
     /// Wakes the link's task.
     rest: Notify,
@@ -34,13 +34,13 @@ struct State {
     is_taken: bool,
 }
 
-impl Pipe {
+impl SendQueue {
     /// What is sent from now on goes to `stream`; `None` while there is none.
-    pub fn lead_to(&self, stream: Option<Arc<TcpStream>>) {
+    pub fn set_stream(&self, stream: Option<Arc<TcpStream>>) {
         *self.state.lock() = State { stream, ..State::default() };
     }
 
-    /// Takes a frame for the next [`Pipe::flush`], or drops it.
+    /// Takes a frame for the next [`SendQueue::flush`], or drops it.
     pub fn send(&self, envelope: &Envelope) {
         let state = &mut *self.state.lock();
         if state.stream.is_none() || state.waiting.len() > WAITING_MAX {

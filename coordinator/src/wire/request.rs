@@ -3,19 +3,22 @@
 //!
 //! Source: ZooKeeper 3.9's `FinalRequestProcessor`. Called by `driver/clients`.
 
+use std::time::Instant;
+
 use base64::Engine as _;
 use bytes::Bytes;
 use loggos_protocol::ids::SessionId;
 use loggos_protocol::zookeeper::request::{Create, SetWatches};
 use loggos_protocol::zookeeper::{
-    ErrorCode, EventType, Id, JuteError, PartReply, Reply, Request, WatchEvent, code::op,
+    ErrorCode, EventType, Id, JuteError, PartReply, Reply, Request, RequestHeader, WatchEvent, code::op,
 };
 use sha1::{Digest as _, Sha1};
 
+use super::backpressure::Permit;
 use crate::ledger::ENTRY_BYTES_MAX;
-use crate::peer::handshake::Wish;
+use crate::peer::handshake::ReconfigRequest;
 use crate::tree::{Command, CreateKind, Outcome, Part, Setting, Stamp, Tree, Write, with_quotas};
-use crate::watches::{ConnectionId, Flood, WatchKind, Watches};
+use crate::watches::{ConnectionId, TooManyWatches, WatchKind, Watches};
 
 /// addWatch's mode of a persistent watch.
 const MODE_PERSISTENT: i32 = 0;
@@ -29,8 +32,18 @@ const IDENTITIES_BYTES_MAX: usize = 4 << 10;
 /// this by default, and a short request can ask for a large node thousands of times.
 const MULTI_READ_BYTES_MAX: usize = 4 << 20;
 
-/// What is to be done with a request.
-pub(crate) enum Sorted {
+/// A request as it was read from its socket.
+#[derive(Debug)]
+pub(crate) struct Arrival {
+    pub header: RequestHeader,
+    pub request: Result<Request, JuteError>,
+    pub at: Instant,
+    /// Its share of the memory budget, returned when it is answered.
+    pub permit: Option<Permit>,
+}
+
+/// The way a request is handled.
+pub(crate) enum Classified {
     /// Answered at once, ahead of all others.
     Ping,
     /// A command, as an entry to be proposed; `last` ends the connection.
@@ -38,11 +51,11 @@ pub(crate) enum Sorted {
     /// An identity to prove.
     Auth { scheme: String, auth: Bytes },
     /// Another membership is wanted.
-    Reconfig(Wish),
+    Reconfig(ReconfigRequest),
     /// Answered from the tree as it is.
     Read(Request),
     /// Not even answered: the connection ends.
-    Nonsense,
+    Malformed,
     /// Refused; `last` ends the connection.
     Refused { code: ErrorCode, last: bool },
 }
@@ -56,64 +69,78 @@ pub(crate) struct Shape {
 
 /// Says what is to be done with a client's request of an operation; a command gets this stamp, and is bound by hard quotas
 /// or not.
-pub(crate) fn sort(
-    (code, request): (i32, Result<Request, JuteError>),
+pub(crate) fn classify(
+    code: i32,
+    request: Result<Request, JuteError>,
     session: SessionId,
-    (stamp, quotas_bind): (Stamp, bool),
+    stamp: Stamp,
+    quotas_bind: bool,
     ids: &[Id],
-) -> Sorted {
+) -> Classified {
     let request = match request {
         Ok(request) => request,
         Err(JuteError::UnknownOperation { .. }) => {
-            return Sorted::Refused { code: ErrorCode::UNIMPLEMENTED, last: true };
+            return Classified::Refused { code: ErrorCode::UNIMPLEMENTED, last: true };
         }
         // Nobody reads what belongs into a multi.
-        Err(_) if code == op::CHECK => return Sorted::Refused { code: ErrorCode::UNIMPLEMENTED, last: true },
+        Err(_) if code == op::CHECK => {
+            return Classified::Refused { code: ErrorCode::UNIMPLEMENTED, last: true };
+        }
         // Who can't say who it is isn't listened to.
-        Err(_) if matches!(code, op::AUTH | op::SASL) => return Sorted::Nonsense,
+        Err(_) if matches!(code, op::AUTH | op::SASL) => return Classified::Malformed,
         // A multi has its place in the order before it is read.
         Err(_) if code == op::MULTI => {
             let write = Write::Refused(ErrorCode::MARSHALLING_ERROR);
             let entry = Command::Write { session, stamp, ids: ids.to_vec(), write }.encode();
-            return Sorted::Command { entry, shape: Shape { op: code, parts: Vec::new() }, last: false };
+            return Classified::Command { entry, shape: Shape { op: code, parts: Vec::new() }, last: false };
         }
-        Err(_) => return Sorted::Refused { code: ErrorCode::MARSHALLING_ERROR, last: false },
+        Err(_) => return Classified::Refused { code: ErrorCode::MARSHALLING_ERROR, last: false },
     };
     let mut shape = Shape { op: request.op(), parts: Vec::new() };
     let write = match request {
-        Request::Ping => return Sorted::Ping,
-        Request::Auth { scheme, auth, .. } => return Sorted::Auth { scheme, auth },
+        Request::Ping => return Classified::Ping,
+        Request::Auth { scheme, auth, .. } => return Classified::Auth { scheme, auth },
         Request::CloseSession => {
-            return Sorted::Command { entry: Command::Close { session, stamp }.encode(), shape, last: true };
+            return Classified::Command {
+                entry: Command::Close { session, stamp }.encode(),
+                shape,
+                last: true,
+            };
         }
         Request::Check { .. } | Request::DeleteContainer { .. } => {
-            return Sorted::Refused { code: ErrorCode::UNIMPLEMENTED, last: true };
+            return Classified::Refused { code: ErrorCode::UNIMPLEMENTED, last: true };
         }
-        Request::Sasl { .. } => return Sorted::Refused { code: ErrorCode::AUTH_FAILED, last: true },
+        Request::Sasl { .. } => return Classified::Refused { code: ErrorCode::AUTH_FAILED, last: true },
         Request::Reconfig { joining, leaving, members, config } => {
             let identities = ids.iter().map(|id| (id.scheme.clone(), id.id.clone())).collect();
-            return Sorted::Reconfig(Wish { joining, leaving, members, version: config, identities });
+            return Classified::Reconfig(ReconfigRequest {
+                joining,
+                leaving,
+                members,
+                version: config,
+                identities,
+            });
         }
         // One part that can't be read leaves none that can.
         Request::Multi(parts) if parts.iter().any(is_unreadable) => {
             Write::Refused(ErrorCode::MARSHALLING_ERROR)
         }
         Request::Multi(parts) => {
-            let parts: Vec<Request> = parts.into_iter().map(settled).collect();
+            let parts: Vec<Request> = parts.into_iter().map(normalized).collect();
             shape.parts = parts.iter().map(Request::op).collect();
             Write::Multi(parts.into_iter().map(write_of).collect())
         }
         Request::Create(_) | Request::Delete { .. } | Request::SetData { .. } | Request::SetAcl { .. } => {
             write_of(request)
         }
-        read => return Sorted::Read(read),
+        read => return Classified::Read(read),
     };
     let entry = Command::Write { session, stamp, ids: with_quotas(ids, quotas_bind), write }.encode();
     if entry.len() > ENTRY_BYTES_MAX {
         // Frames may be longer than what the ledger holds: that is the operator's choice.
-        return Sorted::Refused { code: ErrorCode::MARSHALLING_ERROR, last: false };
+        return Classified::Refused { code: ErrorCode::MARSHALLING_ERROR, last: false };
     }
-    Sorted::Command { entry, shape, last: false }
+    Classified::Command { entry, shape, last: false }
 }
 
 /// Whether ZooKeeper's reader of multis stumbles over this part: flags that no create has, or a time to live where
@@ -123,7 +150,7 @@ fn is_unreadable(part: &Request) -> bool {
 }
 
 /// A part of a multi as ZooKeeper reads it: of the creates, the flags alone decide which it is.
-fn settled(part: Request) -> Request {
+fn normalized(part: Request) -> Request {
     match part {
         Request::Create(create) => Request::Create(match create.flags {
             5 | 6 => create,
@@ -348,7 +375,9 @@ impl Reader<'_> {
 
     fn watch(&mut self, wanted: bool, kind: WatchKind, path: &str) -> Result<(), ErrorCode> {
         if wanted {
-            self.watches.add(self.connection, kind, path).map_err(|Flood| ErrorCode::THROTTLED_OP)?;
+            self.watches
+                .add(self.connection, kind, path)
+                .map_err(|TooManyWatches| ErrorCode::THROTTLED_OP)?;
         }
         Ok(())
     }

@@ -12,9 +12,9 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::Heard;
-use super::handshake::{Answer, Card, Channel, Hello, Question, Welcome};
-use super::wire::Wire;
+use super::PeerEvent;
+use super::framing::FramedSocket;
+use super::handshake::{Answer, Channel, Hello, Question, ServerInfo, Welcome};
 use crate::paxos::codec::decode_envelope;
 use crate::paxos::event::Identity;
 
@@ -29,25 +29,30 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A question with the way back.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct PendingQuestion {
     pub question: Question,
     pub answer: oneshot::Sender<Answer>,
 }
 
 /// Who stands behind the door.
 #[derive(Clone, Debug)]
-pub(crate) enum Behind {
+pub(crate) enum ListenerState {
     /// A server without a cell: its card.
-    Card(Box<Card>),
+    ServerInfo(Box<ServerInfo>),
     /// A member at work.
-    Member { identity: Identity, bulk_port: u16, frames: mpsc::Sender<Heard>, questions: mpsc::Sender<Asked> },
+    Member {
+        identity: Identity,
+        bulk_port: u16,
+        frames: mpsc::Sender<PeerEvent>,
+        questions: mpsc::Sender<PendingQuestion>,
+    },
 }
 
 /// The door: who stands behind it changes once.
-pub(crate) type Door = Arc<RwLock<Behind>>;
+pub(crate) type SharedState = Arc<RwLock<ListenerState>>;
 
 /// Accepts on `listener` until it is dropped with its task.
-pub(crate) async fn accept(listener: TcpListener, door: Door) {
+pub(crate) async fn accept(listener: TcpListener, state: SharedState) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     loop {
@@ -61,9 +66,9 @@ pub(crate) async fn accept(listener: TcpListener, door: Door) {
             }
         };
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
-        let door = Arc::clone(&door);
+        let state = Arc::clone(&state);
         connections.spawn(async move {
-            if let Err(error) = serve(stream, &door).await {
+            if let Err(error) = serve(stream, &state).await {
                 tracing::debug!(%error, "a peer's connection ended");
             }
             drop(place);
@@ -71,47 +76,49 @@ pub(crate) async fn accept(listener: TcpListener, door: Door) {
     }
 }
 
-async fn serve(stream: TcpStream, door: &Door) -> io::Result<()> {
-    let mut wire = Wire::new(stream)?;
+async fn serve(stream: TcpStream, state: &SharedState) -> io::Result<()> {
+    let mut socket = FramedSocket::new(stream)?;
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
-    let hello = timeout(HELLO_DEADLINE, wire.frame()).await.map_err(late)??;
+    let hello = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
     let hello = Hello::decode(hello).map_err(io::Error::other)?;
     if hello.channel == Channel::Question {
-        let question = timeout(HELLO_DEADLINE, wire.frame()).await.map_err(late)??;
+        let question = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
         let question = Question::decode(question).map_err(io::Error::other)?;
-        let answer = timeout(ANSWER_DEADLINE, answer(question, door)).await.map_err(late)?;
-        return wire.send(&answer.encode()).await;
+        let answer = timeout(ANSWER_DEADLINE, answer(question, state)).await.map_err(late)?;
+        return socket.send(&answer.encode()).await;
     }
-    let Behind::Member { identity, bulk_port, frames, .. } = door.read().clone() else {
+    let ListenerState::Member { identity, bulk_port, frames, .. } = state.read().clone() else {
         return Err(io::Error::other("no member of a cell yet"));
     };
     // Also to strangers: they learn that they have dialled the wrong server.
     let (cell, server, incarnation) = (identity.cell, identity.server, identity.incarnation);
     let welcome = Welcome { cell, server, incarnation, bulk_port };
-    wire.send(&welcome.encode()).await?;
+    socket.send(&welcome.encode()).await?;
     if hello.cell != identity.cell {
         return Err(io::Error::other("a server of another cell"));
     }
     loop {
-        let envelope = decode_envelope(wire.frame().await?).map_err(io::Error::other)?;
+        let envelope = decode_envelope(socket.frame().await?).map_err(io::Error::other)?;
         let fits = envelope.cell == identity.cell
             && envelope.to == identity.server
             && envelope.from == hello.from
             && envelope.from_incarnation == hello.incarnation;
-        if fits && frames.send(Heard::Frame(envelope)).await.is_err() {
+        if fits && frames.send(PeerEvent::Frame(envelope)).await.is_err() {
             return Ok(());
         }
     }
 }
 
-async fn answer(question: Question, door: &Door) -> Answer {
-    let questions = match door.read().clone() {
-        Behind::Card(card) if question == Question::Who => return Answer::Card(card),
-        Behind::Card(_) => return Answer::Refused("this server belongs to no cell yet".to_owned()),
-        Behind::Member { questions, .. } => questions,
+async fn answer(question: Question, state: &SharedState) -> Answer {
+    let questions = match state.read().clone() {
+        ListenerState::ServerInfo(info) if question == Question::Info => return Answer::ServerInfo(info),
+        ListenerState::ServerInfo(_) => {
+            return Answer::Refused("this server belongs to no cell yet".to_owned());
+        }
+        ListenerState::Member { questions, .. } => questions,
     };
     let (answer, answered) = oneshot::channel();
-    if questions.send(Asked { question, answer }).await.is_err() {
+    if questions.send(PendingQuestion { question, answer }).await.is_err() {
         return Answer::Refused("the server stops".to_owned());
     }
     answered.await.unwrap_or_else(|_| Answer::Refused("the server stops".to_owned()))

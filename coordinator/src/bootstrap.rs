@@ -16,7 +16,7 @@ use crate::ledger::{Identity, IdentityFile};
 use crate::paxos::ballot::{CellId, ServerId};
 use crate::paxos::membership::{Change, Config, Member, Role};
 use crate::peer::ask;
-use crate::peer::handshake::{Answer, Card, Question};
+use crate::peer::handshake::{Answer, Question, ServerInfo};
 
 /// Pause between two rounds of questions.
 const ROUND: Duration = Duration::from_millis(100);
@@ -55,8 +55,8 @@ impl Listening {
 
     /// What is told of this server before it belongs to a cell. A client address without a host is completed by
     /// whoever knows the host.
-    pub fn card(&self, options: &CoordinatorOptions, identity: &Identity) -> Card {
-        Card {
+    pub fn info(&self, options: &CoordinatorOptions, identity: &Identity) -> ServerInfo {
+        ServerInfo {
             boot: rand::random(),
             token: identity.token,
             servers: options.servers.clone(),
@@ -64,7 +64,7 @@ impl Listening {
             client: self.client.map(|client| advertised("", client)).unwrap_or_default(),
             witness: self.is_witness(),
             zone: self.zone.clone(),
-            ..Card::default()
+            ..ServerInfo::default()
         }
     }
 }
@@ -75,10 +75,10 @@ fn advertised(host: &str, listen: SocketAddr) -> String {
 }
 
 /// Returns when the directory belongs to a server of a cell.
-pub(crate) async fn settle(
+pub(crate) async fn ensure_member(
     options: &CoordinatorOptions,
     listening: &Listening,
-    card: &Card,
+    info: &ServerInfo,
     file: IdentityFile,
 ) -> Result<IdentityFile, CoordinatorError> {
     if file.get().is_member() {
@@ -91,10 +91,10 @@ pub(crate) async fn settle(
                 .to_owned(),
         });
     }
-    let mut applicant = Applicant { listening, card, complained: None };
+    let mut applicant = Applicant { listening, info, complained: None };
     let token = file.get().token;
     let identity = if let Some(target) = &options.join {
-        applicant.ask_in(target, token).await
+        applicant.join(target, token).await
     } else if options.servers.is_empty() {
         let config = Config::founding(vec![listening.alone(token)]);
         founder(file.get(), ServerId::FIRST, config)
@@ -125,7 +125,7 @@ async fn keep(mut file: IdentityFile, identity: Identity) -> Result<IdentityFile
 /// A server that belongs to no cell yet.
 struct Applicant<'a> {
     listening: &'a Listening,
-    card: &'a Card,
+    info: &'a ServerInfo,
     complained: Option<Instant>,
 }
 
@@ -134,30 +134,30 @@ impl Applicant<'_> {
     async fn form(&mut self, servers: &[String], now: &Identity) -> Result<Identity, CoordinatorError> {
         tracing::info!(?servers, "waiting for the servers of a new cell");
         loop {
-            let cards = ask_all(servers).await;
-            let own = cards.iter().position(|card| card.as_ref().is_some_and(|c| c.boot == self.card.boot));
-            if own.is_none() && cards.iter().all(Option::is_some) {
+            let infos = ask_all(servers).await;
+            let own = infos.iter().position(|info| info.as_ref().is_some_and(|c| c.boot == self.info.boot));
+            if own.is_none() && infos.iter().all(Option::is_some) {
                 return Err(CoordinatorError::Cell(format!(
                     "--servers: none of {} is this server; name it as the others reach it, and let --peer-listen \
                      listen there",
                     servers.join(",")
                 )));
             }
-            if let Some(formed) = cards.iter().flatten().find(|card| card.cell != CellId::NONE) {
+            if let Some(formed) = infos.iter().flatten().find(|info| info.cell != CellId::NONE) {
                 if let Some(identity) = adopted(formed, now.token) {
                     tracing::info!(cell = %identity.cell, server = %identity.server, "belongs to the cell");
                     return Ok(identity);
                 }
                 if let Some(own) = own {
                     let member = self.listening.member(servers[own].clone(), now.token);
-                    let at = formed_at(servers, &cards);
+                    let at = formed_at(servers, &infos);
                     self.complain(
                         "an empty directory, and the cell is formed: asking to be let in as a new server",
                     );
                     self.apply(at, member).await;
                 }
             } else if own == Some(0) {
-                match founding(servers, &cards) {
+                match founding(servers, &infos) {
                     Ok(members) => {
                         let config = Config::founding(members);
                         let identity = founder(now, ServerId::FIRST, config);
@@ -174,15 +174,15 @@ impl Applicant<'_> {
     }
 
     /// Until the cell of `target` has let this server in.
-    async fn ask_in(&mut self, target: &str, token: u64) -> Identity {
+    async fn join(&mut self, target: &str, token: u64) -> Identity {
         tracing::info!(target, "asking to be let into a cell");
         loop {
-            match ask(target, None, &Question::Who).await {
-                Ok((Answer::Card(card), _)) if card.cell == CellId::NONE => {
+            match ask(target, None, &Question::Info).await {
+                Ok((Answer::ServerInfo(info), _)) if info.cell == CellId::NONE => {
                     self.complain("the server named by --join belongs to no cell yet");
                 }
-                Ok((Answer::Card(card), local)) => {
-                    if let Some(identity) = adopted(&card, token) {
+                Ok((Answer::ServerInfo(info), local)) => {
+                    if let Some(identity) = adopted(&info, token) {
                         tracing::info!(cell = %identity.cell, server = %identity.server, "let in");
                         return identity;
                     }
@@ -207,7 +207,7 @@ impl Applicant<'_> {
         // The one who is asked first may know who leads, who may know better.
         for _ in 0..3 {
             match ask(&at, None, &question).await {
-                Ok((Answer::Elsewhere(leader), _)) if !leader.is_empty() => at = leader,
+                Ok((Answer::Redirect(leader), _)) if !leader.is_empty() => at = leader,
                 Ok((Answer::Refused(why), _)) => return self.complain(&format!("not let in yet: {why}")),
                 Ok((_, _)) => return,
                 Err(error) => return self.complain(&format!("{at} can't be asked: {error}")),
@@ -223,64 +223,64 @@ impl Applicant<'_> {
     }
 }
 
-async fn ask_all(servers: &[String]) -> Vec<Option<Card>> {
+async fn ask_all(servers: &[String]) -> Vec<Option<ServerInfo>> {
     let asking: Vec<_> = servers
         .iter()
         .map(|server| {
             let server = server.clone();
-            tokio::spawn(async move { ask(&server, None, &Question::Who).await })
+            tokio::spawn(async move { ask(&server, None, &Question::Info).await })
         })
         .collect();
-    let mut cards = Vec::new();
+    let mut infos = Vec::new();
     for asked in asking {
-        cards.push(match asked.await {
-            Ok(Ok((Answer::Card(card), _))) => Some(*card),
+        infos.push(match asked.await {
+            Ok(Ok((Answer::ServerInfo(info), _))) => Some(*info),
             _ => None,
         });
     }
-    cards
+    infos
 }
 
 /// The address of a server that belongs to a cell.
-fn formed_at<'a>(servers: &'a [String], cards: &[Option<Card>]) -> &'a str {
-    let is_formed = |card: &Option<Card>| card.as_ref().is_some_and(|card| card.cell != CellId::NONE);
-    cards.iter().position(is_formed).map_or("", |at| servers[at].as_str())
+fn formed_at<'a>(servers: &'a [String], infos: &[Option<ServerInfo>]) -> &'a str {
+    let is_formed = |info: &Option<ServerInfo>| info.as_ref().is_some_and(|info| info.cell != CellId::NONE);
+    infos.iter().position(is_formed).map_or("", |at| servers[at].as_str())
 }
 
-/// Who this directory is in the cell of `card`, if the cell has given its token a number.
-fn adopted(card: &Card, token: u64) -> Option<Identity> {
-    let member = card.config.members.iter().find(|member| member.token == token)?;
+/// Who this directory is in the cell of `info`, if the cell has given its token a number.
+fn adopted(info: &ServerInfo, token: u64) -> Option<Identity> {
+    let member = info.config.members.iter().find(|member| member.token == token)?;
     Some(Identity {
-        cell: card.cell,
+        cell: info.cell,
         server: member.id,
-        founding: card.founding.clone(),
-        entry: card.config.clone(),
+        founding: info.founding.clone(),
+        entry: info.config.clone(),
         ..Identity::default()
     })
 }
 
 /// The members of a new cell, or what is missing for it.
-fn founding(servers: &[String], cards: &[Option<Card>]) -> Result<Vec<Member>, String> {
+fn founding(servers: &[String], infos: &[Option<ServerInfo>]) -> Result<Vec<Member>, String> {
     let mut members = Vec::new();
-    for (at, (server, card)) in servers.iter().zip(cards).enumerate() {
-        let Some(card) = card else { return Err(format!("waiting for {server}")) };
-        if card.servers != servers {
-            return Err(format!("{server} was started with another list: {}", card.servers.join(",")));
+    for (at, (server, info)) in servers.iter().zip(infos).enumerate() {
+        let Some(info) = info else { return Err(format!("waiting for {server}")) };
+        if info.servers != servers {
+            return Err(format!("{server} was started with another list: {}", info.servers.join(",")));
         }
-        if card.witness != card.client.is_empty() {
+        if info.witness != info.client.is_empty() {
             return Err(format!("{server} doesn't say clearly what it is"));
         }
         let host = host_and_port(server).map_or("", |(host, _)| host);
         let client =
-            if card.client.starts_with(':') { format!("{host}{}", card.client) } else { card.client.clone() };
+            if info.client.starts_with(':') { format!("{host}{}", info.client) } else { info.client.clone() };
         members.push(Member {
             id: ServerId::new(at as u16 + 1),
-            role: if card.witness { Role::Witness } else { Role::Voter },
+            role: if info.witness { Role::Witness } else { Role::Voter },
             peer: server.clone(),
-            bulk_port: card.bulk_port,
+            bulk_port: info.bulk_port,
             client,
-            zone: card.zone.clone(),
-            token: card.token,
+            zone: info.zone.clone(),
+            token: info.token,
         });
     }
     let witnesses = members.iter().filter(|member| member.role == Role::Witness).count();
@@ -297,53 +297,53 @@ fn founding(servers: &[String], cards: &[Option<Card>]) -> Result<Vec<Member>, S
 mod tests {
     use super::*;
 
-    fn card(servers: &[String], token: u64) -> Option<Card> {
+    fn info(servers: &[String], token: u64) -> Option<ServerInfo> {
         let client = if token == 1 { ":2181" } else { "10.0.0.9:2181" }.to_owned();
-        Some(Card {
+        Some(ServerInfo {
             boot: token,
             token,
             servers: servers.to_vec(),
             bulk_port: 2889,
             client,
-            ..Card::default()
+            ..ServerInfo::default()
         })
     }
 
     #[test]
     fn a_cell_is_formed_of_servers_that_agree_and_gives_numbers_to_tokens() {
         let servers = ["a:2888", "b:2888", "c:2888"].map(str::to_owned).to_vec();
-        let mut cards: Vec<_> = [1, 2, 3].map(|token| card(&servers, token)).into();
-        let members = founding(&servers, &cards).expect("all agree");
+        let mut infos: Vec<_> = [1, 2, 3].map(|token| info(&servers, token)).into();
+        let members = founding(&servers, &infos).expect("all agree");
         let clients: Vec<&str> = members.iter().map(|member| member.client.as_str()).collect();
         assert_eq!(clients, ["a:2181", "10.0.0.9:2181", "10.0.0.9:2181"]);
         let identity = founder(&Identity::default(), ServerId::FIRST, Config::founding(members));
-        let formed = Card {
+        let formed = ServerInfo {
             cell: identity.cell,
             founding: identity.founding.clone(),
             config: identity.entry.clone(),
-            ..Card::default()
+            ..ServerInfo::default()
         };
         assert_eq!(adopted(&formed, 3).map(|identity| identity.server), Some(ServerId::new(3)));
         assert_eq!(adopted(&formed, 4), None, "another directory at the same address is another server");
-        cards[1] = None;
-        assert!(founding(&servers, &cards).is_err_and(|why| why.contains("b:2888")));
-        cards[1] = card(&servers[..2], 2);
-        assert!(founding(&servers, &cards).is_err_and(|why| why.contains("another list")));
+        infos[1] = None;
+        assert!(founding(&servers, &infos).is_err_and(|why| why.contains("b:2888")));
+        infos[1] = info(&servers[..2], 2);
+        assert!(founding(&servers, &infos).is_err_and(|why| why.contains("another list")));
     }
 
     #[test]
     fn a_witness_is_a_founder_without_clients_and_most_are_full_servers() {
         let servers = ["a:2888", "b:2888", "c:2888"].map(str::to_owned).to_vec();
-        let mut cards: Vec<_> = [1, 2, 3].map(|token| card(&servers, token)).into();
-        let make_witness = |card: &mut Option<Card>| {
-            let card = card.as_mut().expect("a card");
-            (card.witness, card.client) = (true, String::new());
+        let mut infos: Vec<_> = [1, 2, 3].map(|token| info(&servers, token)).into();
+        let make_witness = |info: &mut Option<ServerInfo>| {
+            let info = info.as_mut().expect("a card");
+            (info.witness, info.client) = (true, String::new());
         };
-        make_witness(&mut cards[0]);
-        let members = founding(&servers, &cards).expect("two full servers and a witness");
+        make_witness(&mut infos[0]);
+        let members = founding(&servers, &infos).expect("two full servers and a witness");
         assert_eq!((members[0].role, members[0].client.as_str()), (Role::Witness, ""));
         assert_eq!(members[1].role, Role::Voter);
-        make_witness(&mut cards[1]);
-        assert!(founding(&servers, &cards).is_err_and(|why| why.contains("full servers")));
+        make_witness(&mut infos[1]);
+        assert!(founding(&servers, &infos).is_err_and(|why| why.contains("full servers")));
     }
 }

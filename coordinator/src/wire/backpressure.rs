@@ -18,32 +18,32 @@ const OF_ALL: usize = 128 << 20;
 
 /// Holds requests back.
 #[derive(Clone, Debug)]
-pub(crate) struct Dam {
+pub(crate) struct RequestBudget {
     all: Arc<Semaphore>,
     one: Arc<Semaphore>,
 }
 
 /// A request's share.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct Permit {
     _one: OwnedSemaphorePermit,
     _all: OwnedSemaphorePermit,
 }
 
-impl Default for Dam {
+impl Default for RequestBudget {
     fn default() -> Self {
         Self { all: Arc::new(Semaphore::new(OF_ALL)), one: Arc::new(Semaphore::new(OF_ONE)) }
     }
 }
 
-impl Dam {
+impl RequestBudget {
     /// The same for all, another one's own share.
-    pub fn of_one(&self) -> Self {
+    pub fn for_connection(&self) -> Self {
         Self { all: Arc::clone(&self.all), one: Arc::new(Semaphore::new(OF_ONE)) }
     }
 
     /// Waits until there is room for a frame of so many bytes.
-    pub async fn room(&self, bytes: usize) -> Option<Room> {
+    pub async fn acquire(&self, bytes: usize) -> Option<Permit> {
         if bytes <= SMALL {
             return None;
         }
@@ -52,7 +52,7 @@ impl Dam {
         // Neither is ever closed.
         let one = Arc::clone(&self.one).acquire_many_owned(share).await.ok()?;
         let all = Arc::clone(&self.all).acquire_many_owned(share).await.ok()?;
-        Some(Room { _one: one, _all: all })
+        Some(Permit { _one: one, _all: all })
     }
 }
 
@@ -63,14 +63,14 @@ mod tests {
     use super::*;
 
     /// What there is without waiting.
-    fn soon(dam: &Dam, bytes: usize) -> Option<Option<Room>> {
-        dam.room(bytes).now_or_never()
+    fn soon(budget: &RequestBudget, bytes: usize) -> Option<Option<Permit>> {
+        budget.acquire(bytes).now_or_never()
     }
 
     #[test]
     fn whoever_sends_too_much_waits_and_nobody_else_does() {
-        let dam = Dam::default();
-        let (greedy, other) = (dam.of_one(), dam.of_one());
+        let budget = RequestBudget::default();
+        let (greedy, other) = (budget.for_connection(), budget.for_connection());
         let mut held = Vec::new();
         while let Some(room) = soon(&greedy, 1 << 20) {
             held.push(room.expect("a large frame"));
@@ -83,7 +83,7 @@ mod tests {
         drop((held, theirs));
         let mut all = Vec::new();
         for _ in 0..OF_ALL / OF_ONE {
-            let one = dam.of_one();
+            let one = budget.for_connection();
             all.push(soon(&one, usize::MAX).expect("room for it"));
         }
         assert!(soon(&other, 1 << 20).is_none(), "all is taken");

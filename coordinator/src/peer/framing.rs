@@ -20,13 +20,13 @@ const READ_ROOM: usize = 64 << 10;
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
 /// A socket and what was read of it.
-pub(super) struct Wire {
+pub(super) struct FramedSocket {
     stream: TcpStream,
     buffer: BytesMut,
     decoder: FrameDecoder,
 }
 
-impl Wire {
+impl FramedSocket {
     /// Dials; the name is resolved now.
     pub async fn dial(address: &str) -> io::Result<Self> {
         Self::new(TcpStream::connect(address).await?)

@@ -8,14 +8,87 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use loggos_protocol::ids::Zxid;
 use loggos_protocol::zookeeper::ErrorCode;
 
 use crate::paxos::ballot::ServerId;
 use crate::paxos::membership::{Config, Member, Role};
-use crate::peer::handshake::Wish;
+use crate::peer::handshake::ReconfigRequest;
 
 /// ZooKeeper's ensembles have so many voters at least, unless they are told that one is enough.
 const VOTERS_LEAST: usize = 2;
+
+/// The name of a role in the status and in the log.
+pub(crate) fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Voter => "voter",
+        Role::Learner => "learner",
+        Role::Witness => "witness",
+        Role::Aspirant => "aspirant",
+    }
+}
+
+/// The members in one line, for the log.
+pub(crate) fn summary(config: &Config) -> String {
+    let member = |member: &Member| format!("{} {} at {}", role_name(member.role), member.id, member.peer);
+    config.members.iter().map(member).collect::<Vec<_>>().join(", ")
+}
+
+/// The data of `/zookeeper/config` (design 3.7): a line per server, and the version. A server of its own shows
+/// nothing, as ZooKeeper's does: its clients keep to the addresses that they know. A witness stands there without a
+/// client address, as ZooKeeper's own configurations may have it: no client comes to think of it. Who is to become
+/// one isn't shown at all.
+pub(crate) fn config_text(config: &Config, zxid: Zxid) -> Bytes {
+    if config.members.len() <= 1 {
+        return Bytes::new();
+    }
+    let mut text = String::new();
+    for member in &config.members {
+        let kind = match member.role {
+            Role::Voter | Role::Witness => "participant",
+            Role::Learner => "observer",
+            Role::Aspirant => continue,
+        };
+        text.push_str(&format!("server.{}={}:{}:{kind}", member.id, member.peer, member.bulk_port));
+        if member.role.holds_state() {
+            text.push_str(&format!(";{}", member.client));
+        }
+        text.push('\n');
+    }
+    text.push_str(&format!("version={:x}", zxid.raw()));
+    text.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Member;
+
+    #[test]
+    fn the_config_node_says_what_java_clients_parse() {
+        let member = |id: u16, role| Member {
+            id: ServerId::new(id),
+            role,
+            peer: format!("host{id}:2888"),
+            bulk_port: 2889,
+            client: format!("host{id}:2181"),
+            zone: String::new(),
+            token: 0,
+        };
+        let alone = Config::founding(vec![member(1, Role::Voter)]);
+        assert!(config_text(&alone, Zxid::new(1)).is_empty());
+        let two = Config::founding(vec![member(1, Role::Voter), member(12, Role::Learner)]);
+        let text = "server.1=host1:2888:2889:participant;host1:2181\n\
+                    server.12=host12:2888:2889:observer;host12:2181\nversion=1f";
+        assert_eq!(config_text(&two, Zxid::new(31)), text);
+        let mut small = vec![member(1, Role::Voter), member(2, Role::Witness), member(3, Role::Aspirant)];
+        small.iter_mut().skip(1).for_each(|member| member.client.clear());
+        let text = "server.1=host1:2888:2889:participant;host1:2181\n\
+                    server.2=host2:2888:2889:participant\nversion=1";
+        assert_eq!(config_text(&Config::founding(small), Zxid::new(1)), text);
+    }
+}
 
 /// A server as a line names it.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,16 +105,16 @@ struct Line {
 /// # Errors
 /// What ZooKeeper answers: `BAD_ARGUMENTS` for lines that make no sense or say other addresses than the servers',
 /// `MARSHALLING_ERROR` for numbers that are none, `NEW_CONFIG_NO_QUORUM` for servers that have not joined.
-pub(super) fn roles(wish: &Wish, now: &Config) -> Result<Vec<(ServerId, Role)>, ErrorCode> {
+pub(super) fn roles(request: &ReconfigRequest, now: &Config) -> Result<Vec<(ServerId, Role)>, ErrorCode> {
     let mut next: BTreeMap<i64, Option<Line>> = BTreeMap::new();
-    if let Some(members) = &wish.members {
+    if let Some(members) = &request.members {
         next = whole(members)?.into_iter().map(|(id, line)| (id, Some(line))).collect();
     } else {
         next.extend(now.members.iter().map(|member| (i64::from(member.id.raw()), None)));
-        for leaving in wish.leaving.iter().flat_map(|text| pieces(text, ',')) {
+        for leaving in request.leaving.iter().flat_map(|text| pieces(text, ',')) {
             next.remove(&number(leaving)?);
         }
-        for joining in wish.joining.iter().flat_map(|text| pieces(text, ',')) {
+        for joining in request.joining.iter().flat_map(|text| pieces(text, ',')) {
             let (id, line) = entry(joining)?;
             if line.client.is_none() {
                 return refused("a joining server needs three ports");
@@ -88,9 +161,14 @@ pub(super) fn roles(wish: &Wish, now: &Config) -> Result<Vec<(ServerId, Role)>, 
         .collect()
 }
 
+/// Logs the reason why a `reconfig` is invalid, which the error code can't carry.
+pub(super) fn invalid(why: &str) -> ErrorCode {
+    tracing::warn!(why, "a client's reconfig is invalid; the membership stays as it is");
+    ErrorCode::BAD_ARGUMENTS
+}
+
 fn refused<T>(why: &str) -> Result<T, ErrorCode> {
-    tracing::warn!(why, "a reconfig is refused");
-    Err(ErrorCode::BAD_ARGUMENTS)
+    Err(invalid(why))
 }
 
 fn known(config: &Config, id: i64) -> Option<&Member> {
@@ -219,14 +297,14 @@ mod tests {
 
     fn asked(joining: &str, leaving: &str, members: &str) -> Result<Vec<(u16, Role)>, ErrorCode> {
         let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-        let wish = Wish {
+        let request = ReconfigRequest {
             joining: some(joining),
             leaving: some(leaving),
             members: some(members),
             version: -1,
             identities: Vec::new(),
         };
-        let found = roles(&wish, &cell())?;
+        let found = roles(&request, &cell())?;
         Ok(found.into_iter().map(|(id, role)| (id.raw(), role)).collect())
     }
 

@@ -1,0 +1,143 @@
+//! Routes each action of the engine to its owner, and applies chosen values to the replica.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::Driver;
+use super::membership::{config_text, summary};
+use crate::error::DriverError;
+use crate::metrics;
+use crate::paxos::ballot::{Ballot, Slot};
+use crate::paxos::event::{Action, LeaderView};
+use crate::paxos::value::Value;
+use crate::tree::{Command, Entry};
+
+impl Driver {
+    pub(super) fn perform(&mut self, action: Action) {
+        let replica = &self.replica;
+        match action {
+            Action::Persist(write) => {
+                // Proposals leave first, so that the peers write in parallel.
+                self.links.flush();
+                self.storage.persist(write);
+            }
+            Action::Send(envelope) => self.links.send(&envelope),
+            Action::Apply { slot, value } => self.apply(slot, value),
+            Action::Leader(view) => self.on_leader(view),
+            Action::ReadReady(id) => self.clients.on_barrier_reached(replica, id),
+            Action::ReadRefused(id) => self.clients.on_barrier_refused(id),
+            Action::Touched { from: _, payload } => self.sessions.on_touched(replica, &payload),
+            Action::TouchesRegistered { batch } => {
+                for ping in self.sessions.on_registered(batch) {
+                    self.clients.answer_ping(replica, ping.connection, ping.at);
+                }
+            }
+            Action::Reconfigured { id, outcome } => self.membership.on_outcome(replica, id, outcome),
+            Action::Peers(config) => {
+                self.links.set(&config);
+                self.update_witness_membership();
+            }
+            Action::TakeSnapshot { slot, head } => self.storage.take_snapshot(&replica.tree, slot, head),
+            Action::Release { upto } => self.storage.release(upto),
+            Action::SendSnapshotChunk { envelope } => self.storage.read_chunk(envelope),
+            Action::StoreSnapshotChunk { slot, offset, total, bytes } => {
+                self.storage.store_chunk(slot, offset, total, bytes)
+            }
+            Action::Mended { upto } => self.storage.finish_repair(upto),
+            Action::StatesDiffer { slot } => {
+                metrics::states_differ();
+                tracing::error!(
+                    %slot,
+                    "the states of the full servers differ, and no majority says which is right: compare the `hash` \
+                     of each, and give the wrong one an empty directory"
+                );
+            }
+            Action::Restore { slot } => self.install_snapshot(slot),
+            Action::Stop(violation) => self.fail(DriverError::Violation(violation)),
+        }
+    }
+
+    /// A witness applies nothing. It takes the membership from its engine, and stores it for the next start.
+    fn update_witness_membership(&mut self) {
+        let replica = &mut self.replica;
+        if self.storage.is_stateless() && replica.config() != replica.engine.configs().latest().1 {
+            replica.configs = replica.engine.configs().clone();
+            tracing::info!(members = %summary(replica.config()), "the membership has changed");
+            self.storage.store_membership(replica.config());
+            self.check_removal();
+        }
+    }
+
+    /// Watchers can't be notified of the changes that a snapshot skips, so all clients must reconnect.
+    fn install_snapshot(&mut self, slot: Slot) {
+        let Some((configs, tree)) = self.storage.take_received(slot) else {
+            return self.fail(DriverError::NoSnapshot(slot));
+        };
+        tracing::info!(%slot, zxid = tree.zxid().raw(), "caught up by a snapshot of another server");
+        (self.replica.tree, self.replica.configs, self.replica.applied) = (tree, configs, slot);
+        self.clients.disconnect_all();
+        self.check_removal();
+    }
+
+    fn apply(&mut self, slot: Slot, value: Value) {
+        let replica = &mut self.replica;
+        assert!(slot > replica.applied, "I8: slots are applied in order, each once");
+        replica.applied = slot;
+        match value {
+            Value::LeaderStart { ballot, time } => {
+                self.sessions.set_former_leader(Ballot::from_raw(replica.tree.epoch()).owner());
+                replica.tree.lead(ballot.raw(), time.raw());
+            }
+            Value::Config { config, time } if replica.configs.admits(slot) => {
+                let applied = replica.tree.configure(time.raw(), |zxid| config_text(&config, zxid));
+                tracing::info!(%slot, members = %summary(&config), "the membership has changed");
+                replica.configs.push(slot, config);
+                replica.configs.forget_below(slot);
+                self.clients.notify_watchers(&applied);
+                self.clients.finish_reconfigs(replica);
+                self.check_removal();
+            }
+            // A membership that a recovery brought back into the window of another has no effect.
+            Value::Noop | Value::Config { .. } => {}
+            Value::Batch(batch) => {
+                batch.entries.iter().for_each(|bytes| self.apply_entry(batch.time.raw(), bytes))
+            }
+        }
+        self.storage.digest_if_due(&self.replica);
+        self.clients.resume_handshakes(&self.replica);
+    }
+
+    fn apply_entry(&mut self, time_ms: i64, bytes: &Bytes) {
+        let entry = match Command::decode(bytes) {
+            Ok(command) => Entry { time_ms, command },
+            Err(error) => {
+                let slot = self.replica.applied;
+                return tracing::error!(%error, %slot, "a log entry is malformed; every server skips it");
+            }
+        };
+        let applied = self.replica.tree.apply(&entry);
+        self.sessions.on_applied(&self.replica, &entry.command, &applied);
+        self.clients.on_applied(&self.replica, &entry.command, applied);
+    }
+
+    fn on_leader(&mut self, view: LeaderView) {
+        let before = std::mem::replace(&mut self.replica.view, view);
+        if view.leader.is_none() {
+            self.replica.leaderless.get_or_insert_with(Instant::now);
+        } else if self.replica.leaderless.take().is_some() {
+            self.clients.disconnect_read_only();
+        }
+        if before.leader != view.leader || before.leading != view.leading {
+            tracing::info!(leader = %view.leader, ballot = %view.ballot, leading = view.leading, "the leader changed");
+        }
+        if view.leading && !before.leading {
+            self.sessions.on_elected(&self.replica);
+        } else if !view.leading && before.leading {
+            self.sessions.on_step_down(self.clients.sessions());
+        }
+        if !view.leader.is_none() && (before.leader, before.ballot) != (view.leader, view.ballot) {
+            self.clients.propose_all_again();
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! The state of one client connection, and the encoding of its replies.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use loggos_protocol::ids::{SessionId, Timestamp, Zxid};
+use loggos_protocol::zookeeper::reply::encode_reply;
+use loggos_protocol::zookeeper::{ConnectRequest, ConnectResponse, ErrorCode, Id, Reply, Request};
+
+use crate::driver::replica::clocks;
+use crate::paxos::event::ReadId;
+use crate::tree::Stamp;
+use crate::wire::backpressure::Permit;
+use crate::wire::four_letter::Last;
+use crate::wire::outbox::Outbox;
+use crate::wire::request::{Arrival, Shape};
+
+/// The answer to a request.
+pub(super) type Outcome = Result<Reply, ErrorCode>;
+
+/// A connected client.
+pub(super) struct Client {
+    pub outbox: Arc<Outbox>,
+    pub peer: SocketAddr,
+    pub session: SessionId,
+    pub timeout: Duration,
+    pub stage: Stage,
+    /// The fence of this connection, and the number of its next entry.
+    pub stamp: Stamp,
+    /// Its identities: its address, and those that it has authenticated as.
+    pub ids: Vec<Id>,
+    /// Unanswered requests, oldest first; empty unless a write or a barrier is under way.
+    pub pending: VecDeque<Pending>,
+    /// Proposed entries that aren't applied, oldest first.
+    pub unapplied: VecDeque<Bytes>,
+    /// The last time that one of them was applied, or all were proposed.
+    pub progress: Instant,
+    pub received: u64,
+    pub sent: u64,
+    pub connected_at: Timestamp,
+    pub last: Last,
+    /// Whether the connect request had the read-only flag. The response must match.
+    has_read_only_flag: bool,
+}
+
+pub(super) enum Stage {
+    /// Its session is being created or moved here.
+    Opening(Handshake),
+    Open,
+    /// It waits for a `reconfig`; later requests are held back.
+    Reconfiguring,
+    /// It reads the local tree while there is no leader.
+    ReadOnly,
+    /// Further requests are ignored.
+    Closing,
+}
+
+/// A connect request that isn't answered yet.
+pub(super) struct Handshake {
+    /// The session to resume, or 0.
+    pub session: SessionId,
+    pub password: Bytes,
+    pub at: Instant,
+    /// A read barrier has passed, so a session that is unknown here doesn't exist.
+    pub synced: bool,
+    /// Requests that the client sent without waiting for the response.
+    pub early: Vec<Arrival>,
+}
+
+/// The parts of a request that its reply needs.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Call {
+    pub xid: i32,
+    pub op: i32,
+    pub at: Instant,
+}
+
+/// An unanswered request.
+pub(super) struct Pending {
+    pub call: Call,
+    pub state: Progress,
+    /// The connection closes after the reply.
+    pub last: bool,
+    pub _permit: Option<Permit>,
+}
+
+pub(super) enum Progress {
+    /// A write that isn't applied yet.
+    Proposed(Shape),
+    Applied(Outcome),
+    Sync {
+        id: ReadId,
+        path: String,
+        reached: bool,
+    },
+    /// A read, which is evaluated when its turn comes.
+    Read(Request),
+    /// An answer that doesn't depend on the tree.
+    Decided(Outcome),
+}
+
+impl Pending {
+    /// Whether it waits for earlier requests only.
+    pub const fn is_ready(&self) -> bool {
+        !matches!(self.state, Progress::Proposed(_) | Progress::Sync { reached: false, .. })
+    }
+}
+
+impl Client {
+    pub fn new(outbox: Arc<Outbox>, peer: SocketAddr, timeout: Duration, connect: &ConnectRequest) -> Self {
+        let (session, password, at) = (connect.session, connect.password.clone(), Instant::now());
+        Self {
+            outbox,
+            peer,
+            session: SessionId::new(0),
+            timeout,
+            stage: Stage::Opening(Handshake { session, password, at, synced: false, early: Vec::new() }),
+            stamp: Stamp::default(),
+            // For ACLs, an IPv4 client on an IPv6 socket is an IPv4 client.
+            ids: vec![Id { scheme: "ip".to_owned(), id: peer.ip().to_canonical().to_string() }],
+            pending: VecDeque::new(),
+            unapplied: VecDeque::new(),
+            progress: at,
+            received: 1,
+            sent: 0,
+            connected_at: clocks().wall,
+            last: Last::default(),
+            has_read_only_flag: connect.read_only.is_some(),
+        }
+    }
+
+    pub const fn is_read_only(&self) -> bool {
+        matches!(self.stage, Stage::ReadOnly)
+    }
+
+    /// Queues a successful connect response, and enters `stage`.
+    pub fn accept_session(&mut self, session: SessionId, password: [u8; 16], stage: Stage) {
+        (self.session, self.stage) = (session, stage);
+        let timeout_ms = i32::try_from(self.timeout.as_millis()).unwrap_or(i32::MAX);
+        let read_only = self.has_read_only_flag.then_some(self.is_read_only());
+        let response = ConnectResponse { protocol_version: 0, timeout_ms, session, password, read_only };
+        self.outbox.queue(|out| response.encode(out));
+        self.sent += 1;
+    }
+
+    /// Tells the client that its session has expired, and closes.
+    pub fn refuse_session(&mut self) {
+        let response = ConnectResponse::refused(self.has_read_only_flag.then_some(false));
+        self.outbox.queue(|out| response.encode(out));
+        self.close();
+    }
+
+    /// Closes the connection after its queued frames.
+    pub fn close(&mut self) {
+        self.stage = Stage::Closing;
+        self.outbox.close();
+    }
+
+    pub fn reach_barrier(&mut self, barrier: ReadId) {
+        for pending in &mut self.pending {
+            if let Progress::Sync { id, reached, .. } = &mut pending.state {
+                *reached |= *id == barrier;
+            }
+        }
+    }
+
+    /// Queues a reply, and returns its length.
+    pub fn reply(&mut self, call: Call, zxid: Zxid, outcome: &Outcome) -> usize {
+        let mut bytes = 0;
+        self.outbox.queue(|out| {
+            let before = out.len();
+            encode_reply(out, call.xid, zxid, outcome.as_ref().map_err(|code| *code));
+            bytes = out.len() - before;
+        });
+        self.outbox.answered();
+        self.sent += 1;
+        self.note_last(call, zxid);
+        bytes
+    }
+
+    /// Records the last operation, for the four-letter word `cons`.
+    pub fn note_last(&mut self, call: Call, zxid: Zxid) {
+        self.last.note((call.op, call.xid, zxid.raw()), clocks().wall.raw(), call.at.elapsed());
+    }
+}

@@ -1,0 +1,160 @@
+//! The handshake, which creates a session or moves one to this connection.
+//!
+//! A session moves by an entry of the log. Once that is applied, everything sent on earlier connections has taken
+//! effect or never will. This server may lag: a client that has seen a newer zxid waits for a third of its time-out,
+//! and a session is refused as unknown only after a read barrier.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::{SessionId, Zxid};
+use loggos_protocol::zookeeper::code::op;
+use loggos_protocol::zookeeper::{ConnectRequest, ErrorCode};
+
+use super::client::{Call, Client, Stage};
+use super::{Clients, Output, Replica};
+use crate::tree::{Applied, Command, Fence, Stamp};
+use crate::watches::ConnectionId;
+use crate::wire::client_log::Reason;
+use crate::wire::outbox::Outbox;
+
+/// The session id of every read-only client that came without one. It is valid for one connection.
+const READ_ONLY_SESSION: SessionId = SessionId::new(i64::MAX >> 1);
+
+impl Clients {
+    pub fn on_connect(
+        &mut self,
+        replica: &Replica,
+        connection: ConnectionId,
+        peer: SocketAddr,
+        connect: ConnectRequest,
+        outbox: Arc<Outbox>,
+    ) {
+        if self.stopped {
+            self.log.report(peer, &Reason::Removed);
+            return outbox.abort();
+        }
+        let timeout = replica.options.session_timeout(connect.timeout_ms);
+        self.connections.insert(connection, Client::new(outbox, peer, timeout, &connect));
+        let read_only =
+            replica.leaderless.is_some() && replica.options.read_only && connect.read_only == Some(true);
+        let seen = connect.last_zxid_seen;
+        let is_ahead = seen > replica.tree.zxid();
+        match (read_only, is_ahead) {
+            (true, true) => self.refuse_ahead(replica, connection, seen),
+            (true, false) => self.open_read_only(replica, connection, &connect),
+            (false, true) => self.ahead.push((connection, seen, Instant::now() + timeout / 3)),
+            (false, false) => self.propose_handshake(replica, connection),
+        }
+    }
+
+    /// Continues the handshakes of clients that this server has caught up with.
+    pub fn resume_handshakes(&mut self, replica: &Replica) {
+        let ready: Vec<_> = self.ahead.extract_if(.., |(_, seen, _)| *seen <= replica.tree.zxid()).collect();
+        ready.into_iter().for_each(|(connection, ..)| self.propose_handshake(replica, connection));
+    }
+
+    /// Disconnects the clients that this server hasn't caught up with in time.
+    pub(super) fn expire_handshakes(&mut self, replica: &Replica) {
+        let now = Instant::now();
+        let late: Vec<_> = self.ahead.extract_if(.., |(.., until)| *until < now).collect();
+        late.into_iter().for_each(|(connection, seen, _)| self.refuse_ahead(replica, connection, seen));
+    }
+
+    /// Proposes the entry that creates or moves the session, under a new fence.
+    pub(super) fn propose_handshake(&mut self, replica: &Replica, connection: ConnectionId) {
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        let Stage::Opening(handshake) = &client.stage else { return };
+        let (session, fence) = (handshake.session, Fence(rand::random_range(1..=u64::MAX)));
+        client.stamp = Stamp { fence, number: 1 };
+        let command = if session.raw() == 0 {
+            let timeout_ms = u32::try_from(client.timeout.as_millis()).unwrap_or(u32::MAX);
+            Command::CreateSession { timeout_ms, password: rand::random(), fence }
+        } else if replica.tree.session_password(session).is_some_and(|known| known == handshake.password[..])
+        {
+            self.outputs.push_back(Output::Touch(session));
+            let before = replica.tree.attachment(session).unwrap_or_default().fence;
+            Command::Attach { session, before, fence }
+        } else if handshake.synced {
+            return self.refuse_session(replica, connection);
+        } else {
+            self.request_barrier(connection);
+            return;
+        };
+        self.opening.insert(fence, connection);
+        self.propose(connection, command.encode());
+    }
+
+    /// The entry of a handshake, here or on another server, is applied.
+    pub(super) fn on_handshake_applied(&mut self, replica: &Replica, fence: Fence, applied: &Applied) {
+        // The session has left its earlier connection, unless this is a skipped duplicate of its creation.
+        if let Some(session) = applied.session().filter(|_| !applied.skipped)
+            && let Some(&earlier) = self.by_session.get(&session)
+            && !self.has_fence(earlier, fence)
+        {
+            self.disconnect(earlier);
+        }
+        let Some(connection) = self.opening.remove(&fence) else { return };
+        self.pop_applied(connection);
+        match applied.session() {
+            Some(session) => self.open(replica, connection, session),
+            // Another move came first: try again from the session's new fence.
+            None if applied.outcome == Err(ErrorCode::SESSION_MOVED) => {
+                self.propose_handshake(replica, connection)
+            }
+            None => self.refuse_session(replica, connection),
+        }
+    }
+
+    fn open(&mut self, replica: &Replica, connection: ConnectionId, session: SessionId) {
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        let Stage::Opening(handshake) = &mut client.stage else { return };
+        let (early, at, tree) = (std::mem::take(&mut handshake.early), handshake.at, &replica.tree);
+        self.dirty.insert(connection);
+        let details = tree.session_password(session).zip(tree.session_timeout_ms(session));
+        let Some((password, timeout_ms)) = details else { return client.refuse_session() };
+        client.timeout = Duration::from_millis(timeout_ms.into());
+        client.accept_session(session, password, Stage::Open);
+        client.note_last(Call { xid: 0, op: op::CREATE_SESSION, at }, tree.zxid());
+        self.by_session.insert(session, connection);
+        self.outputs.push_back(Output::Touch(session));
+        early.into_iter().for_each(|arrival| self.on_request(replica, connection, arrival));
+    }
+
+    /// A known session keeps its password, which the client needs when it finds a server that can write.
+    fn open_read_only(&mut self, replica: &Replica, connection: ConnectionId, connect: &ConnectRequest) {
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        let session = connect.session;
+        match replica.tree.session_password(session) {
+            Some(known) if known == connect.password[..] => {
+                client.accept_session(session, known, Stage::ReadOnly)
+            }
+            None if session.raw() == 0 => client.accept_session(READ_ONLY_SESSION, [0; 16], Stage::ReadOnly),
+            None if session == READ_ONLY_SESSION => client.refuse_session(),
+            // The session may have begun or ended in a slot that isn't applied here.
+            _ => client.outbox.abort(),
+        }
+        self.dirty.insert(connection);
+    }
+
+    fn refuse_session(&mut self, replica: &Replica, connection: ConnectionId) {
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        if let Stage::Opening(handshake) = &client.stage {
+            let session = handshake.session.raw();
+            let reason = match replica.tree.session_password(handshake.session) {
+                Some(_) => Reason::WrongPassword { session },
+                None => Reason::SessionGone { session },
+            };
+            self.log.report(client.peer, &reason);
+        }
+        client.refuse_session();
+        self.dirty.insert(connection);
+    }
+
+    fn refuse_ahead(&mut self, replica: &Replica, connection: ConnectionId, seen: Zxid) {
+        let Some(client) = self.connections.get(&connection) else { return };
+        self.log.report(client.peer, &Reason::Ahead { seen: seen.raw(), here: replica.tree.zxid().raw() });
+        self.disconnect(connection);
+    }
+}

@@ -1,0 +1,313 @@
+//! The connected clients, their watches, and their commands until these are applied.
+//!
+//! | file | job |
+//! |---|---|
+//! | `client` | the state of one connection |
+//! | `handshake` | creating sessions, and moving them to this server |
+//! | `requests` | each client's requests and replies, in order |
+//! | `reconfig` | a client's `reconfig` in that order |
+//! | `statistics` | counters for four-letter words |
+//!
+//! A command is kept until it is applied, and is proposed again after a change of leader or a time-out. The session's
+//! fence and the command's number make duplicates harmless.
+
+mod client;
+mod handshake;
+mod reconfig;
+mod requests;
+mod statistics;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use loggos_protocol::ids::{SessionId, Zxid};
+use loggos_protocol::zookeeper::reply::encode_notification;
+
+use super::replica::Replica;
+use crate::metrics;
+use crate::paxos::event::ReadId;
+use crate::peer::handshake::ReconfigRequest;
+use crate::tree::{Applied, Command, Fence};
+use crate::watches::{ConnectionId, Watches};
+use crate::wire::client_log::ClientLog;
+use client::{Client, Stage};
+use reconfig::Reconfig;
+use statistics::Statistics;
+
+/// With this many unapplied commands, the driver stops reading requests.
+const UNAPPLIED_MAX: usize = 32 << 10;
+/// A client's commands are proposed again after this long without progress: they may have been lost.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Work for the engine or another owner, which the driver routes.
+pub(super) enum Output {
+    /// A session has shown that it is alive.
+    Touch(SessionId),
+    /// Answered by [`Clients::answer_ping`].
+    Ping { connection: ConnectionId, session: SessionId, at: Instant },
+    /// Answered by [`Clients::on_barrier_reached`] or [`Clients::on_barrier_refused`].
+    Barrier(ReadId),
+    /// Answered by [`Clients::on_reconfig_answer`].
+    Reconfig { connection: ConnectionId, leader: String, request: Box<ReconfigRequest> },
+}
+
+/// The owner of all client connections.
+#[derive(Default)]
+pub(super) struct Clients {
+    connections: BTreeMap<ConnectionId, Client>,
+    by_session: BTreeMap<SessionId, ConnectionId>,
+    /// Connections whose handshake entry is proposed.
+    opening: BTreeMap<Fence, ConnectionId>,
+    /// Connections that have seen a zxid that isn't applied here, with the end of their wait.
+    ahead: Vec<(ConnectionId, Zxid, Instant)>,
+    reconfigs: BTreeMap<ConnectionId, Reconfig>,
+    watches: Watches,
+    /// Read barriers under way, for a `sync` or a handshake.
+    barriers: BTreeMap<ReadId, ConnectionId>,
+    /// Barriers to be requested again at the next tick.
+    refused_barriers: Vec<ReadId>,
+    last_barrier: ReadId,
+    /// The number of unapplied commands of all connections.
+    unapplied: usize,
+    /// Entries to be proposed at the end of this turn.
+    proposals: Vec<Bytes>,
+    outputs: VecDeque<Output>,
+    /// Connections whose outbox has grown in this turn.
+    dirty: BTreeSet<ConnectionId>,
+    /// This server was removed from its cell.
+    stopped: bool,
+    /// The last period without a leader that was logged.
+    logged_leaderless: Option<Instant>,
+    statistics: Statistics,
+    log: ClientLog,
+}
+
+impl Clients {
+    pub fn new(log: ClientLog) -> Self {
+        Self { log, ..Self::default() }
+    }
+
+    pub fn count(&self) -> usize {
+        self.connections.len()
+    }
+
+    pub fn watch_count(&self) -> usize {
+        self.watches.count()
+    }
+
+    /// The sessions that are connected here.
+    pub fn sessions(&self) -> impl Iterator<Item = SessionId> {
+        self.by_session.keys().copied()
+    }
+
+    /// Whether more requests may be read.
+    pub const fn has_capacity(&self) -> bool {
+        self.unapplied < UNAPPLIED_MAX
+    }
+
+    /// Whether all commands are applied.
+    pub const fn is_idle(&self) -> bool {
+        self.unapplied == 0
+    }
+
+    pub fn next_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    pub fn take_proposals(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.proposals)
+    }
+
+    /// Sends the frames that were queued in this turn.
+    pub fn flush(&mut self) {
+        let dirty = std::mem::take(&mut self.dirty);
+        dirty.iter().filter_map(|id| self.connections.get(id)).for_each(|client| client.outbox.flush());
+    }
+
+    pub fn on_closed(&mut self, connection: ConnectionId) {
+        self.release(connection);
+        if let Some(client) = self.connections.remove(&connection) {
+            self.statistics.keep_packets(&client);
+        }
+    }
+
+    /// A command is applied: notifies its watchers, then answers its client if that is connected here.
+    pub fn on_applied(&mut self, replica: &Replica, command: &Command, mut applied: Applied) {
+        self.notify_watchers(&applied);
+        let ended = std::mem::take(&mut applied.ended);
+        let mut answered = None;
+        match command {
+            Command::Write { session, stamp, .. } | Command::Close { session, stamp } if !applied.skipped => {
+                answered =
+                    self.by_session.get(session).copied().filter(|id| self.has_fence(*id, stamp.fence));
+                if let Some(connection) = answered {
+                    self.on_write_applied(replica, connection, applied);
+                }
+            }
+            Command::CreateSession { fence, .. } | Command::Attach { fence, .. } => {
+                self.on_handshake_applied(replica, *fence, &applied);
+            }
+            _ => {}
+        }
+        for session in ended {
+            if let Some(connection) = self.by_session.remove(&session).filter(|id| Some(*id) != answered) {
+                self.disconnect(connection);
+            }
+        }
+    }
+
+    /// Queues an entry's watch events. They must precede every reply that reflects the entry.
+    pub fn notify_watchers(&mut self, applied: &Applied) {
+        for event in &applied.events {
+            let mut count = 0;
+            for connection in self.watches.fire(event.event.event, &event.event.path) {
+                let Some(client) = self.connections.get(&connection) else { continue };
+                if event.readable_by(&client.ids) {
+                    client.outbox.queue(|out| encode_notification(out, applied.zxid, &event.event));
+                    self.dirty.insert(connection);
+                    count += 1;
+                }
+            }
+            metrics::notifications(count);
+        }
+    }
+
+    /// All writes that were acknowledged before the barrier was requested are applied here.
+    pub fn on_barrier_reached(&mut self, replica: &Replica, id: ReadId) {
+        let Some(connection) = self.barriers.remove(&id) else { return };
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        if let Stage::Opening(handshake) = &mut client.stage {
+            handshake.synced = true;
+            self.propose_handshake(replica, connection);
+        } else {
+            client.reach_barrier(id);
+            self.answer_ready(replica, connection);
+        }
+    }
+
+    pub fn on_barrier_refused(&mut self, id: ReadId) {
+        self.refused_barriers.push(id);
+    }
+
+    /// Handles time-outs and retries.
+    pub fn tick(&mut self, replica: &Replica) {
+        if replica.is_isolated() {
+            let clients = self.disconnect_if(|client| !client.is_read_only());
+            if clients > 0 && self.logged_leaderless != replica.leaderless {
+                self.logged_leaderless = replica.leaderless;
+                tracing::warn!(
+                    clients,
+                    "no leader for 3 s: disconnecting clients so that they try another server"
+                );
+            }
+        }
+        self.expire_handshakes(replica);
+        self.tick_reconfigs(replica);
+        if !replica.view.leader.is_none() {
+            self.outputs.extend(self.refused_barriers.drain(..).map(Output::Barrier));
+            self.propose_again(RETRY_AFTER);
+        }
+    }
+
+    /// A new leader may have none of the unapplied commands.
+    pub fn propose_all_again(&mut self) {
+        self.propose_again(Duration::ZERO);
+    }
+
+    pub fn disconnect_all(&mut self) {
+        self.disconnect_if(|_| true);
+    }
+
+    /// Makes read-only clients reconnect, so that they can write again.
+    pub fn disconnect_read_only(&mut self) {
+        self.disconnect_if(Client::is_read_only);
+    }
+
+    /// Disconnects and refuses all clients. One with a pending `reconfig` gets its reply first.
+    pub fn stop_serving(&mut self) {
+        if !std::mem::replace(&mut self.stopped, true) {
+            self.disconnect_if(|client| !matches!(client.stage, Stage::Reconfiguring));
+        }
+    }
+
+    /// Closes every connection after its queued frames.
+    pub fn close_all(&self) {
+        self.connections.values().for_each(|client| client.outbox.close());
+    }
+
+    fn has_fence(&self, connection: ConnectionId, fence: Fence) -> bool {
+        self.connections.get(&connection).is_some_and(|client| client.stamp.fence == fence)
+    }
+
+    fn request_barrier(&mut self, connection: ConnectionId) -> ReadId {
+        self.last_barrier.0 += 1;
+        self.barriers.insert(self.last_barrier, connection);
+        self.outputs.push_back(Output::Barrier(self.last_barrier));
+        self.last_barrier
+    }
+
+    /// Proposes a client's entry, and keeps it until it is applied.
+    fn propose(&mut self, connection: ConnectionId, entry: Bytes) {
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        if client.unapplied.is_empty() {
+            client.progress = Instant::now();
+        }
+        client.unapplied.push_back(entry.clone());
+        self.unapplied += 1;
+        self.proposals.push(entry);
+    }
+
+    fn propose_again(&mut self, stuck_for: Duration) {
+        if self.is_idle() {
+            return;
+        }
+        for client in self.connections.values_mut() {
+            if !client.unapplied.is_empty() && client.progress.elapsed() >= stuck_for {
+                client.progress = Instant::now();
+                self.proposals.extend(client.unapplied.iter().cloned());
+            }
+        }
+    }
+
+    /// Drops a connection's oldest entry, which has been applied.
+    fn pop_applied(&mut self, connection: ConnectionId) {
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        if client.unapplied.pop_front().is_some() {
+            self.unapplied -= 1;
+            client.progress = Instant::now();
+        }
+    }
+
+    /// Drops a connection's pending work. Entries that were proposed may still take effect.
+    fn release(&mut self, connection: ConnectionId) {
+        self.watches.remove_connection(connection);
+        self.reconfigs.remove(&connection);
+        self.ahead.retain(|(id, ..)| *id != connection);
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        self.unapplied -= client.unapplied.len();
+        client.unapplied.clear();
+        client.pending.clear();
+        self.opening.remove(&client.stamp.fence);
+        if self.by_session.get(&client.session) == Some(&connection) {
+            self.by_session.remove(&client.session);
+        }
+    }
+
+    /// Ends a connection at once. Its session may live on.
+    fn disconnect(&mut self, connection: ConnectionId) {
+        self.release(connection);
+        if let Some(client) = self.connections.get_mut(&connection) {
+            client.stage = Stage::Closing;
+            client.outbox.abort();
+        }
+    }
+
+    /// Returns the number of connections that it ended.
+    fn disconnect_if(&mut self, matches: impl Fn(&Client) -> bool) -> usize {
+        let ids: Vec<_> =
+            self.connections.iter().filter(|(_, client)| matches(client)).map(|(id, _)| *id).collect();
+        ids.iter().for_each(|id| self.disconnect(*id));
+        ids.len()
+    }
+}

@@ -1,0 +1,122 @@
+//! A client's `reconfig` in the order of its requests.
+//!
+//! As in ZooKeeper, earlier requests are answered first and later ones wait, except for pings. If the outcome is
+//! unknown, because a leader or a link was lost, the client is disconnected: connection loss means just that to it.
+
+use loggos_protocol::ids::Zxid;
+use loggos_protocol::zookeeper::{ErrorCode, Reply};
+
+use super::client::{Call, Outcome, Pending, Progress, Stage};
+use super::{Clients, Output, Replica};
+use crate::driver::replica::RECONFIG_DEADLINE;
+use crate::peer::handshake::{Answer, ReconfigRequest};
+use crate::watches::ConnectionId;
+use crate::wire::request::Arrival;
+
+/// A `reconfig` under way.
+pub(super) struct Reconfig {
+    call: Call,
+    request: ReconfigRequest,
+    state: State,
+    /// The client's later requests.
+    held: Vec<Arrival>,
+}
+
+enum State {
+    /// It waits for earlier requests, or for a leader.
+    Waiting,
+    Submitted,
+    /// The leader has made the change; this server must apply it, up to this version.
+    Chosen(Zxid),
+}
+
+impl Clients {
+    /// Takes the leader's answer; `None` if it was lost.
+    pub fn on_reconfig_answer(
+        &mut self,
+        replica: &Replica,
+        connection: ConnectionId,
+        answer: Option<Answer>,
+    ) {
+        let Some(reconfig) = self.reconfigs.get_mut(&connection) else { return };
+        match answer {
+            Some(Answer::Configured(version)) => {
+                reconfig.state = State::Chosen(Zxid::new(version));
+                self.finish_reconfigs(replica);
+            }
+            Some(Answer::Failed(code)) => self.finish(replica, connection, Err(ErrorCode::new(code))),
+            // Nothing was changed. The next tick asks the new leader.
+            Some(Answer::Redirect(_)) => reconfig.state = State::Waiting,
+            _ => self.disconnect(connection),
+        }
+    }
+
+    /// Answers the requests whose change is applied here.
+    pub fn finish_reconfigs(&mut self, replica: &Replica) {
+        let version = replica.config_version();
+        let applied = |reconfig: &Reconfig| matches!(reconfig.state, State::Chosen(at) if at <= version);
+        let ready: Vec<_> =
+            self.reconfigs.iter().filter(|(_, reconfig)| applied(reconfig)).map(|(id, _)| *id).collect();
+        for connection in ready {
+            let (data, stat) = replica.tree.shown_config();
+            self.finish(replica, connection, Ok(Reply::Data(data, stat)));
+        }
+    }
+
+    pub(super) fn start_reconfig(
+        &mut self,
+        replica: &Replica,
+        connection: ConnectionId,
+        call: Call,
+        request: ReconfigRequest,
+    ) {
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        client.stage = Stage::Reconfiguring;
+        self.reconfigs
+            .insert(connection, Reconfig { call, request, state: State::Waiting, held: Vec::new() });
+        self.submit_reconfig(replica, connection);
+    }
+
+    /// Holds back a request that follows a `reconfig`.
+    pub(super) fn hold(&mut self, connection: ConnectionId, arrival: Arrival) {
+        if let Some(reconfig) = self.reconfigs.get_mut(&connection) {
+            reconfig.held.push(arrival);
+        }
+    }
+
+    /// Submits a waiting `reconfig` if its turn has come and a leader is known.
+    pub(super) fn submit_reconfig(&mut self, replica: &Replica, connection: ConnectionId) {
+        if let Some(reconfig) = self.reconfigs.get_mut(&connection)
+            && matches!(reconfig.state, State::Waiting)
+            && self.connections.get(&connection).is_some_and(|client| client.pending.is_empty())
+            && let Some(leader) = replica.leader()
+        {
+            reconfig.state = State::Submitted;
+            let (leader, request) = (leader.peer.clone(), Box::new(reconfig.request.clone()));
+            self.outputs.push_back(Output::Reconfig { connection, leader, request });
+        }
+    }
+
+    pub(super) fn tick_reconfigs(&mut self, replica: &Replica) {
+        let all: Vec<_> = self.reconfigs.iter().map(|(id, reconfig)| (*id, reconfig.call.at)).collect();
+        for (connection, since) in all {
+            if since.elapsed() > RECONFIG_DEADLINE {
+                self.disconnect(connection);
+            } else {
+                self.submit_reconfig(replica, connection);
+            }
+        }
+    }
+
+    fn finish(&mut self, replica: &Replica, connection: ConnectionId, outcome: Outcome) {
+        let Some(Reconfig { call, held, .. }) = self.reconfigs.remove(&connection) else { return };
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        client.stage = Stage::Open;
+        let state = Progress::Applied(outcome);
+        self.answer(replica, connection, Pending { call, state, last: self.stopped, _permit: None });
+        if self.stopped {
+            return self.release(connection);
+        }
+        held.into_iter().for_each(|arrival| self.on_request(replica, connection, arrival));
+    }
+}

@@ -1,0 +1,185 @@
+//! Each client's requests, answered in the order of their arrival. A read waits for the earlier writes of the same
+//! client, and for no others. Pings bypass the order.
+
+use std::time::Instant;
+
+use loggos_protocol::ids::Zxid;
+use loggos_protocol::zookeeper::code::{XID_AUTH, XID_PING, op};
+use loggos_protocol::zookeeper::reply::encode_notification;
+use loggos_protocol::zookeeper::{ErrorCode, Reply, Request};
+
+use super::client::{Call, Pending, Progress, Stage};
+use super::{Clients, Output, Replica};
+use crate::metrics;
+use crate::tree::Applied;
+use crate::watches::ConnectionId;
+use crate::wire::client_log::Reason;
+use crate::wire::request::{self, Arrival, Classified, Reader};
+
+impl Clients {
+    pub fn on_request(&mut self, replica: &Replica, connection: ConnectionId, arrival: Arrival) {
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        match &mut client.stage {
+            Stage::Open | Stage::ReadOnly => {}
+            Stage::Opening(handshake) => return handshake.early.push(arrival),
+            Stage::Reconfiguring if matches!(arrival.request, Ok(Request::Ping)) => {}
+            Stage::Reconfiguring => return self.hold(connection, arrival),
+            Stage::Closing => return,
+        }
+        client.received += 1;
+        let Arrival { header, request, at, permit } = arrival;
+        let call = Call { xid: header.xid, op: header.op, at };
+        let (session, read_only, options) = (client.session, client.is_read_only(), &replica.options);
+        let request =
+            request::classify(call.op, request, session, client.stamp, options.enforce_quota, &client.ids);
+        if !matches!(request, Classified::Ping) && !read_only {
+            self.outputs.push_back(Output::Touch(session));
+        }
+        let refuse = |code| (Progress::Decided(Err(code)), false);
+        let (state, last) = match request {
+            Classified::Ping if read_only => {
+                client.reply(call, replica.tree.zxid(), &Ok(Reply::Empty));
+                self.dirty.insert(connection);
+                return;
+            }
+            Classified::Ping => return self.outputs.push_back(Output::Ping { connection, session, at }),
+            Classified::Command { last: true, .. } if read_only => {
+                (Progress::Decided(Ok(Reply::Empty)), true)
+            }
+            Classified::Command { .. } | Classified::Reconfig(_) | Classified::Read(Request::Sync { .. })
+                if read_only =>
+            {
+                refuse(ErrorCode::NOT_READ_ONLY)
+            }
+            Classified::Command { entry, shape, last } => {
+                client.stamp.number += 1;
+                self.propose(connection, entry);
+                (Progress::Proposed(shape), last)
+            }
+            Classified::Reconfig(_) if !options.reconfig => refuse(ErrorCode::RECONFIG_DISABLED),
+            // A standalone ZooKeeper answers the same.
+            Classified::Reconfig(_) if replica.config().members.len() <= 1 => {
+                refuse(ErrorCode::UNIMPLEMENTED)
+            }
+            Classified::Reconfig(request) => return self.start_reconfig(replica, connection, call, request),
+            Classified::Auth { scheme, auth } => {
+                let proved = request::prove(&scheme, &auth, options.super_digest.as_deref())
+                    .and_then(|proved| request::with_proved(&client.ids, proved))
+                    .map(|ids| client.ids = ids);
+                if proved.is_err() {
+                    self.statistics.refused_identities += 1;
+                    self.log.report(client.peer, &Reason::Credentials { scheme });
+                }
+                (Progress::Decided(proved.map(|()| Reply::Empty)), proved.is_err())
+            }
+            Classified::Read(Request::Sync { path }) => {
+                (Progress::Sync { id: self.request_barrier(connection), path, reached: false }, false)
+            }
+            Classified::Read(request) => (Progress::Read(request), false),
+            Classified::Malformed => {
+                self.log.report(client.peer, &Reason::Unreadable);
+                return self.disconnect(connection);
+            }
+            Classified::Refused { code, last: false } => refuse(code),
+            Classified::Refused { code, last: true } => {
+                self.log.report(client.peer, &refusal_reason(code, call));
+                (Progress::Decided(Err(code)), true)
+            }
+        };
+        self.answer_in_turn(replica, connection, Pending { call, state, last, _permit: permit });
+    }
+
+    /// Answers a ping that the leader has registered.
+    pub fn answer_ping(&mut self, replica: &Replica, connection: ConnectionId, at: Instant) {
+        let (call, state) = (Call { xid: XID_PING, op: op::PING, at }, Progress::Decided(Ok(Reply::Empty)));
+        self.answer(replica, connection, Pending { call, state, last: false, _permit: None });
+    }
+
+    /// A client's oldest write is applied. Its reply may still have to wait for an earlier `sync`.
+    pub(super) fn on_write_applied(&mut self, replica: &Replica, connection: ConnectionId, applied: Applied) {
+        self.pop_applied(connection);
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        if let Some(path) = applied.over_quota {
+            self.log.report(client.peer, &Reason::OverQuota { path });
+        }
+        for pending in &mut client.pending {
+            if let Progress::Proposed(shape) = &pending.state {
+                pending.state = Progress::Applied(request::write_reply(shape, applied.outcome));
+                return self.answer_ready(replica, connection);
+            }
+        }
+    }
+
+    /// Answers a client's requests up to the first that must wait.
+    pub(super) fn answer_ready(&mut self, replica: &Replica, connection: ConnectionId) {
+        while let Some(client) = self.connections.get_mut(&connection)
+            && let Some(next) = client.pending.pop_front_if(|next| next.is_ready())
+        {
+            self.answer(replica, connection, next);
+        }
+        self.submit_reconfig(replica, connection);
+    }
+
+    fn answer_in_turn(&mut self, replica: &Replica, connection: ConnectionId, pending: Pending) {
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        if pending.last {
+            client.stage = Stage::Closing;
+        }
+        if client.pending.is_empty() && pending.is_ready() {
+            self.answer(replica, connection, pending);
+        } else {
+            client.pending.push_back(pending);
+        }
+    }
+
+    /// Queues the reply to a request that is ready.
+    pub(super) fn answer(&mut self, replica: &Replica, connection: ConnectionId, pending: Pending) {
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        let Pending { call, state, last, _permit } = pending;
+        let (is_write, is_read) = (matches!(state, Progress::Applied(_)), matches!(state, Progress::Read(_)));
+        let zxid = match state {
+            Progress::Decided(_) if call.xid == XID_AUTH => Zxid::new(0),
+            Progress::Decided(Err(ErrorCode::UNIMPLEMENTED)) => Zxid::new(-1),
+            _ => replica.tree.zxid(),
+        };
+        let outcome = match state {
+            Progress::Proposed(_) => unreachable!("a write is answered only after it is applied"),
+            Progress::Applied(outcome) | Progress::Decided(outcome) => outcome,
+            Progress::Sync { path, .. } => Ok(Reply::Path(path)),
+            Progress::Read(request) => {
+                let mut reader = Reader {
+                    tree: &replica.tree,
+                    watches: &mut self.watches,
+                    connection,
+                    session: client.session,
+                    ids: &client.ids,
+                    missed: Vec::new(),
+                };
+                let outcome = reader.answer(request);
+                metrics::notifications(reader.missed.len());
+                for event in reader.missed {
+                    // Events that a client missed while it was disconnected have no zxid.
+                    client.outbox.queue(|out| encode_notification(out, Zxid::new(-1), &event));
+                }
+                outcome
+            }
+        };
+        let bytes = client.reply(call, zxid, &outcome);
+        if is_read && let Some(reason) = Reason::of_answer(bytes) {
+            self.log.report(client.peer, &reason);
+        }
+        self.statistics.answered(is_write, call.at, bytes);
+        self.dirty.insert(connection);
+        if last {
+            client.close();
+        }
+    }
+}
+
+/// The reason to log for a refusal that closes the connection.
+fn refusal_reason(code: ErrorCode, call: Call) -> Reason {
+    match code {
+        ErrorCode::AUTH_FAILED => Reason::Credentials { scheme: "sasl".to_owned() },
+        _ => Reason::Operation { code: call.op },
+    }
+}

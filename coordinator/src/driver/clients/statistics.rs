@@ -1,0 +1,117 @@
+//! Counters of requests and packets, and the clients' part of the four-letter words.
+
+use std::time::{Duration, Instant};
+
+use super::Clients;
+use super::client::Client;
+use crate::metrics;
+use crate::watches::ConnectionId;
+use crate::wire::four_letter::{self, Last, Report, Sizes, Word};
+
+/// Counters since the start or the last `srst`.
+#[derive(Default)]
+pub(super) struct Statistics {
+    latency_least: Duration,
+    latency_most: Duration,
+    latency_sum: Duration,
+    answered: u64,
+    /// Packets received and sent, in addition to the counts of connected clients. A reset subtracts those, so it wraps.
+    packets: (u64, u64),
+    /// Failed authentications.
+    pub refused_identities: u64,
+    replies: Sizes,
+}
+
+impl Statistics {
+    /// Takes over the counts of a client that has left or is being reset.
+    pub fn keep_packets(&mut self, client: &Client) {
+        self.packets.0 = self.packets.0.wrapping_add(client.received);
+        self.packets.1 = self.packets.1.wrapping_add(client.sent);
+    }
+
+    /// A request that came at `at` is answered, with so many bytes.
+    pub fn answered(&mut self, write: bool, at: Instant, bytes: usize) {
+        self.replies.note(bytes);
+        let took = at.elapsed();
+        self.latency_least = if self.answered == 0 { took } else { self.latency_least.min(took) };
+        self.latency_most = self.latency_most.max(took);
+        self.latency_sum += took;
+        self.answered += 1;
+        metrics::request(write, took);
+    }
+
+    fn mean(&self) -> Duration {
+        let count = u32::try_from(self.answered).unwrap_or(u32::MAX);
+        self.latency_sum.checked_div(count).unwrap_or_default()
+    }
+}
+
+impl Clients {
+    /// Performs the reset that `word` asks for, and returns a report with the figures of clients and watches.
+    pub fn report(&mut self, word: Word) -> Report {
+        match word {
+            Word::Srst => {
+                self.statistics = Statistics::default();
+                let (received, sent) = self.packets();
+                self.statistics.packets = (received.wrapping_neg(), sent.wrapping_neg());
+            }
+            Word::Crst => {
+                for client in self.connections.values_mut() {
+                    self.statistics.keep_packets(client);
+                    (client.received, client.sent) = (0, 0);
+                    client.last = Last::default();
+                }
+            }
+            _ => {}
+        }
+        let (statistics, (received, sent)) = (&self.statistics, self.packets());
+        let mut report = Report {
+            latency: (statistics.latency_least, statistics.mean(), statistics.latency_most),
+            received,
+            sent,
+            outstanding: self.connections.values().map(|client| client.outbox.outstanding()).sum(),
+            connections: self.count(),
+            watches: self.watches.count(),
+            watching_connections: self.watches.connection_count(),
+            refused_identities: statistics.refused_identities,
+            replies: statistics.replies,
+            ..Report::default()
+        };
+        match word {
+            Word::Stat | Word::Cons | Word::Dump => report.clients = self.client_reports(),
+            Word::Wchs => report.watched_paths = self.watches.path_count(),
+            Word::Wchc | Word::Wchp => report.watched = self.watched(),
+            _ => {}
+        }
+        report
+    }
+
+    /// Packets received from clients, and sent to them.
+    fn packets(&self) -> (u64, u64) {
+        self.connections.values().fold(self.statistics.packets, |(received, sent), client| {
+            (received.wrapping_add(client.received), sent.wrapping_add(client.sent))
+        })
+    }
+
+    fn client_reports(&self) -> Vec<four_letter::Client> {
+        let report = |client: &Client| four_letter::Client {
+            peer: client.peer,
+            queued: client.outbox.outstanding(),
+            received: client.received,
+            sent: client.sent,
+            session: client.session.raw(),
+            timeout: client.timeout,
+            since_ms: client.connected_at.raw(),
+            last: client.last,
+        };
+        self.connections.values().map(report).collect()
+    }
+
+    fn watched(&self) -> Vec<(String, Vec<i64>)> {
+        let session = |id: &ConnectionId| self.connections.get(id).map(|client| client.session.raw());
+        let paths = self.watches.paths().into_iter();
+        paths
+            .map(|(path, watchers)| (path.to_owned(), watchers.iter().filter_map(session).collect()))
+            .collect()
+    }
+}

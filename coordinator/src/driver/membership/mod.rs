@@ -1,0 +1,244 @@
+//! Membership changes on their way through the leader, and the detection of this server's own removal.
+//!
+//! | file | job |
+//! |---|---|
+//! | `server_list` | memberships as text: ZooKeeper's `server.N=…` lines |
+//!
+//! A server that was away during its removal never applies it, so a server without a leader polls its peers. Ids are
+//! assigned once and in ascending order: a membership that lacks this server and has assigned a higher id has removed
+//! it. If the peer that reports it also has a leader, the removal is complete and this server's engine stops.
+
+mod server_list;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use loggos_protocol::zookeeper::{ErrorCode, Id};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::replica::{RECONFIG_DEADLINE, Replica};
+use crate::paxos::ballot::ServerId;
+use crate::paxos::event::{Event, RequestId};
+use crate::paxos::membership::{Change, ChangeError, Config};
+use crate::peer::ask;
+use crate::peer::handshake::{Answer, Question, ReconfigRequest, ServerInfo};
+use crate::peer::listener::PendingQuestion;
+use crate::tree::CONFIG;
+use crate::watches::ConnectionId;
+pub(crate) use server_list::{config_text, role_name, summary};
+
+/// The most changes that may wait for their outcome.
+const CHANGES_MAX: usize = 64;
+/// The interval at which a server without a leader polls its peers.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The answer to a question of this server.
+pub(super) enum PeerReply {
+    /// The leader's answer to a client's `reconfig`; `None` if it was lost.
+    Reconfig(ConnectionId, Option<Answer>),
+    /// A peer's view of the cell.
+    Info(Box<ServerInfo>),
+}
+
+/// The caller that waits for a change.
+struct Requester {
+    answer: oneshot::Sender<Answer>,
+    /// A ZooKeeper client gets error codes; an operator or a joining server gets sentences.
+    is_client: bool,
+}
+
+/// The owner of pending changes and of this server's removal.
+pub(super) struct Membership {
+    info: ServerInfo,
+    replies: mpsc::Sender<PeerReply>,
+    changes: BTreeMap<RequestId, Requester>,
+    last_id: RequestId,
+    removed: bool,
+    retired: bool,
+    polled: Option<Instant>,
+}
+
+impl Membership {
+    pub fn new(info: ServerInfo, replies: mpsc::Sender<PeerReply>) -> Self {
+        let (changes, last_id) = Default::default();
+        Self { info, replies, changes, last_id, removed: false, retired: false, polled: None }
+    }
+
+    /// Whether this server was removed. It serves no clients then, but may still vote.
+    pub const fn is_removed(&self) -> bool {
+        self.removed
+    }
+
+    /// Whether the cell runs without this server, whose engine gets no more events.
+    pub const fn is_retired(&self) -> bool {
+        self.retired
+    }
+
+    /// Handles a question of a peer or an operator, and returns the event that the engine needs for it.
+    pub fn on_question(&mut self, replica: &Replica, pending: PendingQuestion) -> Option<Event> {
+        let PendingQuestion { question, answer } = pending;
+        match question {
+            Question::Info => {
+                let (config, leader) = (Config::clone(replica.config()), replica.view.leader);
+                respond(
+                    answer,
+                    Answer::ServerInfo(Box::new(ServerInfo { config, leader, ..self.info.clone() })),
+                )
+            }
+            _ if self.removed => {
+                respond(answer, Answer::Refused("this server was removed from its cell".to_owned()))
+            }
+            Question::Change(change) => self.start_change(change, Requester { answer, is_client: false }),
+            _ if !replica.view.leading => respond(answer, redirect(replica)),
+            Question::Reconfig(request) => self.start_reconfig(replica, &request, answer),
+            Question::Transfer(Some(target)) if !replica.config().may_lead(target) => {
+                let why = format!("server {target} can't lead: only a voter that holds the tree can");
+                respond(answer, Answer::Refused(why))
+            }
+            Question::Transfer(target) => {
+                respond(answer, Answer::Done);
+                Some(Event::Transfer(target))
+            }
+        }
+    }
+
+    /// Takes a client's `reconfig` to the leader, which may be this server. The answer comes as a [`PeerReply`].
+    pub fn submit(
+        &mut self,
+        replica: &Replica,
+        connection: ConnectionId,
+        leader: String,
+        request: ReconfigRequest,
+    ) -> Option<Event> {
+        let (identity, replies) = (replica.identity, self.replies.clone());
+        // Sending fails only after the driver has ended.
+        let reply = async move |answer| drop(replies.send(PeerReply::Reconfig(connection, answer)).await);
+        if replica.view.leading {
+            let (answer, answered) = oneshot::channel();
+            tokio::spawn(async move {
+                reply(timeout(RECONFIG_DEADLINE, answered).await.ok().and_then(Result::ok)).await;
+            });
+            return self.start_reconfig(replica, &request, answer);
+        }
+        tokio::spawn(async move {
+            let asked = ask(&leader, Some(identity), &Question::Reconfig(request)).await;
+            reply(asked.ok().map(|(answer, _)| answer)).await;
+        });
+        None
+    }
+
+    /// The engine has finished or refused a change.
+    pub fn on_outcome(&mut self, replica: &Replica, id: RequestId, outcome: Result<(), ChangeError>) {
+        let Some(Requester { answer, is_client }) = self.changes.remove(&id) else { return };
+        let failed = |code: ErrorCode| Answer::Failed(code.raw());
+        let result = match outcome {
+            Ok(()) if is_client => Answer::Configured(replica.config_version().raw()),
+            Ok(()) => Answer::Done,
+            Err(ChangeError::NotLeader { .. }) => redirect(replica),
+            Err(ChangeError::InProgress) if is_client => failed(ErrorCode::RECONFIG_IN_PROGRESS),
+            Err(ChangeError::NoQuorum) if is_client => failed(ErrorCode::NEW_CONFIG_NO_QUORUM),
+            Err(ChangeError::Invalid(why)) if is_client => failed(server_list::invalid(why)),
+            Err(error) => Answer::Refused(error.to_string()),
+        };
+        respond(answer, result);
+    }
+
+    /// Looks for this server in the latest membership. True if it was removed.
+    pub fn check_removal(&mut self, replica: &Replica) -> bool {
+        if removes(replica.config(), replica.identity.server) {
+            self.mark_removed();
+        }
+        self.removed
+    }
+
+    /// Polls the peers while this server is isolated.
+    pub fn tick(&mut self, replica: &Replica) {
+        let polled_lately = self.polled.is_some_and(|last| last.elapsed() < POLL_INTERVAL);
+        if !replica.is_isolated() || polled_lately || self.retired {
+            return;
+        }
+        self.polled = Some(Instant::now());
+        let identity = replica.identity;
+        for member in replica.config().members.iter().filter(|member| member.id != identity.server) {
+            let (peer, replies) = (member.peer.clone(), self.replies.clone());
+            tokio::spawn(async move {
+                if let Ok((Answer::ServerInfo(info), _)) = ask(&peer, Some(identity), &Question::Info).await {
+                    drop(replies.send(PeerReply::Info(info)).await);
+                }
+            });
+        }
+    }
+
+    /// Retires this server if a peer's view proves that its removal is complete. True if it is retired.
+    pub fn retire_if_removed(&mut self, replica: &Replica, peer: &ServerInfo) -> bool {
+        let own = replica.identity;
+        // A peer without a leader may still need this server's vote to complete the removal.
+        let complete = peer.cell == own.cell && !peer.leader.is_none() && removes(&peer.config, own.server);
+        if complete && replica.leaderless.is_some() {
+            self.retired = true;
+            self.mark_removed();
+        }
+        self.retired
+    }
+
+    fn mark_removed(&mut self) {
+        if !std::mem::replace(&mut self.removed, true) {
+            tracing::error!(
+                server = %self.info.server,
+                "this server was removed from its cell and serves no more clients. Stop it; to join again, start it on \
+                 an empty directory"
+            );
+        }
+    }
+
+    fn start_reconfig(
+        &mut self,
+        replica: &Replica,
+        request: &ReconfigRequest,
+        answer: oneshot::Sender<Answer>,
+    ) -> Option<Event> {
+        match validate(replica, request) {
+            Ok(change) => self.start_change(change, Requester { answer, is_client: true }),
+            Err(code) => respond(answer, Answer::Failed(code.raw())),
+        }
+    }
+
+    fn start_change(&mut self, change: Change, requester: Requester) -> Option<Event> {
+        if self.changes.len() >= CHANGES_MAX {
+            return respond(requester.answer, Answer::Refused("too many changes are under way".to_owned()));
+        }
+        self.last_id.0 += 1;
+        self.changes.insert(self.last_id, requester);
+        Some(Event::Reconfigure { id: self.last_id, change })
+    }
+}
+
+/// Answers without involving the engine. The caller may have stopped waiting.
+fn respond(to: oneshot::Sender<Answer>, answer: Answer) -> Option<Event> {
+    drop(to.send(answer));
+    None
+}
+
+fn redirect(replica: &Replica) -> Answer {
+    Answer::Redirect(replica.leader().map(|member| member.peer.clone()).unwrap_or_default())
+}
+
+/// The change that a `reconfig` asks for. The checks are in ZooKeeper's order.
+fn validate(replica: &Replica, request: &ReconfigRequest) -> Result<Change, ErrorCode> {
+    if replica.engine.is_changing() {
+        return Err(ErrorCode::RECONFIG_IN_PROGRESS);
+    }
+    if request.version != -1 && request.version != replica.config_version().raw() {
+        return Err(ErrorCode::BAD_VERSION);
+    }
+    let roles = server_list::roles(request, replica.config())?;
+    let ids: Vec<Id> = request.identities.iter().cloned().map(|(scheme, id)| Id { scheme, id }).collect();
+    replica.tree.may_write(CONFIG, &ids)?;
+    Ok(Change::Roles(roles))
+}
+
+/// Whether `server` was a member before `config`, and is none in it.
+fn removes(config: &Config, server: ServerId) -> bool {
+    config.member(server).is_none() && config.next_id > server
+}

@@ -1,0 +1,352 @@
+//! The task that runs a server: it feeds events to the Paxos engine and routes the engine's actions to four owners.
+//! Each owner has private state, reads the [`Replica`], and names no other owner.
+//!
+//! | file | job |
+//! |---|---|
+//! | `replica` | engine, tree and leader: changed by the loop, read by the owners |
+//! | `clients` | owner of connections, watches, and the order of each client's requests |
+//! | `sessions` | owner of keep-alives and expiry |
+//! | `membership` | owner of membership changes, and of this server's removal |
+//! | `storage` | owner of the ledger: votes, snapshots, scrubbing, digests |
+//! | `actions` | routes the engine's actions, and applies chosen values |
+//! | `report`, `status` | figures for four-letter words and for operators |
+//!
+//! Nothing is applied before a majority has it on disk, and reads see applied state only, so every answer survives
+//! any crash. Fed by `server` and `peer` through bounded channels.
+
+mod actions;
+mod clients;
+mod membership;
+mod replica;
+mod report;
+mod sessions;
+mod status;
+mod storage;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use loggos_protocol::zookeeper::ConnectRequest;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::MissedTickBehavior;
+
+use crate::error::DriverError;
+use crate::ledger::{IdentityFile, Ledger};
+use crate::metrics;
+use crate::paxos::event::{Actions, Event, Ticket};
+use crate::paxos::membership::Config;
+use crate::peer::handshake::ServerInfo;
+use crate::peer::listener::PendingQuestion;
+use crate::peer::{Links, PeerEvent};
+use crate::session_expiry::TICK;
+use crate::watches::ConnectionId;
+use crate::wire::client_log::ClientLog;
+use crate::wire::four_letter::{Report, Sizes, TRACE_MASK, Word};
+use crate::wire::outbox::Outbox;
+use crate::wire::request::Arrival;
+use clients::{Clients, Output};
+pub(crate) use membership::config_text;
+use membership::{Membership, PeerReply};
+pub(crate) use replica::Replica;
+use replica::clocks;
+use sessions::Sessions;
+pub use status::{CellStatus, MemberStatus};
+use storage::Storage;
+
+/// Capacity of the channel from client connections.
+pub(crate) const INPUTS_MAX: usize = 4096;
+/// Capacity of the channel from peer connections.
+pub(crate) const PEER_EVENTS_MAX: usize = 1024;
+/// Capacity of the channel for peers' questions.
+pub(crate) const QUESTIONS_MAX: usize = 64;
+/// Capacity of the channels for the results of background work.
+const RESULTS_MAX: usize = 64;
+/// Inputs handled in one turn, before replies go out.
+const TURN_INPUTS: usize = 512;
+/// Peer events handled in one turn.
+const TURN_PEER_EVENTS: usize = 256;
+/// The longest sleep of the engine's timer.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
+/// The period of the timer whose delay measures stalls.
+const STALL_PROBE: Duration = Duration::from_millis(50);
+/// The period at which gauges are set.
+const GAUGES: Duration = Duration::from_secs(1);
+/// A stopping server has this long to answer pending writes and to transfer its leadership.
+const STOP_DEADLINE: Duration = Duration::from_secs(2);
+
+/// A message from a client connection or an operator.
+#[derive(Debug)]
+pub(crate) enum Input {
+    /// A client's first frame.
+    Connect { connection: ConnectionId, peer: SocketAddr, connect: ConnectRequest, outbox: Arc<Outbox> },
+    /// A later frame.
+    Request { connection: ConnectionId, arrival: Arrival },
+    /// The socket is closed.
+    Closed { connection: ConnectionId },
+    /// A four-letter word.
+    Ask { word: Word, answer: oneshot::Sender<Report> },
+    /// An operator asks for the status.
+    Status(oneshot::Sender<CellStatus>),
+    /// An operator asks for a membership change or a leadership transfer.
+    Question(PendingQuestion),
+}
+
+/// The parts that a driver is built from.
+pub(crate) struct Start {
+    pub replica: Replica,
+    pub info: ServerInfo,
+    pub ledger: Arc<Ledger>,
+    pub links: Links,
+    /// A witness's identity file. It stores the membership there, because it has no snapshots.
+    pub stateless: Option<IdentityFile>,
+    pub client_log: ClientLog,
+}
+
+/// The channels that feed a driver.
+pub(crate) struct Inbox {
+    pub inputs: mpsc::Receiver<Input>,
+    pub peers: mpsc::Receiver<PeerEvent>,
+    pub questions: mpsc::Receiver<PendingQuestion>,
+    pub stop: oneshot::Receiver<()>,
+}
+
+struct Driver {
+    replica: Replica,
+    clients: Clients,
+    sessions: Sessions,
+    membership: Membership,
+    storage: Storage,
+    links: Links,
+    stall_probed: Instant,
+    gauges_set: Instant,
+    /// Sizes of the entries that this server proposed as leader.
+    proposal_sizes: Sizes,
+    /// ZooKeeper's trace mask: stored and reported, without effect.
+    trace_mask: i64,
+    failure: Option<DriverError>,
+}
+
+/// Runs until `inbox.stop` fires or the server fails.
+pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverError> {
+    let (complete, mut completions) = mpsc::channel(RESULTS_MAX);
+    let (reply, mut replies) = mpsc::channel(RESULTS_MAX);
+    let (durable, mut persisted) = watch::channel(Ok(Ticket(0)));
+    let mut driver = Driver {
+        replica: start.replica,
+        clients: Clients::new(start.client_log),
+        sessions: Sessions::default(),
+        membership: Membership::new(start.info, reply),
+        storage: Storage::new(start.ledger, start.stateless, durable, complete),
+        links: start.links,
+        stall_probed: Instant::now(),
+        gauges_set: Instant::now(),
+        proposal_sizes: Sizes::default(),
+        trace_mask: TRACE_MASK,
+        failure: None,
+    };
+    driver.check_removal();
+    driver.feed(Event::Start);
+    driver.end_turn();
+    let [mut ticks, mut stall_probes] = [TICK, STALL_PROBE].map(tokio::time::interval);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    stall_probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut inputs = Vec::with_capacity(TURN_INPUTS);
+    let mut events = Vec::with_capacity(TURN_PEER_EVENTS);
+    let mut stopping: Option<Instant> = None;
+    loop {
+        let deadline = driver.until_deadline();
+        tokio::select! {
+            biased;
+            _ = &mut inbox.stop, if stopping.is_none() => {
+                stopping = Some(Instant::now());
+                driver.feed(Event::Transfer(None));
+            }
+            // The engine learns of a stall before its timers fire, or it would suspect peers that it couldn't hear.
+            _ = stall_probes.tick() => driver.probe_stall(),
+            _ = persisted.changed() => {
+                let newest = persisted.borrow_and_update().clone();
+                match newest {
+                    Ok(ticket) => driver.feed(Event::Persisted(ticket)),
+                    Err(error) => driver.fail(error.into()),
+                }
+            }
+            Some(completion) = completions.recv() => {
+                let event = driver.storage.on_completion(&driver.replica, &driver.links, completion);
+                driver.feed(event);
+            }
+            Some(reply) = replies.recv() => driver.on_peer_reply(reply),
+            _ = inbox.peers.recv_many(&mut events, TURN_PEER_EVENTS) => {
+                events.drain(..).for_each(|event| driver.on_peer_event(event));
+            }
+            _ = tokio::time::sleep(deadline) => driver.feed(Event::Tick),
+            _ = ticks.tick() => driver.tick(),
+            Some(question) = inbox.questions.recv() => driver.on_input(Input::Question(question)),
+            count = inbox.inputs.recv_many(&mut inputs, TURN_INPUTS), if driver.clients.has_capacity() => match count {
+                0 => break,
+                _ if stopping.is_some() => inputs.clear(),
+                _ => inputs.drain(..).for_each(|input| driver.on_input(input)),
+            },
+        }
+        driver.end_turn();
+        if driver.failure.is_some() || stopping.is_some_and(|since| driver.may_stop(since)) {
+            break;
+        }
+    }
+    driver.finish().await
+}
+
+impl Driver {
+    /// Gives the engine an event, if there is one, and carries out all that follows from it.
+    fn feed(&mut self, event: impl Into<Option<Event>>) {
+        self.step(event.into());
+        self.route_client_outputs();
+    }
+
+    /// One step of the engine. Steps never nest: all actions of one are performed before the next begins.
+    fn step(&mut self, event: Option<Event>) {
+        let Some(event) = event.filter(|_| !self.membership.is_retired()) else { return };
+        let mut actions = Actions::new();
+        self.replica.engine.step(clocks(), event, &mut actions);
+        actions.drain().for_each(|action| self.perform(action));
+    }
+
+    fn route_client_outputs(&mut self) {
+        while let Some(output) = self.clients.next_output() {
+            match output {
+                Output::Touch(session) => self.sessions.touch(&self.replica, session),
+                Output::Ping { connection, session, at } => self.sessions.ping(connection, session, at),
+                Output::Barrier(id) => self.step(Some(Event::Read(id))),
+                Output::Reconfig { connection, leader, request } => {
+                    let event = self.membership.submit(&self.replica, connection, leader, *request);
+                    self.step(event);
+                }
+            }
+        }
+    }
+
+    fn on_input(&mut self, input: Input) {
+        match input {
+            Input::Connect { connection, peer, connect, outbox } => {
+                self.clients.on_connect(&self.replica, connection, peer, connect, outbox);
+            }
+            Input::Request { connection, arrival } => {
+                self.clients.on_request(&self.replica, connection, arrival)
+            }
+            Input::Closed { connection } => self.clients.on_closed(connection),
+            // The caller may have stopped waiting.
+            Input::Ask { word, answer } => drop(answer.send(self.report(word))),
+            Input::Status(answer) => drop(answer.send(self.status())),
+            Input::Question(question) => {
+                let event = self.membership.on_question(&self.replica, question);
+                self.step(event);
+            }
+        }
+        self.route_client_outputs();
+    }
+
+    fn on_peer_event(&mut self, event: PeerEvent) {
+        self.feed(match event {
+            PeerEvent::Frame(envelope) => Event::Received(envelope),
+            PeerEvent::Unreachable(peer) => Event::Unreachable(peer),
+        });
+    }
+
+    fn on_peer_reply(&mut self, reply: PeerReply) {
+        match reply {
+            PeerReply::Reconfig(connection, answer) => {
+                self.clients.on_reconfig_answer(&self.replica, connection, answer)
+            }
+            PeerReply::Info(info) => {
+                if self.membership.retire_if_removed(&self.replica, &info) {
+                    self.clients.stop_serving();
+                    self.links.set(&Config::default());
+                }
+            }
+        }
+        self.route_client_outputs();
+    }
+
+    fn check_removal(&mut self) {
+        if self.membership.check_removal(&self.replica) {
+            self.clients.stop_serving();
+        }
+    }
+
+    /// A late timer means that the process was suspended, or waited for a processor.
+    fn probe_stall(&mut self) {
+        let late = self.stall_probed.elapsed().saturating_sub(STALL_PROBE);
+        self.stall_probed = Instant::now();
+        if late >= STALL_PROBE {
+            metrics::stalled(late);
+            self.feed(Event::Stalled(late));
+        }
+    }
+
+    fn tick(&mut self) {
+        self.clients.tick(&self.replica);
+        self.route_client_outputs();
+        self.membership.tick(&self.replica);
+        self.storage.tick(&self.replica);
+        // While the sockets aren't read, a session's silence proves nothing.
+        if self.clients.has_capacity() {
+            // Proposed at once: a later ping must be ordered behind these entries.
+            let expiries = self.sessions.expire(&self.replica);
+            self.feed(expiries);
+        }
+        let removals = self.sessions.sweep(&self.replica);
+        self.propose(removals);
+        if self.gauges_set.elapsed() >= GAUGES {
+            self.gauges_set = Instant::now();
+            self.set_gauges();
+        }
+    }
+
+    /// Proposes the entries collected in this turn, and sends the queued messages and replies.
+    fn end_turn(&mut self) {
+        let touches = self.sessions.take_touches(&self.replica);
+        self.feed(touches);
+        let entries = self.clients.take_proposals();
+        self.propose(entries);
+        self.links.flush();
+        self.clients.flush();
+    }
+
+    fn propose(&mut self, entries: Vec<Bytes>) {
+        if self.replica.view.leading {
+            entries.iter().for_each(|entry| self.proposal_sizes.note(entry.len()));
+        }
+        if !entries.is_empty() {
+            self.feed(Event::Propose(entries));
+        }
+    }
+
+    fn until_deadline(&self) -> Duration {
+        if self.membership.is_retired() {
+            return SLEEP_MAX;
+        }
+        let engine = self.replica.engine.next_deadline().since(clocks().at);
+        engine.min(self.sessions.touches_due(&self.replica)).min(SLEEP_MAX)
+    }
+
+    fn fail(&mut self, error: DriverError) {
+        self.failure.get_or_insert(error);
+    }
+
+    /// A stopping server ends when it has stepped down and answered all writes, or at the deadline.
+    fn may_stop(&self, since: Instant) -> bool {
+        let alone = self.replica.config().voters().len() <= 1;
+        let idle = self.clients.is_idle() && (alone || !self.replica.view.leading);
+        idle || self.membership.is_retired() || since.elapsed() > STOP_DEADLINE
+    }
+
+    async fn finish(self) -> Result<(), DriverError> {
+        self.clients.close_all();
+        if let Some(error) = &self.failure {
+            tracing::error!(%error, "the coordinator failed; it closes all client connections and stops");
+        }
+        self.storage.close().await;
+        self.failure.map_or(Ok(()), Err)
+    }
+}

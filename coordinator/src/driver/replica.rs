@@ -1,0 +1,94 @@
+//! This server's copy of the replicated state, and its view of the leader. Only the driver's loop changes it.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use loggos_protocol::ids::{Timestamp, Zxid};
+
+use crate::config::CoordinatorOptions;
+use crate::paxos::ballot::Slot;
+use crate::paxos::engine::Engine;
+use crate::paxos::event::{Identity, LeaderView};
+use crate::paxos::membership::{Config, ConfigHistory, Member};
+use crate::paxos::moment::{Moment, Now};
+use crate::tree::{CONFIG, Tree};
+
+/// A server without a leader for this long assumes that it is cut off from its cell.
+const ISOLATED_AFTER: Duration = Duration::from_secs(3);
+/// A client's `reconfig` is abandoned after this long, with an unknown outcome.
+pub(super) const RECONFIG_DEADLINE: Duration = Duration::from_secs(40);
+
+/// The state that all owners read.
+pub(crate) struct Replica {
+    pub options: CoordinatorOptions,
+    pub identity: Identity,
+    pub engine: Engine,
+    pub tree: Tree,
+    /// The last slot applied to `tree` and `configs`.
+    pub applied: Slot,
+    pub configs: ConfigHistory,
+    pub view: LeaderView,
+    /// The start of the current period without a known leader.
+    pub leaderless: Option<Instant>,
+    started: Instant,
+}
+
+impl Replica {
+    /// A replica as restored from disk, without a leader.
+    pub fn new(
+        options: CoordinatorOptions,
+        identity: Identity,
+        engine: Engine,
+        tree: Tree,
+        applied: Slot,
+        configs: ConfigHistory,
+    ) -> Self {
+        let (view, started) = (LeaderView::default(), Instant::now());
+        Self { options, identity, engine, tree, applied, configs, view, leaderless: Some(started), started }
+    }
+
+    pub fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// The latest membership.
+    pub fn config(&self) -> &Arc<Config> {
+        self.configs.latest().1
+    }
+
+    /// The version by which clients know the membership.
+    pub fn config_version(&self) -> Zxid {
+        self.tree.stat(CONFIG).map_or_else(|| Zxid::new(0), |stat| stat.mzxid)
+    }
+
+    pub fn leader(&self) -> Option<&Member> {
+        self.config().member(self.view.leader)
+    }
+
+    /// Whether this server leads under a valid lease, so that it may expire sessions and nodes.
+    pub fn holds_lease(&self) -> bool {
+        self.view.leading && self.lease_left().is_some_and(|left| !left.is_zero())
+    }
+
+    /// The rest of the lease; `None` unless this server leads.
+    pub fn lease_left(&self) -> Option<Duration> {
+        self.engine.lease_until().map(|until| until.since(clocks().at))
+    }
+
+    /// Whether no leader has been known for longer than an election takes.
+    pub fn is_isolated(&self) -> bool {
+        self.leaderless.is_some_and(|since| since.elapsed() > ISOLATED_AFTER)
+    }
+}
+
+/// Reads the wall clock, and the monotonic clock that counts suspension.
+pub(super) fn clocks() -> Now {
+    let boot = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    let seconds = u64::try_from(boot.tv_sec).unwrap_or_default();
+    let micros = u64::try_from(boot.tv_nsec / 1000).unwrap_or_default();
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Now {
+        at: Moment::from_micros(seconds * 1_000_000 + micros),
+        wall: Timestamp::new(i64::try_from(wall.as_millis()).unwrap_or(i64::MAX)),
+    }
+}

@@ -1,0 +1,109 @@
+//! The status of a server and its cell, as operators see it.
+
+use serde::Serialize;
+
+use super::Driver;
+use super::membership::role_name;
+use crate::paxos::membership::{Member, Role};
+
+/// One member of the cell.
+#[derive(Clone, Debug, Serialize)]
+pub struct MemberStatus {
+    /// Its number.
+    pub server: u16,
+    /// `voter`, `learner`, `witness`, or `aspirant`: let in to become a witness, without a vote yet.
+    pub role: &'static str,
+    /// Whether it leads.
+    pub leader: bool,
+    /// Where its peers reach it.
+    pub peer: String,
+    /// The port of its bulk channel.
+    pub bulk_port: u16,
+    /// Where clients reach it; empty for one that takes none.
+    pub client: String,
+    /// Its zone, or nothing.
+    pub zone: String,
+}
+
+/// How a server and its cell are, as this server sees it.
+#[derive(Clone, Debug, Serialize)]
+pub struct CellStatus {
+    /// The cell.
+    pub cell: String,
+    /// This server's number.
+    pub server: u16,
+    /// `leader`, `follower`, `observer`, `witness`, `standalone`, `read-only`, `looking` for a leader, or `removed`.
+    pub mode: &'static str,
+    /// The leader's number; 0 if none is known.
+    pub leader: u16,
+    /// Where clients reach the leader.
+    pub leader_client: String,
+    /// Its ballot, as round and owner.
+    pub ballot: String,
+    /// What is left of this server's lease; 0 if it doesn't lead.
+    pub lease_left_ms: u64,
+    /// The last slot applied here.
+    pub applied: u64,
+    /// Slots up to this one are covered by a snapshot.
+    pub log_floor: u64,
+    /// The newest zxid here.
+    pub zxid: i64,
+    /// Whether votes may have been lost on this disk, and the others have not made up for it yet.
+    pub uncertain: bool,
+    /// Votes for slots that are open here: what a witness keeps for a full voter that is away.
+    pub votes_kept: usize,
+    /// Connected clients.
+    pub connections: usize,
+    /// Sessions of the whole cell.
+    pub sessions: usize,
+    /// All members, ordered by number.
+    pub members: Vec<MemberStatus>,
+}
+
+impl Driver {
+    /// ZooKeeper's word for what this server is.
+    pub(super) fn mode(&self) -> &'static str {
+        let replica = &self.replica;
+        match replica.config().role(replica.identity.server) {
+            _ if self.membership.is_removed() => "removed",
+            Some(role) if !role.holds_state() && replica.leaderless.is_none() => "witness",
+            _ if replica.config().members.len() <= 1 => "standalone",
+            _ if replica.leaderless.is_some() && replica.options.read_only => "read-only",
+            _ if replica.leaderless.is_some() => "looking",
+            _ if replica.view.leading => "leader",
+            Some(Role::Learner) => "observer",
+            _ => "follower",
+        }
+    }
+
+    pub(super) fn status(&self) -> CellStatus {
+        let (replica, engine) = (&self.replica, self.replica.engine.status());
+        let lease_left = replica.lease_left().unwrap_or_default();
+        let member = |member: &Member| MemberStatus {
+            server: member.id.raw(),
+            role: role_name(member.role),
+            leader: member.id == replica.view.leader,
+            peer: member.peer.clone(),
+            bulk_port: member.bulk_port,
+            client: member.client.clone(),
+            zone: member.zone.clone(),
+        };
+        CellStatus {
+            cell: replica.identity.cell.to_string(),
+            server: replica.identity.server.raw(),
+            mode: self.mode(),
+            leader: replica.view.leader.raw(),
+            leader_client: replica.leader().map(|leader| leader.client.clone()).unwrap_or_default(),
+            ballot: replica.view.ballot.to_string(),
+            lease_left_ms: u64::try_from(lease_left.as_millis()).unwrap_or(u64::MAX),
+            applied: replica.applied.raw(),
+            log_floor: engine.floor.raw(),
+            zxid: replica.tree.zxid().raw(),
+            uncertain: engine.uncertain,
+            votes_kept: engine.votes_kept,
+            connections: self.clients.count(),
+            sessions: replica.tree.session_count(),
+            members: replica.config().members.iter().map(member).collect(),
+        }
+    }
+}

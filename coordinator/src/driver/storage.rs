@@ -1,0 +1,315 @@
+//! The driver's access to the ledger: votes, snapshots, scrubbing, and digests of the tree.
+//!
+//! Votes go to the journal. All other slow work runs on blocking threads and comes back as a [`Completion`].
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
+
+use super::replica::Replica;
+use crate::error::LedgerError;
+use crate::ledger::{Identity, IdentityFile, Ledger, Place, Received, Snapshot, VotesScrubbed};
+use crate::metrics;
+use crate::paxos::ballot::Slot;
+use crate::paxos::codec::decode_history;
+use crate::paxos::digests::Digest;
+use crate::paxos::event::{Event, Ticket, Write};
+use crate::paxos::membership::{Config, ConfigHistory};
+use crate::paxos::message::{Envelope, Message};
+use crate::peer::Links;
+use crate::tree::Tree;
+
+/// The rate limit for scrubbing votes.
+const SCRUB_BYTES_PER_SECOND: u64 = 4 << 20;
+/// Trees with more nodes than this are digested less often than configured, so that the work per slot is constant.
+const DIGEST_NODES: usize = 1 << 16;
+
+/// The result of work on a blocking thread.
+pub(super) enum Completion {
+    /// A result that concerns the engine only.
+    Event(Event),
+    /// A snapshot chunk was read for a peer.
+    Chunk(Envelope),
+    /// A peer's snapshot is complete.
+    Received(Slot, Snapshot),
+    /// Promise and snapshots were scrubbed, with these errors.
+    Scrubbed(Vec<LedgerError>),
+    /// A part of the votes was scrubbed.
+    VotesScrubbed(Result<VotesScrubbed, LedgerError>),
+    Digest(Digest),
+}
+
+/// The progress of a scrub over the votes.
+enum Scrub {
+    Idle,
+    /// The time and the start of the next read.
+    Waiting(Instant, Option<Place>),
+    Reading,
+}
+
+/// Publishes the newest durable ticket, which covers all earlier ones. A failure is final.
+type Durable = watch::Sender<Result<Ticket, LedgerError>>;
+
+/// The owner of the data directory.
+pub(super) struct Storage {
+    ledger: Arc<Ledger>,
+    /// The file in which a witness stores the membership; `None` on a full server.
+    stateless: Option<Arc<Mutex<IdentityFile>>>,
+    durable: Durable,
+    completions: mpsc::Sender<Completion>,
+    /// A received snapshot, until the engine has it installed.
+    received: Option<(Slot, ConfigHistory, Tree)>,
+    scrub: Scrub,
+    scrub_started: Instant,
+    /// During a repair: the end of the votes at the time the damage was found.
+    damaged: Option<Place>,
+    digesting: bool,
+    /// The newest state that waits for a digest. It replaces older ones, so that all servers reach the same slot.
+    to_digest: Option<(Slot, Tree)>,
+}
+
+impl Storage {
+    pub fn new(
+        ledger: Arc<Ledger>,
+        stateless: Option<IdentityFile>,
+        durable: Durable,
+        completions: mpsc::Sender<Completion>,
+    ) -> Self {
+        Self {
+            ledger,
+            stateless: stateless.map(|file| Arc::new(Mutex::new(file))),
+            durable,
+            completions,
+            received: None,
+            scrub: Scrub::Idle,
+            scrub_started: Instant::now(),
+            damaged: None,
+            digesting: false,
+            to_digest: None,
+        }
+    }
+
+    /// Whether the directory belongs to a witness.
+    pub const fn is_stateless(&self) -> bool {
+        self.stateless.is_some()
+    }
+
+    pub fn persist(&self, write: Write) {
+        let (records, began, durable) = (write.records.len(), Instant::now(), self.durable.clone());
+        let on_durable = move |result: Result<Ticket, LedgerError>| {
+            metrics::group(records, began.elapsed());
+            durable.send_modify(|state| {
+                if let Ok(newest) = *state {
+                    *state = result.map(|ticket| ticket.max(newest));
+                }
+            });
+        };
+        self.ledger.persist(write, Arc::new(on_durable));
+    }
+
+    /// Deletes the votes up to a slot.
+    pub fn release(&self, upto: Slot) {
+        let (ledger, stateless) = (Arc::clone(&self.ledger), self.is_stateless());
+        spawn_blocking(move || {
+            let released = if stateless { ledger.release_held_elsewhere(upto) } else { ledger.release(upto) };
+            if let Err(error) = released {
+                tracing::error!(%error, %upto, "failed to delete old votes; they stay on disk until the next attempt");
+            }
+        });
+    }
+
+    /// Stores a witness's membership.
+    pub fn store_membership(&self, config: &Config) {
+        let Some(file) = self.stateless.clone() else { return };
+        let entry = config.clone();
+        spawn_blocking(move || {
+            let mut file = file.lock();
+            let identity = Identity { entry, ..file.get().clone() };
+            if let Err(error) = file.keep(identity) {
+                tracing::error!(%error, "failed to store the membership; the leader sends it again after a restart");
+            }
+        });
+    }
+
+    pub fn take_snapshot(&self, tree: &Tree, slot: Slot, head: Bytes) {
+        // The clone is cheap: it shares its structure with the tree.
+        let tree = tree.clone();
+        self.spawn(move |ledger| match ledger.keep_snapshot(slot, &head, &tree.snapshot()) {
+Ok(mark) => {
+metrics::snapshot();
+Completion::Event(Event::SnapshotStored { slot: mark.slot, bytes: mark.bytes })
+}
+Err(error) => {
+tracing::error!(%error, %slot, "failed to write a snapshot; the log is kept until the next one");
+Completion::Event(Event::SnapshotNotStored { slot })
+}
+});
+    }
+
+    /// Fills a `SnapChunk` message with its bytes, and has it sent.
+    pub fn read_chunk(&self, mut envelope: Envelope) {
+        self.spawn(move |ledger| {
+if let Message::SnapChunk { slot, offset, total, bytes } = &mut envelope.message {
+match ledger.snapshot_chunk(*slot, *offset) {
+Ok(Some(chunk)) => (*total, *bytes) = chunk,
+Ok(None) => *bytes = Bytes::new(),
+Err(error) => {
+tracing::error!(%error, %slot, "failed to read a snapshot for a peer; the peer will start over");
+}
+}
+}
+Completion::Chunk(envelope)
+});
+    }
+
+    pub fn store_chunk(&self, slot: Slot, offset: u64, total: u64, bytes: Bytes) {
+        self.spawn(move |ledger| match ledger.receive_chunk(slot, offset, total, &bytes) {
+            Ok(Received::Partly(offset)) => Completion::Event(Event::SnapshotChunkStored { slot, offset }),
+            Ok(Received::Whole(snapshot)) => Completion::Received(slot, snapshot),
+            Err(error) => Completion::Event(reject_snapshot(slot, &error)),
+        });
+    }
+
+    /// The content of the received snapshot of `slot`.
+    pub fn take_received(&mut self, slot: Slot) -> Option<(ConfigHistory, Tree)> {
+        self.received.take_if(|received| received.0 == slot).map(|(_, configs, tree)| (configs, tree))
+    }
+
+    /// Starts or continues a scrub when it is due.
+    pub fn tick(&mut self, replica: &Replica) {
+        if matches!(self.scrub, Scrub::Idle) && self.scrub_started.elapsed() >= replica.options.scrub_every {
+            self.scrub_started = Instant::now();
+            self.scrub = Scrub::Waiting(self.scrub_started, None);
+            self.spawn(|ledger| Completion::Scrubbed(ledger.scrub()));
+        }
+        if let Scrub::Waiting(at, from) = self.scrub
+            && at <= Instant::now()
+        {
+            self.scrub = Scrub::Reading;
+            self.spawn(move |ledger| Completion::VotesScrubbed(ledger.scrub_votes(from)));
+        }
+    }
+
+    /// The engine has rewritten all that it needs: deletes the older data, and the damage with it.
+    pub fn finish_repair(&mut self, upto: Slot) {
+        let Some(place) = self.damaged.take() else { return };
+        let ledger = Arc::clone(&self.ledger);
+        spawn_blocking(move || match ledger.forget_before(place, upto) {
+            Ok(()) => {
+                metrics::mended();
+                tracing::warn!("the corrupt ledger was repaired from memory; check the disk");
+            }
+            Err(error) => {
+                tracing::error!(%error, "failed to delete corrupt ledger files; the next scrub retries")
+            }
+        });
+    }
+
+    /// Digests the tree if the servers compare their states at the slot just applied.
+    pub fn digest_if_due(&mut self, replica: &Replica) {
+        let rarer = (replica.tree.node_count() / DIGEST_NODES + 1).next_power_of_two() as u64;
+        if replica.applied.raw().is_multiple_of(replica.options.digest_slots.saturating_mul(rarer)) {
+            self.to_digest = Some((replica.applied, replica.tree.clone()));
+            self.start_digest();
+        }
+    }
+
+    /// Handles a result, and returns the event that the engine needs for it.
+    pub fn on_completion(
+        &mut self,
+        replica: &Replica,
+        links: &Links,
+        completion: Completion,
+    ) -> Option<Event> {
+        match completion {
+            Completion::Event(event) => Some(event),
+            Completion::Chunk(envelope) => {
+                links.send(&envelope);
+                None
+            }
+            Completion::Received(slot, snapshot) => Some(self.decode_snapshot(replica, slot, snapshot)),
+            Completion::Scrubbed(errors) => {
+                for error in &errors {
+                    tracing::error!(%error, "a scrub found a corrupt ledger file; repairing from memory");
+                }
+                if errors.is_empty() { None } else { self.start_repair() }
+            }
+            Completion::VotesScrubbed(read) => self.on_votes_scrubbed(read),
+            Completion::Digest(digest) => {
+                self.digesting = false;
+                self.start_digest();
+                Some(Event::Digest(digest))
+            }
+        }
+    }
+
+    pub async fn close(self) {
+        // A failure loses nothing: every acknowledged write is durable already.
+        let _ = spawn_blocking(move || self.ledger.close()).await;
+    }
+
+    fn decode_snapshot(&mut self, replica: &Replica, slot: Slot, snapshot: Snapshot) -> Event {
+        let configs = decode_history(snapshot.head.clone(), replica.options.engine().alpha);
+        match (configs, Tree::restore(&snapshot.state)) {
+            (Ok(configs), Ok(tree)) => {
+                self.received = Some((slot, configs, tree));
+                Event::SnapshotReceived { slot, bytes: snapshot.mark.bytes, head: snapshot.head }
+            }
+            (Err(error), _) => reject_snapshot(slot, &error),
+            (_, Err(error)) => reject_snapshot(slot, &error),
+        }
+    }
+
+    fn on_votes_scrubbed(&mut self, read: Result<VotesScrubbed, LedgerError>) -> Option<Event> {
+        self.scrub = Scrub::Idle;
+        match read {
+            Ok(VotesScrubbed { damage: Some((path, position)), .. }) => {
+                tracing::error!(path = %path.display(), position, "a scrub found corrupt votes; repairing from memory");
+            }
+            Err(error) => tracing::error!(%error, "a scrub failed to read votes; repairing from memory"),
+            Ok(VotesScrubbed { next, bytes, .. }) => {
+                if next.is_some() {
+                    let pause = Duration::from_millis(bytes * 1000 / SCRUB_BYTES_PER_SECOND);
+                    self.scrub = Scrub::Waiting(Instant::now() + pause, next);
+                }
+                return None;
+            }
+        }
+        self.start_repair()
+    }
+
+    fn start_repair(&mut self) -> Option<Event> {
+        metrics::damage();
+        if self.damaged.is_some() {
+            return None;
+        }
+        self.damaged = Some(self.ledger.place());
+        Some(Event::Damaged)
+    }
+
+    fn start_digest(&mut self) {
+        let Some((slot, tree)) = self.to_digest.take_if(|_| !self.digesting) else { return };
+        self.digesting = true;
+        let completions = self.completions.clone();
+        // Not through `spawn`: a long digest must not keep the ledger alive after a stop.
+        spawn_blocking(move || {
+            let value = tree.digest() ^ tree.epoch().rotate_left(32) ^ tree.zxid().raw().cast_unsigned();
+            drop(completions.blocking_send(Completion::Digest(Digest { slot, value })));
+        });
+    }
+
+    fn spawn(&self, work: impl FnOnce(Arc<Ledger>) -> Completion + Send + 'static) {
+        let (ledger, completions) = (Arc::clone(&self.ledger), self.completions.clone());
+        // Sending fails only after the driver has ended.
+        spawn_blocking(move || drop(completions.blocking_send(work(ledger))));
+    }
+}
+
+fn reject_snapshot(slot: Slot, error: &dyn std::error::Error) -> Event {
+    tracing::warn!(%error, %slot, "a peer's snapshot is corrupt or can't be stored; fetching it again");
+    Event::SnapshotBroken { slot }
+}

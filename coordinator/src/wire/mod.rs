@@ -1,0 +1,18 @@
+//! The client protocol without its sockets. Both `server` and `driver` use it; it names neither.
+//!
+//! | file | job |
+//! |---|---|
+//! | `request` | turns writes into commands of the tree, and answers reads |
+//! | `outbox` | the bounded queue of frames for one client |
+//! | `backpressure` | the memory budget of unanswered requests |
+//! | `four_letter` | the texts of four-letter words |
+//! | `client_log` | rate-limited log lines about clients |
+
+pub(crate) mod backpressure;
+pub(crate) mod client_log;
+pub(crate) mod four_letter;
+pub(crate) mod outbox;
+pub(crate) mod request;
+
+/// The listen backlog, which the four-letter word `conf` reports.
+pub(crate) const BACKLOG: u32 = 1024;
