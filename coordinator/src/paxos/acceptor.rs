@@ -186,6 +186,7 @@ impl Acceptor {
             let (_, value) = entry.remove();
             self.weight -= value.weight();
         }
+        assert_eq!(self.weight == 0, self.accepted.is_empty(), "the weight follows the votes");
         if let Some(uncertain) = &mut self.uncertain
             && let Some(end) = uncertain.ends_at.take_if(|end| *end <= chosen_upto)
             && configs.is_settled(end)

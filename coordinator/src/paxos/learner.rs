@@ -109,9 +109,10 @@ impl Learner {
     /// Moves the prefix on by one slot, if its value is known, and gives it out to be applied.
     pub fn advance(&mut self) -> Option<(Slot, Value)> {
         let slot = self.chosen_upto.next();
-        let value = self.beyond.remove(&slot)?;
+        let value = self.beyond.remove(&slot).filter(|_| slot > self.chosen_upto)?;
         self.log.push_back(value.clone());
         self.chosen_upto = slot;
+        assert_eq!(self.log.len() as u64, slot.since(self.floor), "I8: the log has no gaps");
         self.entries_since += value.entry_count();
         self.bytes_since += value.weight() as u64;
         Some((slot, value))

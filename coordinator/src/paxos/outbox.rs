@@ -54,8 +54,7 @@ impl Outbox {
 
     /// Holds something until all that was written so far, in this step too, is durable.
     pub fn hold(&mut self, held: Held) {
-        let dirty = self.promise.is_some() || !self.records.is_empty();
-        let ticket = if dirty { Ticket(self.issued.0 + 1) } else { self.issued };
+        let ticket = if self.is_dirty() { Ticket(self.issued.0 + 1) } else { self.issued };
         self.held.push_back((ticket, held));
     }
 
@@ -66,7 +65,7 @@ impl Outbox {
 
     /// The write of this step, if it has one.
     pub fn flush(&mut self, chosen_upto: Slot, uncertain: bool, now: Moment) -> Option<Write> {
-        if self.promise.is_none() && self.records.is_empty() {
+        if !self.is_dirty() {
             return None;
         }
         self.issued = Ticket(self.issued.0 + 1);
@@ -103,7 +102,12 @@ impl Outbox {
 
     /// Whether nothing is being written, and nothing waits to be.
     pub fn is_clean(&self) -> bool {
-        self.is_idle() && self.promise.is_none() && self.records.is_empty()
+        self.is_idle() && !self.is_dirty()
+    }
+
+    /// Whether this step has something to write.
+    pub fn is_dirty(&self) -> bool {
+        self.promise.is_some() || !self.records.is_empty()
     }
 
     /// The part of the chosen prefix whose values are durable here. That they are chosen may be unknown after a crash.

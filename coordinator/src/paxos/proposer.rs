@@ -59,6 +59,7 @@ impl Queue {
             batch.extend(self.entries.pop_front());
         }
         self.bytes -= bytes;
+        assert!(self.bytes == 0 || !self.entries.is_empty(), "an empty queue counts no bytes");
         batch
     }
 }
@@ -198,7 +199,10 @@ impl Proposer {
         };
         self.latest = self.latest.max(value.time().unwrap_or(self.latest));
         self.next = slot.next();
-        self.flights.insert(slot, Flight { value: value.clone(), votes: Tally::new(), sent: now.at });
+        let flight = Flight { value: value.clone(), votes: Tally::new(), sent: now.at };
+        let earlier = self.flights.insert(slot, flight);
+        // Slot numbers saturate, so the last one may repeat.
+        assert!(earlier.is_none() || slot == Slot::MAX, "I3: a ballot proposes once per slot");
         Some((slot, value))
     }
 

@@ -44,6 +44,7 @@ impl Tree {
         self.zxid = Zxid::new(self.zxid.raw() + 1);
         let mut events = Vec::new();
         let mut ended = Vec::new();
+        let (zxid, size) = (self.zxid, (self.nodes.len(), self.data_bytes));
         let outcome = match &entry.command {
             Command::CreateSession { timeout_ms, password, fence } => {
                 Ok(self.begin_session(*timeout_ms, *password, *fence))
@@ -61,6 +62,10 @@ impl Tree {
             Command::Remove { path } => self.remove_if_unused(path, &mut events),
             Command::Attach { .. } | Command::Noop => Ok(Outcome::Done),
         };
+        assert_eq!(self.zxid, zxid, "I18: an entry takes one zxid, even if it is rolled back");
+        assert!(outcome.is_ok() || events.is_empty(), "I22: a failed command fires no watch");
+        let unchanged = size == (self.nodes.len(), self.data_bytes);
+        assert!(unchanged || !events.is_empty(), "I22: a change of nodes or data has an event");
         let over_quota = self.over_quota.take().filter(|_| outcome.is_ok());
         Applied { zxid: self.zxid, outcome, events, ended, skipped: false, over_quota }
     }
@@ -119,7 +124,7 @@ impl Tree {
         if !self.is_unused(path, self.time_ms) {
             return Err(ErrorCode::NOT_EMPTY);
         }
-        self.take_out(path, events);
+        self.remove_node(path, events);
         Ok(Outcome::Done)
     }
 
@@ -225,38 +230,38 @@ impl Tree {
         let acl = self.shared(acl);
         let node = self.new_node(data, acl, owner_of(kind, caller.session));
         let stat = node.stat();
-        self.put_in(&path, node, events);
+        self.insert_node(&path, node, events);
         Ok((path, stat))
     }
 
     /// Adds a node without asking; its parent is there.
-    fn put_in(&mut self, path: &str, node: Node, events: &mut Vec<NodeEvent>) {
+    fn insert_node(&mut self, path: &str, node: Node, events: &mut Vec<NodeEvent>) {
         events.push(event(EventType::NodeCreated, path, &node.acl));
         let zxid = self.zxid;
         let key: Arc<str> = path.into();
-        if let Some((parent_path, _)) = path::split(path)
-            && let Some(parent) = Self::for_change(&mut self.nodes, parent_path)
-        {
-            parent.creates = parent.creates.wrapping_add(1);
-            parent.pzxid = zxid;
-            parent.children = parent.children.saturating_add(1);
-            events.push(event(EventType::NodeChildrenChanged, parent_path, &parent.acl));
-        }
+        let (parent_path, _) = path::split(path).expect("the root is never created");
+        let parent = Self::for_change(&mut self.nodes, parent_path).expect("a new node has a parent");
+        assert!(!parent.owner.is_ephemeral(), "an ephemeral node gets no children");
+        parent.creates = parent.creates.wrapping_add(1);
+        parent.pzxid = zxid;
+        parent.children = parent.children.saturating_add(1);
+        events.push(event(EventType::NodeChildrenChanged, parent_path, &parent.acl));
         match node.owner {
             Owner::Ephemeral(session) => {
-                if let Some(session) = self.sessions.get_mut(&session) {
-                    session.ephemerals.insert(Arc::clone(&key));
-                }
+                let owner =
+                    self.sessions.get_mut(&session).expect("I20: a new ephemeral node's session lives");
+                owner.ephemerals.insert(Arc::clone(&key));
             }
             Owner::Container | Owner::Ttl(_) => {
-                self.mortal.insert(Arc::clone(&key));
+                self.expirable.insert(Arc::clone(&key));
             }
             // A node is made by a session that lives.
             Owner::None | Owner::Lingering { .. } => {}
         }
         let bytes = node.data_len();
         self.data_bytes += path.len() + bytes;
-        self.nodes.insert(key, Arc::new(node));
+        let replaced = self.nodes.insert(key, Arc::new(node));
+        assert!(replaced.is_none(), "I21: a new node has a new name");
         self.note_usage(path, Usage::new(1, bytes));
         self.begin_quota(path);
     }
@@ -298,12 +303,12 @@ impl Tree {
         if node.children != 0 {
             return Err(ErrorCode::NOT_EMPTY);
         }
-        self.take_out(path, events);
+        self.remove_node(path, events);
         Ok(())
     }
 
     /// Removes a node without asking.
-    pub(super) fn take_out(&mut self, path: &str, events: &mut Vec<NodeEvent>) {
+    pub(super) fn remove_node(&mut self, path: &str, events: &mut Vec<NodeEvent>) {
         let Some(node) = self.nodes.remove(path) else { return };
         self.data_bytes = self.data_bytes.saturating_sub(path.len() + node.data_len());
         match node.owner {
@@ -313,10 +318,12 @@ impl Tree {
                 }
             }
             Owner::Lingering { until_ms, .. } => {
-                self.lingering.remove(&(until_ms, Arc::from(path)));
+                let indexed = self.lingering.remove(&(until_ms, Arc::from(path)));
+                assert!(indexed.is_some(), "a lingering node is in its index");
             }
             Owner::Container | Owner::Ttl(_) => {
-                self.mortal.remove(path);
+                let indexed = self.expirable.remove(path);
+                assert!(indexed.is_some(), "a container or TTL node is in its index");
             }
             Owner::None => {}
         }

@@ -165,7 +165,7 @@ pub struct Tree {
     /// The ballot of the latest leader whose first word was applied.
     epoch: u64,
     /// Containers and nodes with a time to live.
-    mortal: OrdSet<Arc<str>>,
+    expirable: OrdSet<Arc<str>>,
     /// Ephemeral nodes of expired sessions, by the time at which they go.
     lingering: OrdSet<(i64, Arc<str>)>,
     zxid: Zxid,
@@ -206,7 +206,7 @@ impl Default for Tree {
         insert("/zookeeper/config", config);
         let data_bytes =
             nodes.keys().filter(|path| path::split(path).is_some()).map(|path: &Arc<str>| path.len()).sum();
-        let (sessions, mortal, lingering) = (OrdMap::new(), OrdSet::new(), OrdSet::new());
+        let (sessions, expirable, lingering) = (OrdMap::new(), OrdSet::new(), OrdSet::new());
         let passwords = OrdMap::new();
         let (epoch, zxid, time_ms) = (0, Zxid::new(0), 0);
         let acls = OrdSet::new();
@@ -216,7 +216,7 @@ impl Default for Tree {
             sessions,
             passwords,
             epoch,
-            mortal,
+            expirable,
             lingering,
             zxid,
             time_ms,
@@ -404,7 +404,7 @@ impl Tree {
     /// At most `limit` containers and nodes with a time to live that nobody uses any more.
     pub fn removable(&self, now_ms: i64, limit: usize) -> Vec<String> {
         let unused = |path: &&Arc<str>| self.is_unused(path, now_ms) && !self.is_data(path, now_ms);
-        self.mortal.iter().filter(unused).take(limit).map(|path| path.to_string()).collect()
+        self.expirable.iter().filter(unused).take(limit).map(|path| path.to_string()).collect()
     }
 
     /// Whether a container that never had children is a place for data, or may become one. Entries that were logged don't

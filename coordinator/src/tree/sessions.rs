@@ -60,7 +60,8 @@ impl Tree {
         let session =
             Session { timeout_ms, password, fence, next_number: 1, linger_ms: 0, beside: 0, ephemerals };
         self.sessions.insert(id, session);
-        self.passwords.insert(password, id);
+        let earlier = self.passwords.insert(password, id);
+        assert!(earlier.is_none(), "I19: a repeated entry creates no second session");
         Outcome::Session(id)
     }
 
@@ -106,7 +107,7 @@ impl Tree {
             if expired && ended.linger_ms > 0 {
                 self.let_linger(path, session, ended.linger_ms);
             } else {
-                self.take_out(path, events);
+                self.remove_node(path, events);
             }
         }
         Ok(())

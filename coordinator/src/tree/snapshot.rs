@@ -75,7 +75,7 @@ impl Tree {
             sessions: sessions.into_iter().collect(),
             passwords,
             epoch,
-            mortal: OrdSet::new(),
+            expirable: OrdSet::new(),
             lingering: OrdSet::new(),
             zxid,
             time_ms,
@@ -85,7 +85,7 @@ impl Tree {
         // Each at once: what a million nodes were read into would leave its holes between them.
         reader.list(|reader| {
             let (path, node) = take_node(reader)?;
-            tree.put_back(path, node)
+            tree.restore_node(path, node)
         })?;
         if !reader.0.is_empty() {
             return Err(TreeError::Malformed);
@@ -94,7 +94,7 @@ impl Tree {
     }
 
     /// Nodes come sorted by path, parents before their children.
-    fn put_back(&mut self, path: String, node: Node) -> Result<(), TreeError> {
+    fn restore_node(&mut self, path: String, node: Node) -> Result<(), TreeError> {
         let key: Arc<str> = path.as_str().into();
         if let Some((parent, _)) = path::split(&path) {
             let parent = Self::for_change(&mut self.nodes, parent).ok_or(TreeError::Malformed)?;
@@ -108,7 +108,7 @@ impl Tree {
                 session.ephemerals.insert(key.clone());
             }
             Owner::Container | Owner::Ttl(_) => {
-                self.mortal.insert(key.clone());
+                self.expirable.insert(key.clone());
             }
             Owner::Lingering { until_ms, .. } => {
                 self.lingering.insert((until_ms, key.clone()));

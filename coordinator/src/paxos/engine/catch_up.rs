@@ -1,6 +1,5 @@
-//! A server that lacks chosen values fetches them from another, in ranges (design 1.7).
+//! A server that lacks chosen values fetches them from another, in ranges.
 
-use super::election::State;
 use super::{Engine, Outcome, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::Record;
@@ -142,7 +141,7 @@ impl Engine {
 
     /// Goes on fetching, or ends it.
     fn fetched(&mut self, step: &mut Step<'_>, from: ServerId, before: Slot, theirs: Slot) {
-        let now_at = self.learner.chosen_upto();
+        let (now_at, leads) = (self.learner.chosen_upto(), self.is_leader());
         let Some(fetch) = &mut self.fetch else {
             if theirs > now_at {
                 self.want_chosen(step, from, theirs);
@@ -150,7 +149,7 @@ impl Engine {
             return;
         };
         fetch.upto = fetch.upto.max(theirs);
-        if fetch.upto <= now_at || matches!(self.state, State::Leader(_)) {
+        if fetch.upto <= now_at || leads {
             self.fetch = None;
         } else if now_at > before && theirs > now_at {
             (fetch.source, fetch.sent, fetch.tries) = (from, step.at(), 0);

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use super::election::State;
 use super::{Engine, Outcome, Step};
 use crate::paxos::ballot::ServerId;
 use crate::paxos::digests::Digest;
@@ -20,7 +19,7 @@ impl Engine {
     /// A member says what its state was like. Only a leader compares.
     pub(super) fn on_digest_of(&mut self, step: &mut Step<'_>, from: ServerId, digest: Digest) -> Outcome {
         self.digests.tell(from, digest);
-        if !matches!(self.state, State::Leader(_)) {
+        if !self.is_leader() {
             return Ok(());
         }
         let full = self.full_voters();

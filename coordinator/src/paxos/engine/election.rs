@@ -270,6 +270,8 @@ impl Engine {
             return;
         };
         let ballot = candidacy.promises.ballot();
+        assert_eq!(ballot.owner(), self.identity.server, "I3: a server leads at its own ballots only");
+        assert!(ballot <= self.acceptor.promised(), "I3: a leader has promised its own ballot");
         self.failures = 0;
         self.fetch = None;
         let by_transfer = !candidacy.released.is_none();
@@ -290,7 +292,7 @@ impl Engine {
         chosen_upto: Slot,
     ) {
         self.see(promised);
-        let leading = matches!(self.state, State::Leader(_));
+        let leading = self.is_leader();
         if !leading && chosen_upto > self.learner.chosen_upto() {
             self.want_chosen(step, from, chosen_upto);
         }

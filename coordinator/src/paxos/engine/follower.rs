@@ -72,6 +72,8 @@ impl Engine {
             Acceptance::Refused => return Ok(false),
             Acceptance::Again => {}
             Acceptance::Accepted { new_promise } => {
+                let planted = self.mutations.has(Mutation::AcceptBelowPromise);
+                assert!(ballot == self.acceptor.promised() || planted, "I2: a vote is cast at the promise");
                 if new_promise && !self.mutations.has(Mutation::PromiseInRecordOnly) {
                     // Never only inside the record: that may be damaged, the promise must not be (design 1.11).
                     self.outbox.promise(ballot);

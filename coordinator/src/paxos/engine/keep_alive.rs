@@ -86,7 +86,7 @@ impl Engine {
     /// Sessions were heard of here: the leader is told at once, and again with every sign of life until it has it.
     pub(super) fn touch(&mut self, step: &mut Step<'_>, batch: u64, payload: Bytes) {
         self.touches.pending = Some((batch, payload.clone()));
-        if matches!(self.state, State::Leader(_)) {
+        if self.is_leader() {
             self.touched(step, self.identity.server, batch, payload);
             self.register_own_touches(step);
         } else if !self.view.leader.is_none() && self.answered.0 == self.view.ballot {

@@ -21,6 +21,7 @@ use crate::paxos::message::{HeartbeatAck, Message};
 use crate::paxos::moment::Moment;
 use crate::paxos::mutation::Mutations;
 use crate::paxos::proposer::{Proposer, View};
+use crate::paxos::value::Value;
 use crate::paxos::value_choice::Promises;
 
 /// What the leader knows of another member.
@@ -157,9 +158,11 @@ impl Engine {
             };
             let Some((slot, value)) = leading.proposer.next_proposal(step.now, &view) else { return Ok(()) };
             let ballot = leading.proposer.ballot();
+            let ahead = slot.since(self.learner.chosen_upto());
+            assert!(ahead <= self.options.alpha, "I11: the membership of a proposed slot is known");
             leading.announcements.tell_all(self.learner.chosen_upto());
-            for voter in self.acceptors_of(slot, step.at(), false) {
-                self.send_accept(step, voter, ballot, (slot, value.clone()));
+            for voter in self.acceptors_of(slot, step.at()) {
+                self.send_accept(step, voter, ballot, slot, value.clone());
             }
             if !self.vote(ballot, slot, &value)? {
                 // It has promised more meanwhile, so that it leads no longer.
@@ -168,13 +171,7 @@ impl Engine {
         }
     }
 
-    fn send_accept(
-        &mut self,
-        step: &mut Step<'_>,
-        to: ServerId,
-        ballot: Ballot,
-        (slot, value): (Slot, crate::paxos::value::Value),
-    ) {
+    fn send_accept(&mut self, step: &mut Step<'_>, to: ServerId, ballot: Ballot, slot: Slot, value: Value) {
         if let State::Leader(leading) = &mut self.state {
             leading.announcements.tell(to, self.learner.chosen_upto());
         }
@@ -183,8 +180,8 @@ impl Engine {
     }
 
     /// Who is asked to accept a proposal: the voters of the slot's membership. A witness only while a full voter
-    /// isn't answering (Cheap Paxos' auxiliary acceptor), or for what one has left unanswered (`urgent`).
-    fn acceptors_of(&self, slot: Slot, now: Moment, urgent: bool) -> Vec<ServerId> {
+    /// isn't answering (Cheap Paxos' auxiliary acceptor).
+    fn acceptors_of(&self, slot: Slot, now: Moment) -> Vec<ServerId> {
         let config = self.configs.at(slot);
         let State::Leader(leading) = &self.state else { return Vec::new() };
         let patience = self.options.heartbeat * 3;
@@ -196,7 +193,7 @@ impl Engine {
         others
             .filter(|member| match member.role {
                 Role::Voter => true,
-                Role::Witness => urgent || !all_answer,
+                Role::Witness => !all_answer,
                 Role::Learner | Role::Aspirant => false,
             })
             .map(|member| member.id)
@@ -293,7 +290,7 @@ impl Engine {
         let ballot = leading.proposer.ballot();
         for (voter, slot, value) in leading.proposer.overdue(step.at(), &self.options, &self.configs) {
             if voter != self.identity.server {
-                self.send_accept(step, voter, ballot, (slot, value));
+                self.send_accept(step, voter, ballot, slot, value);
             }
         }
     }

@@ -195,12 +195,17 @@ impl Engine {
         if self.stopped || (!self.started && event != Event::Start) {
             return;
         }
+        let (promised, chosen_upto) = (self.acceptor.promised(), self.learner.chosen_upto());
         let mut step = Step { now, actions };
         let outcome = self.handle(&mut step, event).and_then(|()| self.finish_step(&mut step));
         if let Err(violation) = outcome {
             self.stopped = true;
-            step.act(Action::Stop(violation));
+            return step.act(Action::Stop(violation));
         }
+        assert!(self.acceptor.promised() >= promised, "I1: a promise never decreases");
+        assert!(self.learner.chosen_upto() >= chosen_upto, "I8: the chosen prefix never shrinks");
+        assert!(!self.outbox.is_dirty(), "I9: a step issues all of its writes");
+        assert!(self.is_leader() || !self.view.leading, "I14: a server that steps down says so");
     }
 
     /// When the next [`Event::Tick`] is wanted.
@@ -360,7 +365,7 @@ impl Engine {
             Message::Chosen { first, values, chosen_upto } => {
                 return self.on_chosen(step, from, first, values, chosen_upto);
             }
-            Message::SnapOffer { slot, bytes } => self.on_snap_offer(step, from, slot, bytes),
+            Message::SnapOffer { slot, .. } => self.on_snap_offer(step, from, slot),
             Message::SnapFetch { slot, offset } => self.on_snap_fetch(step, from, slot, offset),
             Message::SnapChunk { slot, offset, total, bytes } => {
                 self.on_snap_chunk(step, from, (slot, offset, total), bytes);
@@ -389,6 +394,10 @@ impl Engine {
     /// Remembers the highest ballot seen: the next candidacy goes above it.
     fn see(&mut self, ballot: Ballot) {
         self.seen = self.seen.max(ballot);
+    }
+
+    fn is_leader(&self) -> bool {
+        matches!(self.state, State::Leader(_))
     }
 
     /// Whether this server holds no state: a witness, or one that is to become one.

@@ -10,6 +10,7 @@ use super::{Engine, Outcome, Step};
 use crate::paxos::ballot::{Ballot, Slot, SlotRange};
 use crate::paxos::event::{Action, Violation};
 use crate::paxos::message::Message;
+use crate::paxos::mutation::Mutation;
 use crate::paxos::outbox::Held;
 use crate::paxos::value::Value;
 
@@ -22,6 +23,9 @@ impl Engine {
             self.advance_repair(step);
             let (chosen_upto, uncertain) = (self.learner.chosen_upto(), self.acceptor.is_uncertain());
             if let Some(write) = self.outbox.flush(chosen_upto, uncertain, step.at()) {
+                let current = write.promise.is_none_or(|ballot| ballot == self.acceptor.promised());
+                let planted = self.mutations.has(Mutation::PromiseInRecordOnly);
+                assert!(current || planted, "I9: a write carries the latest promise");
                 step.act(Action::Persist(write));
             }
             if !self.release(step)? {

@@ -67,7 +67,7 @@ struct ReadIndexRequest {
 impl Engine {
     /// A client of this server wants to read.
     pub(super) fn read(&mut self, step: &mut Step<'_>, id: ReadId) {
-        if matches!(self.state, State::Leader(_)) {
+        if self.is_leader() {
             self.admit_reader(step, Reader::Here(id));
         } else if self.view.leader.is_none() || self.is_witness() || self.reads.waiting.len() >= READS_LIMIT {
             step.act(Action::ReadRefused(id));
@@ -115,6 +115,7 @@ impl Engine {
         let confirmed = leading.tenure.confirmed_round(self.configs.open(self.learner.chosen_upto()));
         let barriers = &mut leading.barriers;
         if let Some((_, slot, readers)) = barriers.asked.take_if(|(round, _, _)| *round <= confirmed) {
+            assert!(slot <= self.learner.chosen_upto(), "I16: a leader has applied its read index");
             for reader in readers {
                 answer(reader, slot, step.actions, &self.addressing);
             }

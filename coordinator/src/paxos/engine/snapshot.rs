@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::election::State;
 use super::{Engine, Outcome, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::codec::{decode_history, encode_history};
@@ -78,6 +77,7 @@ impl Engine {
             self.stored.push(mark);
         }
         if let Some(upto) = self.learner.snapshot_stored(mark, self.options.keep_slots) {
+            assert!(upto <= slot, "I17: only slots that a snapshot covers are released");
             self.configs.forget_below(upto);
             step.act(Action::Release { upto });
         }
@@ -91,8 +91,8 @@ impl Engine {
         }
     }
 
-    pub(super) fn on_snap_offer(&mut self, step: &mut Step<'_>, from: ServerId, slot: Slot, _bytes: u64) {
-        let leads = matches!(self.state, State::Leader(_));
+    pub(super) fn on_snap_offer(&mut self, step: &mut Step<'_>, from: ServerId, slot: Slot) {
+        let leads = self.is_leader();
         let busy = self.download.as_ref().is_some_and(|download| {
             // The one under way goes on, unless its source has it no more.
             download.source != from || download.slot >= slot || download.storing
@@ -166,7 +166,7 @@ impl Engine {
         bytes: u64,
         head: Bytes,
     ) -> Outcome {
-        let leads = matches!(self.state, State::Leader(_));
+        let leads = self.is_leader();
         self.download = None;
         if leads || slot <= self.learner.chosen_upto() {
             return Ok(());
