@@ -1,5 +1,4 @@
-//! How a server comes to belong to a cell: a cell of its own, one formed with others, or one that lets it in
-//! (design 1.12).
+//! How a server comes to belong to a cell: a cell of its own, one formed with others, or one that lets it in.
 //!
 //! A number in a cell stands for one memory. A directory that has one keeps it; an empty one never takes up a number
 //! that was given out before: each empty directory draws a token, and a number is given to a token. So a server
@@ -20,7 +19,7 @@ use crate::peer::handshake::{Answer, Question, ServerInfo};
 
 /// Pause between two rounds of questions.
 const ROUND: Duration = Duration::from_millis(100);
-/// What keeps a cell from being formed is said so often.
+/// The interval between warnings while the cell can't be formed or joined.
 const COMPLAIN: Duration = Duration::from_secs(5);
 
 /// Where this server is reached, and what it shall be.
@@ -53,8 +52,8 @@ impl Listening {
         Member { id: ServerId::FIRST, ..self.member(advertised(&node, self.peer), token) }
     }
 
-    /// What is told of this server before it belongs to a cell. A client address without a host is completed by
-    /// whoever knows the host.
+    /// This server's description for its peers, before it belongs to a cell. A client address without a host is
+    /// completed by whoever knows the host.
     pub fn info(&self, options: &CoordinatorOptions, identity: &Identity) -> ServerInfo {
         ServerInfo {
             boot: rand::random(),
@@ -152,7 +151,7 @@ impl Applicant<'_> {
                     let member = self.listening.member(servers[own].clone(), now.token);
                     let at = formed_at(servers, &infos);
                     self.complain(
-                        "an empty directory, and the cell is formed: asking to be let in as a new server",
+                        "the cell exists and this data directory is empty, so it joins as a new server",
                     );
                     self.apply(at, member).await;
                 }
@@ -193,8 +192,8 @@ impl Applicant<'_> {
                     let member = self.listening.member(advertised(&host, self.listening.peer), token);
                     self.apply(target, member).await;
                 }
-                Ok((_, _)) => self.complain("the server named by --join answers something else"),
-                Err(error) => self.complain(&format!("the server named by --join can't be asked: {error}")),
+                Ok((_, _)) => self.complain("the server named by --join gave an unexpected answer"),
+                Err(error) => self.complain(&format!("the server named by --join is unreachable: {error}")),
             }
             tokio::time::sleep(ROUND).await;
         }
@@ -208,9 +207,11 @@ impl Applicant<'_> {
         for _ in 0..3 {
             match ask(&at, None, &question).await {
                 Ok((Answer::Redirect(leader), _)) if !leader.is_empty() => at = leader,
-                Ok((Answer::Refused(why), _)) => return self.complain(&format!("not let in yet: {why}")),
+                Ok((Answer::Refused(why), _)) => {
+                    return self.complain(&format!("the join was refused: {why}"));
+                }
                 Ok((_, _)) => return,
-                Err(error) => return self.complain(&format!("{at} can't be asked: {error}")),
+                Err(error) => return self.complain(&format!("{at} is unreachable: {error}")),
             }
         }
     }
@@ -218,7 +219,7 @@ impl Applicant<'_> {
     fn complain(&mut self, why: &str) {
         if self.complained.is_none_or(|last| last.elapsed() > COMPLAIN) {
             self.complained = Some(Instant::now());
-            tracing::warn!("{why}");
+            tracing::warn!("this server is not in a cell yet and keeps trying: {why}");
         }
     }
 }
@@ -247,7 +248,7 @@ fn formed_at<'a>(servers: &'a [String], infos: &[Option<ServerInfo>]) -> &'a str
     infos.iter().position(is_formed).map_or("", |at| servers[at].as_str())
 }
 
-/// Who this directory is in the cell of `info`, if the cell has given its token a number.
+/// This directory's identity in the cell of `info`, if that cell has assigned an id to its token.
 fn adopted(info: &ServerInfo, token: u64) -> Option<Identity> {
     let member = info.config.members.iter().find(|member| member.token == token)?;
     Some(Identity {

@@ -34,7 +34,7 @@ pub struct CoordinatorOptions {
     pub witness: bool,
     /// The zone of this machine, or nothing.
     pub zone: String,
-    /// How often the leaseholder speaks to the others.
+    /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
     /// How long a lease runs.
     pub lease: Duration,
@@ -55,7 +55,7 @@ pub struct CoordinatorOptions {
     pub session_min: Duration,
     /// The longest session that a client can have.
     pub session_max: Duration,
-    /// Whoever authenticates with `user:password` whose `user:base64(sha1(...))` this is may do anything.
+    /// The superuser's digest, `user:base64(sha1(user:password))`. That user bypasses all ACLs.
     pub super_digest: Option<String>,
     /// Whether hard quotas refuse what exceeds them (ZooKeeper's `enforceQuota`); otherwise it is only told in the log.
     pub enforce_quota: bool,
@@ -185,15 +185,15 @@ impl CoordinatorOptions {
     pub(crate) fn engine(&self) -> crate::paxos::event::Options {
         let default = crate::paxos::event::Options::default();
         crate::paxos::event::Options {
-            // Who raises the heartbeat for a long way must not have everything sent twice.
+            // A longer heartbeat suggests a slow link, where the default would send everything twice.
             resend: default.resend.max(self.heartbeat * 2),
             heartbeat: self.heartbeat,
             lease: self.lease,
             election_min: self.lease,
             election_max: self.lease * 5 / 3,
             replace_after: self.replace_after,
-            // What a `sync` says is counted on by brokers for a while, also when this server has lost the lead: whoever
-            // takes it must know when the last one can have been (`driver/sessions`).
+            // Brokers rely on a `sync` for a while, even after this server has stepped down. The next leader must be
+            // able to bound the time of the last one (`driver/sessions`).
             lease_reads: false,
             // Where operators say who votes, the cell doesn't grow by itself.
             grows_to: if self.reconfig { 0 } else { self.grow_to },

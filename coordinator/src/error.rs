@@ -14,7 +14,7 @@ pub enum CoordinatorError {
     Option {
         /// As it is given on the command line.
         option: &'static str,
-        /// What is wrong, and what would be right.
+        /// The problem and its remedy.
         why: String,
     },
     /// Somebody listens there already.
@@ -32,11 +32,11 @@ pub enum CoordinatorError {
         option: &'static str,
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },
-    /// What is kept on disk can't be read or written.
+    /// The ledger can't be read or written.
     #[error("--data-dir: {0}")]
     Ledger(#[from] LedgerError),
     /// The cell can't be formed, or doesn't let this server in.
@@ -47,7 +47,7 @@ pub enum CoordinatorError {
 /// Why a server that was running had to stop.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum DriverError {
-    /// What is kept on disk can't be written.
+    /// The ledger can't be written.
     #[error(transparent)]
     Ledger(#[from] LedgerError),
     /// The rules that make the servers agree were broken somewhere: going on could make it worse.
@@ -70,11 +70,11 @@ pub enum LedgerError {
     /// The disk failed.
     #[error("can't {what} {}: {why}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
         /// On which file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         why: String,
     },
     /// Acknowledged entries can't be read any more.
@@ -82,7 +82,7 @@ pub enum LedgerError {
     Damaged {
         /// The file or folder.
         path: PathBuf,
-        /// What is missing.
+        /// A description of the damage.
         why: String,
     },
 }

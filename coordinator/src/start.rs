@@ -39,7 +39,7 @@ use crate::wire::client_log::ClientLog;
 use crate::wire::four_letter::{self, Word};
 use crate::wire::outbox::Unsent;
 
-/// An operator's wish is passed on to the leader so many times before it is given up.
+/// The most redirects that an operator's request follows.
 const FORWARDS_MAX: usize = 4;
 
 /// A coordination server.
@@ -77,7 +77,7 @@ impl Drop for PeerListeners {
 /// A future that is compiled with this crate, whoever awaits it.
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// What operators ask of a running server; may be cloned.
+/// The administrative interface of a running server.
 #[derive(Clone, Debug)]
 pub struct Operator {
     inputs: mpsc::Sender<Input>,
@@ -116,7 +116,7 @@ impl Coordinator {
         };
         metrics::describe();
         let info = listening.info(&options, file.get());
-        let state: SharedState = Arc::new(RwLock::new(ListenerState::ServerInfo(Box::new(info.clone()))));
+        let state: SharedState = Arc::new(RwLock::new(ListenerState::Joining(Box::new(info.clone()))));
         let tasks = [peers, bulk].map(|listener| tokio::spawn(accept(listener, Arc::clone(&state))));
         let peer_listeners = PeerListeners { state, tasks };
         let joining = async {
@@ -216,7 +216,7 @@ impl CoordinatorHandle {
         self.peer_addr
     }
 
-    /// What operators ask of it.
+    /// Its administrative interface.
     pub fn operator(&self) -> Operator {
         self.operator.clone()
     }
@@ -239,7 +239,7 @@ impl CoordinatorHandle {
         // A driver that has failed needs no word; its error is in the log.
         let _ = self.stop.take().map(|stop| stop.send(()));
         if let Ok(Err(error)) = (&mut self.driver).await {
-            tracing::error!(%error, "the coordinator stopped on an error");
+            tracing::error!(%error, "the coordinator stopped on an error; fix its cause before a restart");
         }
         drop(self.stop_accepting.take());
         drop(self.peers);
@@ -258,13 +258,13 @@ impl Operator {
         answered.await.ok()
     }
 
-    /// What the four-letter word `mntr` says.
+    /// The output of the four-letter word `mntr`.
     pub async fn monitor(&self) -> Option<String> {
         self.word(*b"mntr").await
     }
 
-    /// What a four-letter word says, also where the server can't serve clients; `None` if there is no such word, or the
-    /// server has stopped.
+    /// The output of a four-letter word, even if the server can't serve clients; `None` for an unknown word or a
+    /// stopped server.
     pub async fn word(&self, word: [u8; 4]) -> Option<String> {
         self.ask(Word::of_bytes(&word)?).await
     }
@@ -392,7 +392,7 @@ async fn open_identity(dir: &Path) -> Result<IdentityFile, CoordinatorError> {
     .await
 }
 
-/// What the data directory holds, ready to go on.
+/// The state restored from the data directory.
 struct Restored {
     ledger: Arc<Ledger>,
     engine: Engine,

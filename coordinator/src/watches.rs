@@ -1,5 +1,4 @@
-//! Who is told of which change: one-shot watches on data and on children, persistent ones, and persistent ones of
-//! whole subtrees (P).
+//! The watches of all connections: one-shot watches on data and on children, persistent and recursive ones (P).
 //!
 //! Source: ZooKeeper 3.9's `WatchManager` with the modes independent of each other (ZOOKEEPER-4466). Called by
 //! `driver`, which applies a change, asks [`Watches::fire`] who is told, and queues the events before any reply
@@ -34,7 +33,7 @@ impl fmt::Display for ConnectionId {
     }
 }
 
-/// What a watch waits for.
+/// The kind of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WatchKind {
     /// The node's creation, change or end; once.
@@ -51,7 +50,7 @@ impl WatchKind {
     /// All of them, as `Any` means in checkWatches and removeWatches.
     pub const ALL: [Self; 4] = [Self::Data, Self::Child, Self::Persistent, Self::Recursive];
 
-    /// What a watcher type of checkWatches and removeWatches stands for, if it is one.
+    /// The kinds that a watcher type of checkWatches and removeWatches covers; `None` for an unknown type.
     pub const fn of_type(raw: i32) -> Option<&'static [Self]> {
         match raw {
             1 => Some(&[Self::Child]),
@@ -64,19 +63,19 @@ impl WatchKind {
     }
 }
 
-/// Who watches one path in one way, ascending. Most paths have one or two watchers.
+/// The connections with one kind of watch on one path, ascending. Most paths have one or two watchers.
 type Watchers = SmallVec<[ConnectionId; 2]>;
 
-/// Whom a change is told to, ascending; each connection once.
-pub type Told = SmallVec<[ConnectionId; 4]>;
+/// The connections to notify of a change, ascending and without duplicates.
+pub type Recipients = SmallVec<[ConnectionId; 4]>;
 
 type Table = BTreeMap<Arc<str>, Watchers>;
 
-/// What a watch costs beside its path, in bytes: its places in a table and in its connection's list.
+/// The memory of a watch without its path, in bytes: its entries in a table and in its connection's list.
 const WATCH_BYTES: usize = 160;
-/// What the watches of one connection may cost.
+/// The memory limit for the watches of one connection.
 const CONNECTION_BYTES: usize = 256 << 20;
-/// What all watches may cost.
+/// The memory limit for all watches.
 const BYTES: usize = 1 << 30;
 
 /// There are too many watches: this one is not set.
@@ -85,7 +84,7 @@ pub struct TooManyWatches;
 #[doc(hidden)]
 pub use TooManyWatches as Flood;
 
-/// What one connection watches.
+/// The watches of one connection.
 #[derive(Clone, Debug, Default)]
 struct Own {
     watches: BTreeSet<(WatchKind, Arc<str>)>,
@@ -183,8 +182,8 @@ impl Watches {
     }
 
     /// Says who is told of `event` on `path`, and takes the one-shot watches that it uses up.
-    pub fn fire(&mut self, event: EventType, path: &str) -> Told {
-        let mut told = Told::new();
+    pub fn fire(&mut self, event: EventType, path: &str) -> Recipients {
+        let mut told = Recipients::new();
         match event {
             EventType::NodeCreated | EventType::NodeDataChanged => {
                 self.take(WatchKind::Data, path, &mut told);
@@ -229,7 +228,7 @@ impl Watches {
         paths
     }
 
-    fn take(&mut self, kind: WatchKind, path: &str, told: &mut Told) {
+    fn take(&mut self, kind: WatchKind, path: &str, told: &mut Recipients) {
         let Some((path, watchers)) = self.table(kind).remove_entry(path) else { return };
         for connection in watchers {
             self.forget(connection, kind, &path);
@@ -237,7 +236,7 @@ impl Watches {
         }
     }
 
-    fn add_recursive(&self, path: &str, told: &mut Told) {
+    fn add_recursive(&self, path: &str, told: &mut Recipients) {
         if self.recursive.is_empty() {
             return;
         }

@@ -1,5 +1,5 @@
-//! What ZooKeeper's clients rely on, asked by one of them. With `LOGGOS_ZOOKEEPER=host:port` the same tests ask
-//! that server instead.
+//! The guarantees that ZooKeeper's clients rely on, tested with one of them. With `LOGGOS_ZOOKEEPER=host:port` the same
+//! tests ask that server instead.
 
 mod support;
 
@@ -269,7 +269,7 @@ async fn a_restart_keeps_data_and_sessions_and_clients_come_back_by_themselves()
             loop {
                 match client.get_data("/kept").await {
                     Ok(kept) => break kept,
-                    // What was under way when the connection broke is for the client to repeat.
+                    // The client must repeat a request that was in flight when the connection broke.
                     Err(Error::ConnectionLoss) => tokio::task::yield_now().await,
                     Err(error) => panic!("{error}"),
                 }

@@ -1,4 +1,4 @@
-//! What operators, exporters and some clients are told when they send four letters.
+//! The answers to four-letter words, which operators, exporters and some clients read.
 
 mod support;
 
@@ -71,7 +71,7 @@ fn value<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix("zk_")?.strip_prefix(key)?.strip_prefix('\t'))
 }
 
-/// What both servers say while a client watches a node that isn't there.
+/// Checks the answers of either server while a client watches a missing node.
 async fn speaks_as_zookeeper(address: &str) {
     let (mut raw, own) = Raw::open(address).await;
     raw.send(&[(1, Request::Exists { path: "/watched".to_owned(), watch: true })]).await;

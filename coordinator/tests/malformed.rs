@@ -97,7 +97,7 @@ fn requests() -> Vec<Case> {
         add("half", &whole[..whole.len() / 2]);
         add("without its last byte", &whole[..whole.len() - 1]);
         add("with three bytes more", &[&whole[..], &[1, 2, 3]].concat());
-        // Whoever begins with the length of a text says that it is null, less than nothing, or endless.
+        // A leading string length is replaced by null, a negative value, and a huge one.
         for (what, length) in
             [("null", -1i32), ("less than nothing", -2), ("endless", i32::MAX), ("a megabyte", 1 << 20)]
         {
@@ -157,7 +157,7 @@ fn requests() -> Vec<Case> {
     cases
 }
 
-/// What is heard after the frame: its reply's error, and whether the connection is served still.
+/// The reaction to a frame: the reply's error, and whether the connection is still served.
 async fn answer(address: &str, payload: &[u8]) -> String {
     let (mut raw, _) = Raw::open(address).await;
     raw.send_payload(payload).await;

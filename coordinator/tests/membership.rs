@@ -349,7 +349,7 @@ fn two_full_voters_and_a_witness_survive_one_loss_after_another() {
     cell.run(LONG);
     cell.run(LONG);
     assert_eq!(cell.entries(id(1)).len(), 31);
-    // What is chosen is written down with the next write.
+    // The commit index is stored with the next write.
     cell.propose(id(2), "next");
     cell.run(LONG);
     assert!(cell.nodes[&id(3)].disk.records.is_empty(), "both know everything: the witness has let go");
@@ -511,7 +511,7 @@ fn a_leader_of_the_old_membership_ends_no_doubt_about_the_new_one() {
     assert!(votes(&cell, 1) && votes(&cell, 4), "both voters of that slot that were there");
     damage(&mut cell, id(1), slot.minus(1));
     cell.crash(id(4));
-    // What it had sent is lost as well.
+    // Its messages in flight are lost as well.
     cell.run(cell.delay);
     cell.heal();
     cell.elect();

@@ -1,4 +1,4 @@
-//! What a node costs in memory: a process of its own, so that nothing else is counted.
+//! The memory per node, measured in a process of its own so that nothing else is counted.
 
 use loggos_coordinator::tree::{Command, CreateKind, Entry, Fence, Stamp, Tree, Write};
 use loggos_protocol::zookeeper::Acl;

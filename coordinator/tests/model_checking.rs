@@ -1,11 +1,11 @@
-//! Exhaustive search over small cells (design 6.1), with `stateright`.
+//! Exhaustive search over small cells, with `stateright`.
 //!
 //! Four models: choosing (three acceptors, two proposers, one or two slots, a network that loses, doubles and
 //! reorders, crashes, damage), a change of membership, five acceptors of which one loses its disk, and leases. The
 //! acceptors are whole engines, the proposers use the real promises, findings, tallies and membership histories.
 //!
-//! Invariants I1 to I13 (design 1.14) are properties of the first three, I14 and I15 of the last; a test shows of each
-//! that it can fail. What these models can't express the simulation asserts, in `tests/sim/invariants/`:
+//! Invariants I1 to I13 are properties of the first three, I14 and I15 of the last; a test shows of each that it can
+//! fail. The simulation checks the invariants that these models can't express, in `tests/sim/invariants/`:
 //! - I8, that nothing is applied out of order (here one slot is announced): `applied_is_chosen.rs`
 //! - I11, that memberships stand alpha slots apart (here one is chosen): `memberships_agree.rs`
 //! - I12, that no identity is given out again (here nobody is let in): `identities_are_new.rs`
@@ -207,7 +207,7 @@ fn a_new_membership_needs_promises_of_its_own_majority() {
     caught(Cell { mutations: planted(Mutation::NoPhaseOneAtNewVoters), ..cell }, &[I4, I5, I6]);
 }
 
-/// Who proposes further than alpha slots beyond what it knows to be chosen misses a change of the membership.
+/// A leader that proposes more than alpha slots beyond its chosen prefix misses a membership change.
 #[test]
 fn a_window_wider_than_alpha_outruns_a_change_of_membership() {
     let mut script = vec![Scene::Step(Step::Propose(0, 1))];
@@ -219,8 +219,8 @@ fn a_window_wider_than_alpha_outruns_a_change_of_membership() {
     assert_eq!(model.broken(&model.init_states()[0]), [I11]);
 }
 
-/// Design 1.11, servers L R X Y Z as 1 to 5: L leads at ballot 5, X and R promise 6, R loses its disk, an instance
-/// completes with L Y Z.
+/// With servers L R X Y Z as 1 to 5: L leads at ballot 5, X and R promise 6, R loses its disk, an instance completes
+/// with L Y Z.
 fn an_instance_completes_without_the_server_that_lost_its_disk() -> Vec<Scene> {
     let mut script = vec![
         Scene::Step(Step::Prepare(1)),

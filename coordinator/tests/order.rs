@@ -1,5 +1,5 @@
-//! What a client may rely on about order, on three servers (design 2.7): it reads its own writes, never sees the
-//! state go back, wherever it connects, and `sync` shows what was acknowledged before.
+//! The ordering guarantees on three servers: a client reads its own writes, never sees an older state on any server,
+//! and after `sync` sees all acknowledged writes.
 
 mod support;
 

@@ -1,4 +1,4 @@
-//! What a server looks after while it runs: rot on its disk, and whether its state is that of the others.
+//! The background checks of a running server: scrubbing its disk, and comparing its state with its peers'.
 
 mod support;
 

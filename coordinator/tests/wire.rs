@@ -1,4 +1,4 @@
-//! What clients see of the protocol itself: the handshake, the order of replies, nulls, refusals.
+//! The protocol as clients see it: the handshake, the order of replies, nulls, refusals.
 
 mod support;
 

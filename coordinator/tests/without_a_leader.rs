@@ -1,4 +1,4 @@
-//! What a server says that can't serve: one that waits for its cell to form, and one that has lost the others.
+//! The answers of a server that can't serve: one that waits for its cell to form, and one that has lost its peers.
 
 mod support;
 

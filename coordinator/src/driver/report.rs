@@ -117,7 +117,7 @@ fn settings(replica: &Replica) -> Vec<(&'static str, String)> {
         ("dataLogSize", votes.to_string()),
         ("tickTime", tick.as_millis().to_string()),
         ("maxClientCnxns", options.connections_per_address.to_string()),
-        // What somebody gets who asks for none.
+        // The time-out of a client that asks for 0.
         ("minSessionTimeout", options.session_timeout(0).as_millis().to_string()),
         ("maxSessionTimeout", options.session_max.as_millis().to_string()),
         ("clientPortListenBacklog", BACKLOG.to_string()),

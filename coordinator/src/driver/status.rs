@@ -40,7 +40,7 @@ pub struct CellStatus {
     pub leader_client: String,
     /// Its ballot, as round and owner.
     pub ballot: String,
-    /// What is left of this server's lease; 0 if it doesn't lead.
+    /// The rest of this server's lease; 0 if it doesn't lead.
     pub lease_left_ms: u64,
     /// The last slot applied here.
     pub applied: u64,

@@ -1,8 +1,8 @@
 //! A few bytes that must never be lost or half new: two copies in one file, the older one overwritten first.
 //!
 //! Each copy carries a number and a checksum. A write goes to copy A, is synced, goes to copy B, is synced, and only
-//! then counts; so at every moment one copy is whole, and the whole copy with the highest number holds (design
-//! 1.11). Used for the promise and the identity.
+//! then counts; so at every moment one copy is whole, and the whole copy with the highest number holds. Used for the
+//! promise and the identity.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -104,7 +104,10 @@ impl Block {
                 return Err(LedgerError::io("write", &self.path, &error));
             }
             if !told {
-                tracing::warn!(path = %self.path.display(), "no space left: a promise waits for some");
+                tracing::warn!(
+                    path = %self.path.display(),
+                    "no space left on device for a promise; retrying until space is freed"
+                );
                 told = true;
             }
             std::thread::sleep(LOOK_AGAIN);
@@ -129,7 +132,10 @@ impl Block {
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ok(None),
             // The other copy is there for that.
             Err(error) if is_unreadable(&error) => {
-                tracing::error!(%error, path = %self.path.display(), copy, "the disk can't read one of two copies");
+                tracing::error!(
+                    %error, path = %self.path.display(), copy,
+                    "failed to read one of a block's two copies; trying the other"
+                );
                 return Ok(None);
             }
             Err(error) => return Err(LedgerError::io("read", &self.path, &error)),

@@ -1,8 +1,8 @@
-//! Who this server is: its cell, its number there, its lives, and the membership with which it began.
+//! This server's identity: its cell, its id, its incarnation, and its first membership.
 //!
-//! A number stands for one memory (design 1.11). The file is written when a cell is formed or a new server is let in,
-//! before the server says anything under that number, and again at each start, when the life is counted up. A
-//! directory without it belongs to nobody: it never takes up a number that was given out before.
+//! A number stands for one memory. The file is written when a cell is formed or a new server is let in, before the
+//! server says anything under that number, and again at each start, when the life is counted up. A directory without it
+//! belongs to nobody: it never takes up a number that was given out before.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::paxos::membership::Config;
 /// A membership of the most members fits.
 const COPY_LEN: usize = 64 << 10;
 
-/// What a directory says about its server.
+/// The identity stored in a data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     /// The cell; none before the server belongs to one.
@@ -43,7 +43,7 @@ impl Identity {
         !self.server.is_none()
     }
 
-    /// Who the engine is in this life.
+    /// The engine's identity in this incarnation.
     pub const fn of_engine(&self) -> event::Identity {
         event::Identity { cell: self.cell, server: self.server, incarnation: self.incarnation }
     }
@@ -101,7 +101,7 @@ impl IdentityFile {
         Ok(file)
     }
 
-    /// What it says.
+    /// The stored identity.
     pub const fn get(&self) -> &Identity {
         &self.now
     }

@@ -1,14 +1,14 @@
-//! What a server keeps: its promise, its votes and what it learned, and now and then the whole tree.
+//! A server's durable state: its promise, its votes, learned values, and snapshots of the tree.
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
-//! | `identity` | whose directory this is |
+//! | `identity` | the cell and the server that own this directory |
 //! | `block` | the few bytes of promise and identity, in two copies |
 //! | `votes` | records on `loggos_storage::journal`, released as snapshots replace them |
 //! | `snapshot` | files of snapshots: written, sent to and received from peers |
 //!
-//! A write of the engine is durable in the order of its parts: the promise first, then the records (design 1.3 rule
-//! 2). Writes become durable in the order in which they were handed over. Called by `driver`.
+//! A write of the engine is durable in the order of its parts: the promise first, then the records. Writes become
+//! durable in the order in which they were handed over. Called by `driver`.
 
 mod block;
 mod identity;
@@ -44,7 +44,7 @@ const PROMISE_COPY_LEN: usize = 4096;
 /// Told when a write and all before it are durable, or never will be. Must not wait for anything.
 pub type Told = Arc<dyn Fn(Result<Ticket, LedgerError>) + Send + Sync>;
 
-/// What a directory remembers.
+/// The state recovered from a directory.
 #[derive(Debug)]
 pub struct Memory {
     /// The promise.
@@ -63,7 +63,7 @@ pub struct Memory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place(Lsn);
 
-/// What came of reading votes again.
+/// The result of scrubbing a part of the votes.
 #[derive(Debug)]
 pub struct VotesScrubbed {
     /// Where to go on; nothing if all were read.
@@ -155,7 +155,10 @@ impl Ledger {
         let (votes, found) = Votes::open(Arc::clone(&disk), dir, inline, covered.minus(keep))?;
         disk.sync_dir(dir).map_err(|e| LedgerError::io("sync", dir, &e))?;
         if let Some((path, position)) = &found.damage {
-            tracing::error!(path = %path.display(), position, "votes that were acknowledged can't be read any more");
+            tracing::error!(
+                path = %path.display(), position,
+                "acknowledged votes are corrupt; only the other servers of a cell can restore them"
+            );
         }
         let uncertain_above = [found.uncertain_above, marked_above].into_iter().flatten().min();
         let mut promise = PromiseBlock { block, promised, uncertain_above: marked_above };
@@ -328,7 +331,9 @@ impl Ledger {
         let promise = match mended {
             Ok(false) => None,
             Ok(true) => {
-                tracing::warn!("a copy of the promise had rotted; it is written anew from the other one");
+                tracing::warn!(
+                    "a corrupt copy of the promise was rewritten from the other one; check the disk"
+                );
                 None
             }
             Err(error) => Some(error),

@@ -19,8 +19,8 @@ use crate::paxos::event::SnapshotMark;
 const MAGIC: &[u8; 8] = b"lgsnap02";
 const HEADER_LEN: usize = 8 + 8 + 4 + 8 + 4;
 const PREFIX: &str = "snapshot-";
-/// What is being written or received has this ending; found at start, it is removed.
-const ASIDE: &str = ".tmp";
+/// The suffix of incomplete snapshots, which are deleted at the start.
+const TEMPORARY: &str = ".tmp";
 /// How many snapshots are kept.
 const KEPT: usize = 3;
 /// Bytes of the state under one checksum.
@@ -41,7 +41,7 @@ pub struct Snapshot {
     pub state: Bytes,
 }
 
-/// What came of a received piece.
+/// The result of storing a received chunk.
 #[derive(Debug)]
 pub enum Received {
     /// More is to come, from this offset on.
@@ -73,7 +73,7 @@ impl SnapshotStore {
             let hex = entry.name.strip_prefix(PREFIX).unwrap_or_default();
             let slot = u64::from_str_radix(hex, 16).map(Slot::new);
             let Ok(slot) = slot.map_err(drop) else {
-                if entry.name.ends_with(ASIDE) {
+                if entry.name.ends_with(TEMPORARY) {
                     store.disk.remove_file(&path).map_err(|e| LedgerError::io("remove", &path, &e))?;
                 }
                 continue;
@@ -83,7 +83,7 @@ impl SnapshotStore {
                 match store.read(slot) {
                     Ok(found) => newest = Some(found),
                     Err(error) => {
-                        tracing::warn!(%error, "a snapshot can't be read");
+                        tracing::warn!(%error, "failed to read a snapshot; trying an older one");
                         unreadable.get_or_insert(error);
                         continue;
                     }
@@ -100,7 +100,7 @@ impl SnapshotStore {
     /// Writes a snapshot, reads it back, and removes what is older than the newest three.
     pub fn write(&mut self, slot: Slot, head: &[u8], state: &[u8]) -> Result<SnapshotMark, LedgerError> {
         let (path, aside) = (self.path(slot), self.aside(slot));
-        self.write_aside(&aside, slot, head, state).inspect_err(|_| self.remove_aside(slot))?;
+        self.write_aside(&aside, slot, head, state).inspect_err(|_| self.remove_temporary(slot))?;
         self.settle(slot, &aside, &path)
     }
 
@@ -115,8 +115,8 @@ impl SnapshotStore {
         self.verify(&file, aside, slot).map(drop)
     }
 
-    /// What came to nothing must not hold the space that the disk may lack. If it can't be removed, the next start does.
-    fn remove_aside(&self, slot: Slot) {
+    /// Deletes an incomplete snapshot: the disk may be short of space. If it can't be removed, the next start does.
+    fn remove_temporary(&self, slot: Slot) {
         drop(self.disk.remove_file(&self.aside(slot)));
     }
 
@@ -197,7 +197,7 @@ impl SnapshotStore {
 
     fn give_up_incoming(&mut self) {
         if let Some((slot, ..)) = self.incoming.take() {
-            self.remove_aside(slot);
+            self.remove_temporary(slot);
         }
     }
 
@@ -239,7 +239,7 @@ impl SnapshotStore {
     }
 
     fn aside(&self, slot: Slot) -> PathBuf {
-        self.dir.join(format!("{PREFIX}{:016x}{ASIDE}", slot.raw()))
+        self.dir.join(format!("{PREFIX}{:016x}{TEMPORARY}", slot.raw()))
     }
 
     fn open_file(&self, path: &Path) -> Result<Arc<dyn DiskFile>, LedgerError> {

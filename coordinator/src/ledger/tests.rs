@@ -25,7 +25,7 @@ fn open(disk: &SimDisk) -> Result<(Arc<Ledger>, Memory), LedgerError> {
     Ledger::open(disk, Path::new(DIR), 0, true).map(|(ledger, memory)| (Arc::new(ledger), memory))
 }
 
-/// What a history has handed to the ledger, and how much of it counts.
+/// The writes that a history has issued, and how many of them are acknowledged.
 #[derive(Default)]
 struct Model {
     issued: Vec<Write>,
@@ -48,7 +48,7 @@ impl Model {
         durable
     }
 
-    /// What must be found, and what may be.
+    /// Checks the recovered state against the writes that must and that may have survived.
     fn check(&self, memory: &Memory, context: &str) {
         let promise =
             |writes: &[Write]| writes.iter().filter_map(|write| write.promise).max().unwrap_or_default();
@@ -253,7 +253,7 @@ fn the_mark_of_damage_stays_until_what_stands_for_the_lost_votes_is_durable() {
         let mut model = Model::default();
         let done = open(&damaged).is_ok_and(|(ledger, memory)| {
             assert_eq!(memory.uncertain_above, Some(Slot::new(1)));
-            // What was lost is learned again, and with it the suspicion ends.
+            // The lost slots are learned again, which ends the uncertainty.
             model.persist(&ledger, accepted(3)) && model.persist(&ledger, accepted(4))
         });
         let (_, memory) = open(&damaged.after_crash(crash_at, Faults::default())).expect("it starts");

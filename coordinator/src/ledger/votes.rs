@@ -1,8 +1,8 @@
 //! The records of the ledger on the commit journal: a growing chain, released as snapshots make it superfluous.
 //!
 //! Each write of the engine is one append: a hint how far the chosen prefix reached, then its records. A long write is
-//! several, and the last one has the hint. A torn end was never acknowledged and is cut by the journal itself; damage is
-//! acknowledged memory that is gone, and is reported as the slot above which votes may be missing (design 1.11).
+//! several, and the last one has the hint. A torn end was never acknowledged and is cut by the journal itself; damage
+//! is acknowledged memory that is gone, and is reported as the slot above which votes may be missing.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -37,7 +37,7 @@ pub(super) type Appended = Box<dyn FnOnce(Result<(), LedgerError>) + Send>;
 /// The same for all pieces of a write: the last one tells, or the first that fails.
 type AppendedOnce = Arc<Mutex<Option<Appended>>>;
 
-/// What the journal held.
+/// The result of replaying the journal.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     /// The records, in the order in which they were written.
@@ -70,7 +70,7 @@ struct Piece {
 pub(super) struct Votes {
     journal: Journal,
     marks: Arc<Mutex<VecDeque<Mark>>>,
-    /// What is let go, as it is kept: it never goes back.
+    /// The stored release position; it never decreases.
     released: Mutex<Lsn>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -230,7 +230,7 @@ impl Replay {
                 remember(&mut self.marks, Mark { highest, end });
             }
             Replayed::Damage { path, position } => {
-                // Whatever was lost here was a vote above the prefix that was known to be chosen before it.
+                // Any vote lost here lies above the prefix that earlier records mark as chosen.
                 let known = self.found.chosen_upto;
                 self.found.uncertain_above.get_or_insert(known);
                 self.found.damage.get_or_insert((path, position));
@@ -274,7 +274,7 @@ fn read_release(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Option<Lsn>, LedgerE
     let (place, mut crc) = bytes.split_at(16);
     if !read || crc.get_u32() != crc32fast::hash(place) {
         // Replay finds that something lies before what is there, and that counts as damage of the votes.
-        tracing::error!(path = %path.display(), "damaged: all votes that there are will be read");
+        tracing::error!(path = %path.display(), "the ledger's release mark is corrupt; replaying all votes");
         return Ok(None);
     }
     let mut raw = [0; 16];

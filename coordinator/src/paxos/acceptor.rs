@@ -1,4 +1,4 @@
-//! The acceptor: a server's memory of what it promised and what it accepted (design 1.3).
+//! The acceptor: a server's memory of what it promised and what it accepted.
 //!
 //! It follows one rule, P1a of the paper: *accept a proposal numbered n iff no response was given to a prepare
 //! numbered above n* (`basic` shows it for one slot). It decides in memory; the engine writes what it says is to be written, and lets no answer out
@@ -13,7 +13,7 @@ use super::message::Report;
 use super::mutation::{Mutation, Mutations};
 use super::value::Value;
 
-/// What an acceptor makes of a prepare.
+/// An acceptor's decision on a prepare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Prepared {
     /// Promised now: to be written before the answer.
@@ -24,7 +24,7 @@ pub enum Prepared {
     Refused,
 }
 
-/// What an acceptor makes of a proposal.
+/// An acceptor's decision on a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acceptance {
     /// Accepted: a record is to be written before the answer, and before it the promise if it is new.
@@ -38,7 +38,7 @@ pub enum Acceptance {
     Refused,
 }
 
-/// Damage found at the start: which votes may be gone, and when that stops mattering (design 1.11).
+/// Damage found at the start: which votes may be gone, and when that stops mattering.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Uncertain {
     /// Votes for slots above this one may be missing.
@@ -54,7 +54,7 @@ struct Uncertain {
 pub struct Acceptor {
     promised: Ballot,
     accepted: BTreeMap<Slot, (Ballot, Value)>,
-    /// What the values in `accepted` weigh.
+    /// The size of the values in `accepted`, in bytes.
     weight: usize,
     uncertain: Option<Uncertain>,
     mutations: Mutations,
@@ -131,13 +131,13 @@ impl Acceptor {
         Ok(Acceptance::Accepted { new_promise })
     }
 
-    /// What it accepted in `slot`.
+    /// Its vote in `slot`.
     pub fn accepted(&self, slot: Slot) -> Option<(Ballot, &Value)> {
         self.accepted.get(&slot).map(|(ballot, value)| (*ballot, value))
     }
 
-    /// Whether the value that it holds in `slot` may be taken for the chosen one, given that a leader at `ballot`
-    /// has announced the slot as chosen: only if it was accepted at that very ballot (rule 1.6).
+    /// The value chosen in `slot`, which a leader at `ballot` has announced as chosen. Only a vote at that very ballot
+    /// is sure to hold it.
     pub fn confirmed_by(&self, slot: Slot, ballot: Ballot) -> Option<&Value> {
         let (accepted_at, value) = self.accepted(slot)?;
         let confirmed = accepted_at == ballot || self.mutations.has(Mutation::CommitIndexIgnoresBallot);

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-/// A voter identity ("rid"): one memory. Given out by the log, never reused, `0` = none (design 1.1, I12).
+/// A voter identity ("rid"): one memory. Assigned through the log and never reused (I12); `0` means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServerId(u16);
 
@@ -183,8 +183,8 @@ impl SlotRange {
     }
 }
 
-/// One life of a server's process: counted up durably at every start, so that a message meant for, or sent by, a
-/// former life is known for what it is (design 1.2). `0` = not known yet.
+/// One life of a server's process: counted up durably at every start, so that a message meant for, or sent by, a former
+/// life is known for what it is. `0` = not known yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(u64);
 

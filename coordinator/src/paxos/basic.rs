@@ -75,14 +75,14 @@ impl<V: Clone> Default for Acceptor<V> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposer<V> {
     ballot: Ballot,
-    wish: V,
+    preferred: V,
     promises: BTreeMap<ServerId, Option<Proposal<V>>>,
 }
 
 impl<V: Clone> Proposer<V> {
-    /// Wants `wish` to be chosen, and uses `ballot` for it.
-    pub fn new(ballot: Ballot, wish: V) -> Self {
-        Self { ballot, wish, promises: BTreeMap::new() }
+    /// A proposer of `preferred` at `ballot`.
+    pub fn new(ballot: Ballot, preferred: V) -> Self {
+        Self { ballot, preferred, promises: BTreeMap::new() }
     }
 
     /// An acceptor has answered the prepare request.
@@ -98,7 +98,7 @@ impl<V: Clone> Proposer<V> {
             return None;
         }
         let highest = answers.into_iter().flatten().max_by_key(|proposal| proposal.ballot);
-        let value = highest.map_or(&self.wish, |proposal| &proposal.value);
+        let value = highest.map_or(&self.preferred, |proposal| &proposal.value);
         Some(Proposal { ballot: self.ballot, value: value.clone() })
     }
 }
@@ -261,7 +261,7 @@ mod tests {
             cell.prepare(&mut later, &[2, 3]);
             let mut issued = later.proposal(&cell.names()).unwrap();
             if !keeps_p2c {
-                issued.value = later.wish;
+                issued.value = later.preferred;
             }
             cell.accept(&issued, &[2, 3]);
             cell.chosen
@@ -345,7 +345,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is sent, lost, doubled or late: at most one value is ever chosen. And slot by slot the engine's
+        /// At most one value is chosen, however messages are lost, duplicated or delayed. And slot by slot the engine's
         /// acceptor and recovery say the same as this file.
         #[test]
         fn at_most_one_value_is_chosen(happenings in proptest::collection::vec(happening(), 1..120)) {
@@ -358,9 +358,9 @@ mod tests {
                 match happening {
                     Happening::Prepare { round, owner, acceptor } => {
                         let at = ballot(round, owner);
-                        let wish = char::from(b'a' + owner as u8);
+                        let preferred = char::from(b'a' + owner as u8);
                         let (proposer, promises) = attempts.entry(at).or_insert_with(|| {
-                            (Proposer::new(at, wish), Promises::new(at, Slot::FIRST, Mutations::NONE))
+                            (Proposer::new(at, preferred), Promises::new(at, Slot::FIRST, Mutations::NONE))
                         });
                         if issued.contains_key(&at) {
                             continue;
@@ -400,7 +400,7 @@ mod tests {
                             let expected = match &proposal {
                                 None => Finding::Unknown,
                                 Some(p) if proposer.promises.values().all(Option::is_none) => {
-                                    prop_assert_eq!(p.value, proposer.wish);
+                                    prop_assert_eq!(p.value, proposer.preferred);
                                     Finding::Free
                                 }
                                 Some(p) => Finding::Bound(many(p.value)),

@@ -1,4 +1,4 @@
-//! Whether another server's clock runs at the rate of this one, as leases assume (design 1.9).
+//! Whether another server's clock runs at the rate of this one, as leases assume.
 //!
 //! A heartbeat's answer says what the other clock showed some time between the sending and the receipt, so that the
 //! difference of the two clocks is known to lie between two bounds. If the differences of two answers can't be
@@ -45,7 +45,7 @@ impl Clocks {
         let fresh = Watch { began: now, base: seen, fault: false, fault_before: false };
         let watch = self.watches.entry(server).or_insert(fresh);
         let span = now.since(watch.began);
-        // What the difference has surely changed by, whatever the delays were.
+        // The least change of the clock offset that any message delays can explain.
         let ahead = seen.least - watch.base.most;
         let behind = watch.base.least - seen.most;
         // Half of what leases allow for.

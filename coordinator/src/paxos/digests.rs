@@ -1,9 +1,9 @@
-//! Whether the servers' states are equal (design 1.7): each says the digest of its state at certain slots, and the
-//! leader compares those of one slot.
+//! Whether the servers' states are equal: each says the digest of its state at certain slots, and the leader compares
+//! those of one slot.
 //!
-//! State machines that apply the same values are equal, unless one has an error, a bad memory chip, or another
-//! version of the rules. Who differs from most full voters must stop: whatever it answers may be wrong. Where no
-//! majority agrees nobody can say who is wrong, and only that is told. Pure; called by `engine`.
+//! State machines that apply the same values are equal, unless one has an error, a bad memory chip, or another version
+//! of the rules. A server that differs from the majority of full voters must stop, because its answers may be wrong.
+//! Where no majority agrees nobody can say who is wrong, and only that is told. Pure; called by `engine`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,7 +15,7 @@ const OWN_KEPT: usize = 8;
 /// Slots of which a leader remembers what the others said.
 const SLOTS_KEPT: usize = 8;
 
-/// What the state was like after a slot.
+/// The digest of the state after a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Digest {
     /// The slot; 0 for no digest at all.
@@ -24,7 +24,7 @@ pub struct Digest {
     pub value: u64,
 }
 
-/// What is known of digests.
+/// Recent digests of this server and of its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Digests {
     own: VecDeque<Digest>,
@@ -65,7 +65,7 @@ impl Digests {
         }
     }
 
-    /// What a majority of the full voters says of the newest slot on which one agrees.
+    /// The newest digest on which a majority of the full voters agrees.
     pub fn verdict(&self, full: &BTreeSet<ServerId>) -> Digest {
         let agreed = |(slot, told): (&Slot, &BTreeMap<ServerId, u64>)| {
             let (value, votes) = counted(told, full).max_by_key(|(_, votes)| *votes)?;

@@ -1,4 +1,4 @@
-//! What goes into the engine and what comes out of it: the whole door between Paxos and its shell.
+//! The engine's events and actions: the whole interface between Paxos and its shell.
 //!
 //! The shell (driver, or the simulator) feeds one [`Event`] at a time to `Engine::step` and performs the
 //! [`Action`]s in order. Nothing is awaited in between: durability comes back as [`Event::Persisted`], and what
@@ -52,14 +52,14 @@ pub enum Event {
     Touches {
         /// Counts the batches of this life, from 1 on.
         batch: u64,
-        /// What they say.
+        /// The encoded sessions.
         payload: Bytes,
     },
     /// Change the membership. Only the leader does it; elsewhere refused with the leader's id.
     Reconfigure {
         /// Echoed by `Action::Reconfigured`.
         id: RequestId,
-        /// The wish.
+        /// The requested change.
         change: Change,
     },
     /// A snapshot asked for by `TakeSnapshot` is durable and has been read back.
@@ -95,13 +95,13 @@ pub enum Event {
         /// The applied slot that it would have stood for.
         slot: Slot,
     },
-    /// What the ledger or a snapshot holds can't all be read any more. Answered by `Mended` when it matters no more.
+    /// A part of the ledger or of a snapshot is corrupt. Answered by `Mended` when it matters no more.
     Damaged,
-    /// What the state was like after a slot (see `digests`).
+    /// The digest of this server's state after a slot (see `digests`).
     Digest(Digest),
     /// The process stood still for so long until now (see `stalls`).
     Stalled(Duration),
-    /// Hand leadership over, to the given server or to the best one: clean stop, slow disk, the operator's wish.
+    /// Transfer the leadership to the given server, or to the most up-to-date one.
     Transfer(Option<ServerId>),
     /// The connection to this peer was refused or reset. A hint that may start an election early; never more.
     Unreachable(ServerId),
@@ -121,7 +121,7 @@ pub enum Action {
         /// Its value.
         value: Value,
     },
-    /// Who leads has changed, or this server's own standing has.
+    /// The leader has changed, or this server has become ready to lead.
     Leader(LeaderView),
     /// The read may be served now: everything that it must see has been applied here.
     ReadReady(ReadId),
@@ -131,7 +131,7 @@ pub enum Action {
     Touched {
         /// The server where the sessions are connected.
         from: ServerId,
-        /// What `Event::Touches` said there.
+        /// The payload of that server's `Event::Touches`.
         payload: Bytes,
     },
     /// The leader has registered this server's touches up to this batch.
@@ -143,7 +143,7 @@ pub enum Action {
     Reconfigured {
         /// The request.
         id: RequestId,
-        /// What came of it.
+        /// The result.
         outcome: Result<(), ChangeError>,
     },
     /// The membership in force or pending changed: these are the peers to be connected with.
@@ -178,8 +178,8 @@ pub enum Action {
         /// The bytes.
         bytes: Bytes,
     },
-    /// Whatever was written before the last `Damaged` may go, damage and all: the snapshots that stand for at least
-    /// this slot and what was written since then say everything.
+    /// The repair is complete: data written before the last `Damaged` may be deleted. A snapshot of at least this slot
+    /// and the later writes replace it.
     Mended {
         /// The slot.
         upto: Slot,
@@ -228,7 +228,7 @@ pub enum Violation {
     },
 }
 
-/// Who leads, as this server sees it.
+/// This server's view of the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LeaderView {
     /// The leader, or none.
@@ -244,7 +244,7 @@ pub struct LeaderView {
 pub struct Write {
     /// To be echoed by `Persisted`.
     pub ticket: Ticket,
-    /// The new promise, into the promise block, before any record (design 1.3 rule 2).
+    /// The new promise, into the promise block, before any record.
     pub promise: Option<Ballot>,
     /// Records for the ledger.
     pub records: Vec<Record>,
@@ -292,7 +292,7 @@ impl Record {
     }
 }
 
-/// What a server remembers when it starts.
+/// The state recovered from disk at the start.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Recovered {
     /// The promise.
@@ -309,7 +309,7 @@ pub struct Recovered {
     /// The membership that let this server in; the first one of a founder. Until it has learned that much itself, these are
     /// the servers that it can learn from: those of earlier memberships may all be gone.
     pub entry: Arc<Config>,
-    /// Damage was found: records for slots above this one may have been lost (design 1.11).
+    /// Damage was found: records for slots above this one may have been lost.
     pub uncertain_above: Option<Slot>,
 }
 
@@ -322,7 +322,7 @@ pub struct SnapshotMark {
     pub bytes: u64,
 }
 
-/// Who an engine is.
+/// An engine's identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
     /// The cell.
@@ -333,7 +333,7 @@ pub struct Identity {
     pub incarnation: Incarnation,
 }
 
-/// The engine's settings, all with defaults of design 1.13.
+/// The engine's settings.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Options {
     /// How often a leader speaks.
@@ -437,9 +437,9 @@ impl Actions {
 /// A point-in-time view for status pages and tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Who this is.
+    /// This server.
     pub identity: Identity,
-    /// Who leads.
+    /// Its view of the leader.
     pub leader: LeaderView,
     /// Its promise.
     pub promised: Ballot,

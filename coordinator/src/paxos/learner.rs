@@ -14,7 +14,7 @@ use super::value::Value;
 /// don't all take them at once.
 const SNAPSHOT_SPREAD: u64 = 16;
 
-/// What one server knows to be chosen.
+/// The values that one server knows to be chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Learner {
     /// Slots at or below are in the snapshot only.

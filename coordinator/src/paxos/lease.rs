@@ -1,5 +1,5 @@
-//! Leases and the clock of elections (design 1.9, 1.10). Choosing never depends on any of this: a lease protects
-//! reads that skip the quorum and spares a healthy leader from being disturbed.
+//! Leases and the clock of elections. Choosing never depends on any of this: a lease protects reads that skip the
+//! quorum and spares a healthy leader from being disturbed.
 //!
 //! An acceptor that hears a leader at ballot b promises to answer no other server's prepare or canvass for the time
 //! L *from receipt, on its own clock*. The leader may rely on it until L, shortened by what clock rates may differ,
@@ -48,8 +48,8 @@ impl Grant {
         }
     }
 
-    /// What is left of a lease that stands in the way of `candidate`. None of its own does: a server that stands
-    /// again has stopped leading, and a restarted one has no lease.
+    /// The remaining time of a lease that blocks `candidate`. None of its own does: a server that stands again has
+    /// stopped leading, and a restarted one has no lease.
     pub fn left(&self, candidate: Ballot, now: Moment) -> Duration {
         if self.ballot.owner() == candidate.owner() { Duration::ZERO } else { self.until.since(now) }
     }

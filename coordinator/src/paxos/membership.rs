@@ -1,4 +1,4 @@
-//! Who belongs to the cell, and which slots each membership governs (design 1.12).
+//! The members of the cell, and the slots that each membership governs.
 //!
 //! A membership chosen in slot `i` governs the slots from `i + alpha` on; no slot beyond `chosen + alpha` may be
 //! proposed; so whoever may propose a slot knows its membership. One change at a time.
@@ -14,7 +14,7 @@ pub const VOTERS_LIMIT: usize = 7;
 /// The most members of all kinds.
 pub const MEMBERS_LIMIT: usize = 64;
 
-/// What a member does.
+/// A member's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
     /// Votes, holds the state, serves clients, may lead.
@@ -45,7 +45,7 @@ impl Role {
 pub struct Member {
     /// Its identity.
     pub id: ServerId,
-    /// What it does.
+    /// Its role.
     pub role: Role,
     /// Where its peers reach it: `host:port`.
     pub peer: String,
@@ -86,7 +86,7 @@ impl Config {
         self.members.iter().find(|m| m.id == id)
     }
 
-    /// What `id` does; `None` for a stranger.
+    /// The role of `id`; `None` if it is no member.
     pub fn role(&self, id: ServerId) -> Option<Role> {
         self.member(id).map(|m| m.role)
     }
@@ -102,7 +102,7 @@ impl Config {
     }
 }
 
-/// A wish to change the membership.
+/// A requested change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Change {
     /// Let a server in, without a vote: as a learner, or as an aspirant if its role holds no state. The leader gives
@@ -135,7 +135,7 @@ pub enum ChangeError {
     /// A majority of the new membership is not caught up.
     #[error("the new membership has no live majority")]
     NoQuorum,
-    /// The wish makes no sense.
+    /// The requested change is invalid.
     #[error("{0}")]
     Invalid(&'static str),
     /// Leadership was lost on the way: the change may or may not happen.

@@ -1,5 +1,5 @@
-//! What the servers of a cell say to one another (design 1.2). Loss, delay, duplication and reordering are all
-//! allowed; a frame that arrives is what was sent (checksums see to that).
+//! The messages between the servers of a cell. Loss, delay, duplication and reordering are all allowed; a frame that
+//! arrives is what was sent (checksums see to that).
 
 use std::time::Duration;
 
@@ -25,11 +25,11 @@ pub struct Envelope {
     pub to_incarnation: Incarnation,
     /// The slot of the latest membership that the sender has applied.
     pub config_slot: Slot,
-    /// What it says.
+    /// The message.
     pub message: Message,
 }
 
-/// What an acceptor reports about one slot in a promise.
+/// An acceptor's report on one slot, in a promise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Report {
     /// It accepted this at this ballot, the highest there.
@@ -46,7 +46,7 @@ pub enum Report {
     },
 }
 
-/// What an acceptor says when it promises: P1b of the paper for all slots from `from_slot` on at once.
+/// An acceptor's promise: phase 1b for all slots from `from_slot` on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Promise {
     /// The ballot promised.
@@ -57,7 +57,7 @@ pub struct Promise {
     pub chosen_upto: Slot,
     /// Slots from `from_slot` on of which it knows something.
     pub items: Vec<(Slot, Report)>,
-    /// From this slot on the sender's silence about a slot proves nothing: records may have been lost (design 1.11).
+    /// From this slot on the sender's silence about a slot proves nothing: records may have been lost.
     pub certain_below: Slot,
     /// Counts the sender's answers: the parts of two answers must not be mixed.
     pub answer: u64,
@@ -72,7 +72,7 @@ pub struct Promise {
 pub struct Heartbeat {
     /// The leader's ballot.
     pub ballot: Ballot,
-    /// Its chosen prefix (see the rule of 1.6 for what a follower may make of it). A witness is told the prefix that
+    /// Its chosen prefix, which confirms a follower's votes of this ballot only. A witness is told the prefix that
     /// every full voter knows for good instead, in accepts too: it may forget up to there.
     pub chosen_upto: Slot,
     /// Counts the rounds of this leadership.
@@ -85,7 +85,7 @@ pub struct Heartbeat {
     pub released: bool,
     /// The leader's monotonic clock, for watching clock rates.
     pub clock: Moment,
-    /// What the majority's state was like, as far as the leader has heard.
+    /// The majority's latest digest, as far as the leader knows.
     pub verdict: Digest,
 }
 
@@ -102,11 +102,11 @@ pub struct HeartbeatAck {
     pub known_upto: Slot,
     /// Its batch of touches that isn't registered yet (0: none).
     pub touches: u64,
-    /// What they say.
+    /// The encoded sessions.
     pub payload: Bytes,
     /// Its monotonic clock.
     pub clock: Moment,
-    /// What its state was like last.
+    /// Its latest digest.
     pub digest: Digest,
 }
 
@@ -169,7 +169,7 @@ pub enum Message {
         ballot: Ballot,
         /// The promise that forbids it, if that is why.
         promised: Ballot,
-        /// What is left of a lease granted to another leader.
+        /// The rest of a lease granted to another leader.
         lease_left: Duration,
         /// How far the sender is; a candidate below its log floor must catch up first.
         chosen_upto: Slot,

@@ -11,7 +11,8 @@
 //!   snapshots        ┘     lease      who may lead    └
 //! ```
 //!
-//! `basic.rs` is the paper's single-decree algorithm by itself, to be read first. Only `driver` names this room.
+//! `basic.rs` is the paper's single-decree algorithm by itself, to be read first. Asserts name the invariants
+//! of `tests/sim/invariants/` by their numbers, I1 and so on.
 
 pub mod acceptor;
 pub mod ballot;

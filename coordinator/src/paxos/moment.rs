@@ -49,7 +49,7 @@ impl fmt::Debug for Moment {
     }
 }
 
-/// What the clocks show when an event is handled.
+/// The clock readings for one event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
     /// The monotonic clock: durations, time-outs, leases.

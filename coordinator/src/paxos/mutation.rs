@@ -1,5 +1,5 @@
-//! Errors planted on purpose. A simulator and a model checker that let one of these pass prove nothing; the tests
-//! in `tests/sim/mutants.rs` and `tests/model_checking.rs` switch each on and demand to see it caught (design 6.1).
+//! Errors planted on purpose. A simulator and a model checker that let one of these pass prove nothing; the tests in
+//! `tests/sim/mutants.rs` and `tests/model_checking.rs` switch each on and demand to see it caught.
 //!
 //! Outside tests (feature `mutants` off) [`Mutations`] has no state and every question is answered "no" at compile
 //! time.

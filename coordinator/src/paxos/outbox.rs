@@ -1,4 +1,4 @@
-//! What is to be written, and what must not leave this server before it is (design 1.8).
+//! Pending writes, and the messages that must wait until these are durable.
 //!
 //! Every step's writes leave as one [`Write`] with a ticket. Promises, votes and prepares are held under the newest
 //! ticket and come out once the shell says that it is durable: never earlier, in the order in which they were made.

@@ -1,4 +1,4 @@
-//! The proposer: phase 1 once per leadership, phase 2 pipelined in a window (design 1.4, 1.5).
+//! The proposer: phase 1 once per leadership, phase 2 pipelined in a window.
 //!
 //! From the promises of phase 1 it takes, slot by slot, what must be proposed (P2c); behind these comes its own
 //! `LeaderStart`, and behind that whatever clients want. It knows no network and no disk: the engine sends what it
@@ -64,11 +64,11 @@ impl Queue {
     }
 }
 
-/// What the proposer looks at when it chooses its next proposal.
+/// The state from which the proposer picks its next proposal.
 pub(super) struct View<'a> {
-    /// What is chosen.
+    /// The chosen values.
     pub learner: &'a Learner,
-    /// Whose votes count where.
+    /// The voters of each slot.
     pub configs: &'a ConfigHistory,
     /// The settings.
     pub options: &'a Options,
@@ -206,7 +206,7 @@ impl Proposer {
         Some((slot, value))
     }
 
-    /// What may be proposed where nothing can have been chosen.
+    /// The value for a slot that no earlier ballot constrains.
     fn own_value(&mut self, slot: Slot, now: Now, view: &View<'_>) -> Option<Value> {
         let time = now.wall.max(view.latest).max(self.latest);
         if self.start == Slot::ZERO {

@@ -1,8 +1,7 @@
-//! How long this server's own machine stands still, now and then: a starved one must not take its own deafness for
-//! a dead leader (design 1.13).
+//! The stalls of this server's own machine. A starved server must not mistake its own pauses for a dead leader.
 //!
-//! One stall is an accident. As many as `HABIT` within `WINDOW` are a habit, and the shortest of the longest of
-//! them is what must be reckoned with. The shell measures how late it wakes up. Pure; called by `engine`.
+//! A single stall is ignored. After `REPEATS` stalls within `WINDOW`, time-outs allow for the shortest of the `REPEATS`
+//! longest. The shell measures how late it wakes up. Pure; called by `engine`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use super::event::Options;
 use super::moment::Moment;
 
 /// So many stalls are a habit.
-const HABIT: usize = 4;
+const REPEATS: usize = 4;
 /// If they fall into this time.
 const WINDOW: Duration = Duration::from_secs(10);
 /// Stalls that are remembered.
@@ -40,7 +39,7 @@ impl Stalls {
         let recent = self.recent.iter().filter(|(at, _)| at.after(WINDOW) > now);
         let mut spans: Vec<Duration> = recent.map(|(_, span)| *span).collect();
         spans.sort_unstable_by(|one, other| other.cmp(one));
-        spans.get(HABIT - 1).copied().unwrap_or_default()
+        spans.get(REPEATS - 1).copied().unwrap_or_default()
     }
 
     /// By how much longer than the options say a leader must be silent: nothing, as long as twice the habit fits into

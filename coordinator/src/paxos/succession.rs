@@ -1,18 +1,17 @@
-//! Which change of the membership a leader makes by itself: who takes the place of a lost voter, and when a cell
-//! grows (design 1.12).
+//! Which change of the membership a leader makes by itself: who takes the place of a lost voter, and when a cell grows.
 //!
 //! A server without a vote that has caught up stands by. It takes the place of the voter whose address it has (that
 //! voter's disk is gone), or of one that has been silent for too long; two of them make 1 voter into 3, and 3 into 5;
 //! one and an aspirant make 1 into 2 and a witness. Of several the one in the lost server's zone is taken, then the
 //! one in the zone with the fewest voters, so that no zone comes to hold a majority; the best of them is waited for while
-//! it only lags. Pure; called by `engine/changing`.
+//! it only lags. Pure; called by `engine/reconfiguration`.
 
 use std::collections::BTreeSet;
 
 use super::ballot::ServerId;
 use super::membership::{Change, Config, Member};
 
-/// What a leader knows of the members when it looks for a change to make by itself.
+/// The members' health, from which a leader decides on automatic changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
     /// Members that answer and, if they hold the state, have applied nearly all.
@@ -68,7 +67,7 @@ impl<'a> Cell<'a> {
         self.voters().filter(|member| member.zone == zone && member.id != without).count()
     }
 
-    /// Who came up at a voter's address, with an empty disk: in its place.
+    /// The replacement of a voter by a new server that has come up at its address.
     fn moved_in(&self) -> Option<(ServerId, ServerId)> {
         self.voters().find_map(|old| {
             let new = self.ready(old.role.holds_state()).find(|new| new.peer == old.peer)?;
@@ -76,7 +75,7 @@ impl<'a> Cell<'a> {
         })
     }
 
-    /// Who takes the place of a voter that is dead for good.
+    /// The replacement of a voter that has been dead for too long.
     fn replacement(&self) -> Option<(ServerId, ServerId)> {
         self.voters().filter(|old| self.health.dead.contains(&old.id)).find_map(|old| {
             let rank = |new: &&Member| (new.zone != old.zone, self.crowd(&new.zone, old.id), new.id);
@@ -99,7 +98,7 @@ impl<'a> Cell<'a> {
             // The first one counts as a voter already.
             others.min_by_key(|new| (rank(new).0 + usize::from(new.zone == first.zone), new.id))?
         } else {
-            // Who has a witness stays as small as a witness makes it useful to be.
+            // A witness is added to a cell of one voter only: such a cell is meant to stay small.
             self.ready(false).next().filter(|_| voters.len() == 1)?
         };
         (voters.len() + 2 <= self.health.grows_to).then(|| {
@@ -216,9 +215,9 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is found is a change that the membership allows, of servers that are ready.
+        /// Every automatic change is valid, and promotes only servers that are ready.
         #[test]
-        fn what_is_found_keeps_the_kinds_and_takes_the_ready((members, caught_up, dead) in cell()) {
+        fn automatic_changes_are_valid_and_promote_only_ready_servers((members, caught_up, dead) in cell()) {
             let Some(voters) = voters(members.clone(), &caught_up, &dead) else { return Ok(()) };
             let config = Config::founding(members);
             let new: Vec<ServerId> = voters.difference(&config.voters()).copied().collect();

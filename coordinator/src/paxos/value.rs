@@ -1,5 +1,5 @@
-//! What a slot holds. Paxos looks into three kinds only: the no-op, the leader's first word, and the membership;
-//! all the rest is a batch of opaque entries.
+//! The value of a slot. Paxos looks into three kinds only: the no-op, the leader's first word, and the membership; all
+//! the rest is a batch of opaque entries.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub enum Value {
         /// The leader's wall clock, never before that of an earlier value.
         time: Timestamp,
     },
-    /// A new membership, governing from alpha slots later on (design 1.12).
+    /// A new membership, governing from alpha slots later on.
     Config {
         /// The membership.
         config: Arc<Config>,

@@ -1,4 +1,4 @@
-//! What a new leader must propose: rule P2c of the paper, slot by slot (design 1.4).
+//! The choice of the values that a new leader must propose: rule P2c of the paper, slot by slot.
 //!
 //! *For any v and n, if a proposal with value v and number n is issued, then there is a set S consisting of a
 //! majority of acceptors such that either (a) no acceptor in S has accepted any proposal numbered less than n, or
@@ -17,7 +17,7 @@ use super::value::Value;
 /// The most parts that a promise may have.
 const PARTS_LIMIT: u32 = 4096;
 
-/// What the promises say about a slot.
+/// The constraint that the promises put on a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// Not enough acceptors have spoken, or too few of them are certain about the slot: wait.
@@ -80,7 +80,7 @@ impl Promises {
     /// Takes in a part of a promise (P1b); true once that server's promise is whole, for the first time or for the first time
     /// without doubts.
     pub fn add(&mut self, server: ServerId, promise: Promise) -> bool {
-        // The voters of a later membership are asked later, about later slots (design 1.12).
+        // The voters of a later membership are asked later, about later slots.
         let fits = promise.ballot == self.ballot && promise.from_slot >= self.from;
         let sane = promise.parts >= 1 && promise.parts <= PARTS_LIMIT && promise.part < promise.parts;
         let known = self.whole.get(&server).map(|whole| whole.certain_below);

@@ -13,10 +13,10 @@ use crate::paxos::codec::{
 };
 use crate::paxos::membership::{Change, Config, MEMBERS_LIMIT};
 
-/// What a connection of ours begins with; its last digit is the protocol's version.
+/// The first bytes of a peer connection; the last digit is the protocol version.
 const MAGIC: u64 = u64::from_be_bytes(*b"lgpeer02");
 
-/// What a connection is for.
+/// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Channel {
     /// Everything that must not wait.
@@ -27,7 +27,7 @@ pub(crate) enum Channel {
     Question,
 }
 
-/// What the one who dials says first.
+/// The first frame of the connecting server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
     pub channel: Channel,
@@ -36,7 +36,7 @@ pub(crate) struct Hello {
     pub incarnation: Incarnation,
 }
 
-/// What the one who is dialled says: who it is.
+/// The answer of the accepting server: its identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Welcome {
     pub cell: CellId,
@@ -46,10 +46,10 @@ pub(crate) struct Welcome {
     pub bulk_port: u16,
 }
 
-/// What one server may ask of another.
+/// A request from one server to another, outside of Paxos.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Question {
-    /// Who are you, and what do you belong to?
+    /// Asks for the server's identity and cell.
     Info,
     /// Change the membership: let me in, or what an operator wishes.
     Change(Change),
@@ -59,7 +59,7 @@ pub(crate) enum Question {
     Reconfig(ReconfigRequest),
 }
 
-/// What a client's `reconfig` says, and who the client is.
+/// A client's `reconfig`, with the client's identities.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReconfigRequest {
     /// Servers that join or change, as `server.NUMBER=…`, apart by commas.
@@ -70,14 +70,14 @@ pub(crate) struct ReconfigRequest {
     pub members: Option<String>,
     /// The membership that the client has seen, or -1.
     pub version: i64,
-    /// What the client has proved to be: schemes and ids.
+    /// The client's authenticated identities, as scheme and id.
     pub identities: Vec<(String, String)>,
 }
 
 /// A client proves so many identities at most to be heard here.
 const IDENTITIES_MAX: usize = 1024;
 
-/// What a server says of itself.
+/// A server's description of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ServerInfo {
     /// Drawn at each start: who meets its own number has dialled itself.
@@ -99,11 +99,11 @@ pub(crate) struct ServerInfo {
     pub founding: Config,
     /// The membership now.
     pub config: Config,
-    /// Who leads, as far as it knows.
+    /// Its view of the leader.
     pub leader: ServerId,
 }
 
-/// What is answered.
+/// The answer to a [`Question`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     /// To `Info`.

@@ -1,6 +1,6 @@
-//! Connections that others begin: their frames go to the driver, their questions to whoever can answer.
+//! Incoming peer connections: their frames and questions go to the driver.
 //!
-//! Before the server belongs to a cell, only questions are answered, from its card. Called by `start`.
+//! Before the server belongs to a cell, it answers only requests for its description. Called by `start`.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::paxos::event::Identity;
 
 /// Connections of others at one time: two of each member, and questions.
 const CONNECTIONS_MAX: usize = 512;
-/// Who dials says what it wants by then.
+/// The deadline for a peer's first frame.
 const HELLO_DEADLINE: Duration = Duration::from_secs(5);
 /// A question is answered by then.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
@@ -34,11 +34,11 @@ pub(crate) struct PendingQuestion {
     pub answer: oneshot::Sender<Answer>,
 }
 
-/// Who stands behind the door.
+/// The handler of incoming connections.
 #[derive(Clone, Debug)]
 pub(crate) enum ListenerState {
-    /// A server without a cell: its card.
-    ServerInfo(Box<ServerInfo>),
+    /// A server without a cell, with its description.
+    Joining(Box<ServerInfo>),
     /// A member at work.
     Member {
         identity: Identity,
@@ -48,7 +48,7 @@ pub(crate) enum ListenerState {
     },
 }
 
-/// The door: who stands behind it changes once.
+/// The state that both listeners share. It changes once, when the server becomes a member.
 pub(crate) type SharedState = Arc<RwLock<ListenerState>>;
 
 /// Accepts on `listener` until it is dropped with its task.
@@ -60,7 +60,7 @@ pub(crate) async fn accept(listener: TcpListener, state: SharedState) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "can't accept a peer");
+                tracing::warn!(%error, "failed to accept a peer connection; retrying shortly");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -111,8 +111,8 @@ async fn serve(stream: TcpStream, state: &SharedState) -> io::Result<()> {
 
 async fn answer(question: Question, state: &SharedState) -> Answer {
     let questions = match state.read().clone() {
-        ListenerState::ServerInfo(info) if question == Question::Info => return Answer::ServerInfo(info),
-        ListenerState::ServerInfo(_) => {
+        ListenerState::Joining(info) if question == Question::Info => return Answer::ServerInfo(info),
+        ListenerState::Joining(_) => {
             return Answer::Refused("this server belongs to no cell yet".to_owned());
         }
         ListenerState::Member { questions, .. } => questions,

@@ -1,16 +1,15 @@
-//! The wire between the servers of a cell: whom to dial, who dials, and bounded queues in between.
+//! The connections between the servers of a cell. This file has the outgoing links, which reconnect when they break.
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
-//! | `peer` | links: one connection per channel to each peer, dialled again whenever it breaks |
-//! | `listener` | connections of others: frames to the driver, questions to whoever can answer |
+//! | `listener` | incoming connections |
 //! | `handshake` | the first frames, and questions |
-//! | `send_queue` | frames on their way to one peer |
+//! | `send_queue` | the bounded queue of frames for one peer |
 //! | `framing` | frames on a socket, with deadlines |
 //!
-//! Each server dials each other one for what it has to say, twice: the agreement channel, and the bulk channel for
-//! catching up, which can't delay the other. Messages may be lost: a queue that is full drops, a broken connection
-//! forgets what waited. Names are resolved anew at every connection. Called by `driver`, `start`, `bootstrap`.
+//! Each server opens two connections to each peer: the agreement channel, and a bulk channel so that catch-up can't
+//! delay it. Messages may be lost: a full queue and a broken connection both drop them. Host names are resolved at
+//! every connect. Called by `driver`, `start` and `bootstrap`.
 
 mod framing;
 pub(crate) mod handshake;
@@ -47,7 +46,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// A question must be answered by then: a change of the membership takes its time.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
 
-/// What the links and the door tell the driver.
+/// An event from a peer connection, for the driver.
 #[derive(Debug)]
 pub(crate) enum PeerEvent {
     /// A frame of our cell.

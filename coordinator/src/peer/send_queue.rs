@@ -1,7 +1,7 @@
 //! Frames on their way to one peer.
 //!
-//! Whoever has them writes them while the socket takes them: waking a task for each write would cost more than the write.
-//! What the socket doesn't take waits for the link's task, and whatever comes meanwhile waits behind it.
+//! The caller writes directly while the socket has space: waking a task would cost more than the write. The remainder,
+//! and all later frames, wait for the link's task.
 
 use std::io;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ struct State {
 }
 
 impl SendQueue {
-    /// What is sent from now on goes to `stream`; `None` while there is none.
+    /// Sets the socket for later frames; `None` while disconnected.
     pub fn set_stream(&self, stream: Option<Arc<TcpStream>>) {
         *self.state.lock() = State { stream, ..State::default() };
     }
@@ -71,7 +71,8 @@ impl SendQueue {
         }
     }
 
-    /// What the socket had no room for; waits until there is something. It is to be written before this is called again.
+    /// Waits for bytes that didn't fit into the socket, and takes them. It is to be written before this is called
+    /// again.
     pub async fn rest(&self) -> BytesMut {
         loop {
             {

@@ -34,14 +34,14 @@ const WORD_DEADLINE: Duration = Duration::from_secs(2);
 /// Room made in the buffer where a read wants it.
 const READ_ROOM: usize = 16 << 10;
 
-/// What one connection may cost.
+/// The resource limits of a connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Limits {
     /// The longest frame in bytes.
     pub frame: usize,
-    /// What all of them together may have under way.
+    /// The memory budget for the requests of all connections.
     pub budget: RequestBudget,
-    /// What all of them together have not taken yet.
+    /// The unsent bytes of all connections.
     pub unsent: Unsent,
     /// Told why a connection ended.
     pub client_log: ClientLog,
@@ -106,7 +106,7 @@ pub(crate) async fn serve(
     if outbox.is_unread() {
         limits.client_log.report(peer, &Reason::Unread);
     }
-    // Whoever can't be told has stopped, and with it all that it knew of this connection.
+    // Sending fails only after the driver has ended.
     let _ = driver.send(Input::Closed { connection: id }).await;
     outbox.abort();
     let _ = sender.await;
@@ -246,7 +246,7 @@ async fn answer_word(word: Word, read: OwnedReadHalf, write: OwnedWriteHalf, dri
 
 /// Sends a text, and closes.
 pub(super) async fn send_text(mut read: OwnedReadHalf, mut write: OwnedWriteHalf, text: &str) {
-    // Whoever doesn't take it doesn't want it.
+    // Errors are ignored: the connection ends either way.
     let _ = timeout(WORD_DEADLINE, async {
         write.write_all(text.as_bytes()).await?;
         write.shutdown().await?;

@@ -1,8 +1,8 @@
 //! Clients that come before the server belongs to a cell, or has read what it keeps: that can take as long as another
 //! machine takes to start.
 //!
-//! Whoever asks for this server's health by a four-letter word is answered at once, as ZooKeeper does: an orchestrator that
-//! hears nothing would end the server, and the cell would never form. All others wait, and are served then. Used by `start`.
+//! Four-letter words are answered at once, as in ZooKeeper. Otherwise an orchestrator's health check would kill the
+//! server, and the cell would never form. All others wait, and are served then. Used by `start`.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Clients that wait at most; the kernel keeps some more.
 const WAITING_MAX: usize = 1024;
 
-/// Who waits.
+/// The clients that wait for the server to become ready.
 #[derive(Debug, Default)]
 pub(crate) struct EarlyClients {
     waiting: Vec<(TcpStream, SocketAddr)>,
@@ -35,7 +35,7 @@ impl EarlyClients {
                 accepted = listener.accept(), if self.waiting.len() < WAITING_MAX => match accepted {
                     Ok(client) => self.waiting.push(client),
                     Err(error) => {
-                        tracing::warn!(%error, "can't accept a client");
+                        tracing::warn!(%error, "failed to accept a client connection; retrying shortly");
                         tokio::time::sleep(POLL_INTERVAL).await;
                     }
                 },
@@ -44,7 +44,7 @@ impl EarlyClients {
         }
     }
 
-    /// Who is to be served now.
+    /// The connections that are still waiting.
     pub fn into_waiting(self) -> Vec<(TcpStream, SocketAddr)> {
         self.waiting
     }
@@ -59,7 +59,7 @@ impl EarlyClients {
                 // Gone again.
                 continue;
             }
-            // What isn't there is no part of a word.
+            // Bytes that haven't arrived are zero, and match no word.
             let Some(word) = Word::of_bytes(&begins) else {
                 self.waiting.push((stream, peer));
                 continue;

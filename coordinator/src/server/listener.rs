@@ -45,7 +45,7 @@ pub(crate) struct ConnectionLimits {
     pub per_address: usize,
 }
 
-/// Who is connected, by address.
+/// The number of connections from each address.
 #[derive(Debug, Default)]
 struct ByAddress(Mutex<HashMap<IpAddr, usize>>);
 
@@ -105,7 +105,7 @@ pub(crate) async fn accept(
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "can't accept a client");
+                tracing::warn!(%error, "failed to accept a client connection; retrying shortly");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }

@@ -1,5 +1,5 @@
-//! Who may do what: ZooKeeper's schemes `world`, `ip`, `digest`, `auth` and `super` (section 2.4 of its
-//! programmer's guide as 3.9 does it).
+//! Access control: ZooKeeper's schemes `world`, `ip`, `digest`, `auth` and `super` (section 2.4 of its programmer's
+//! guide, as 3.9 implements it).
 
 use core::net::IpAddr;
 use std::sync::Arc;

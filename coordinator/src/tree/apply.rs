@@ -20,7 +20,7 @@ const ROOTS: [&str; 4] = ["/", "/zookeeper", "/zookeeper/quota", CONFIG];
 /// Shows the membership.
 pub const CONFIG: &str = "/zookeeper/config";
 
-/// Who makes a change.
+/// The author of a change.
 struct Caller<'a> {
     session: SessionId,
     ids: &'a [Id],
@@ -70,8 +70,8 @@ impl Tree {
         Applied { zxid: self.zxid, outcome, events, ended, skipped: false, over_quota }
     }
 
-    /// What comes of an entry that takes no zxid: it only moves a session, or does nothing, as it did before or
-    /// must not any more. `None` for all others.
+    /// The outcome of an entry that takes no zxid: a session's move, a no-op, a duplicate, or a stale entry. `None` for
+    /// all others.
     fn apply_uncounted(&mut self, command: &Command) -> Option<Result<Outcome, ErrorCode>> {
         match command {
             Command::Noop => Some(Ok(Outcome::Done)),

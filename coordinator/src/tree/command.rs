@@ -1,5 +1,4 @@
-//! What a slot of the log holds: a request as it was made, evaluated when it is applied (decision C2), and the time
-//! that its proposer gave it.
+//! The entries of the log: a request, which is evaluated when it is applied, and its proposer's timestamp.
 //!
 //! The bytes are our own: a version, the kind, then fixed-width numbers and length-prefixed strings, big-endian.
 //! Called by the driver, which makes commands, and by the ledger's replay.
@@ -14,7 +13,7 @@ const VERSION: u8 = 2;
 /// Multis hold no multis.
 const DEPTH_MAX: usize = 2;
 
-/// What kind of node a create makes.
+/// The kind of node that a create makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CreateKind {
     /// Stays.
@@ -84,9 +83,9 @@ pub enum Write {
         path: String,
         /// Its data; null differs from empty.
         data: Option<Bytes>,
-        /// Who may do what.
+        /// The node's ACL.
         acl: Vec<Acl>,
-        /// What kind.
+        /// The kind of node.
         kind: CreateKind,
     },
     /// Remove a node.
@@ -127,14 +126,14 @@ pub enum Write {
     Multi(Vec<Self>),
 }
 
-/// What changes the tree.
+/// A command of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// A session begins; its id comes of the zxid.
     CreateSession {
         /// How long it lives without a sign, in milliseconds.
         timeout_ms: u32,
-        /// What its client shows when it comes back. Proposed twice with one password, it is one session.
+        /// The password with which the client resumes the session. Proposed twice with one password, it is one session.
         password: [u8; 16],
         /// The connection that it is for.
         fence: Fence,
@@ -164,13 +163,13 @@ pub enum Command {
     },
     /// A client's write.
     Write {
-        /// Whose.
+        /// The client's session.
         session: SessionId,
         /// Its place among the session's entries.
         stamp: Stamp,
-        /// Who the client has proved to be.
+        /// The client's authenticated identities.
         ids: Vec<Id>,
-        /// What.
+        /// The write.
         write: Write,
     },
     /// A container or a node with a time to live is to go, if it's still unused.

@@ -1,17 +1,16 @@
 //! ZooKeeper's tree as a state machine: commands are applied in the order of the log, and every check happens then,
-//! never earlier (decision C2). Pure: no clock, no connection, no disk, no ballot.
+//! never earlier (docs/decisions/0001). Pure: no clock, no connection, no disk, no ballot.
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
-//! | `command` | what a slot of the log holds |
+//! | `command` | log entries and their encoding |
 //! | `apply` | one operation → its outcome and its events |
-//! | `acl`, `path`, `node` | who may, what can be a name, what a node is |
-//! | `beside` | clients that live in a server's process |
+//! | `acl`, `path`, `node` | access control, valid paths, one node |
 //! | `linger` | ephemeral nodes that outlive their session for a while |
 //! | `quota` | how much a subtree may hold |
 //! | `sessions` | to which connection a session is attached, and which of its entries is the next |
 //! | `snapshot` | all of it as bytes, and the digest that compares two trees |
-//! | `setting` | what a session sets for itself |
+//! | `setting` | per-session settings |
 //!
 //! A clone shares its structure, so that a snapshot is written while the tree goes on. Called by `driver`.
 
@@ -70,7 +69,7 @@ pub enum TreeError {
     Damaged,
 }
 
-/// What a command came to.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// A session began or came back.
@@ -90,7 +89,7 @@ pub enum Outcome {
     Parts(Vec<Part>),
 }
 
-/// What a part of a multi came to.
+/// The result of one part of a multi.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
     /// A node was made.
@@ -113,7 +112,7 @@ pub enum Part {
 /// A change of a node, for those who watch it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeEvent {
-    /// What happened, and where.
+    /// The event's type and path.
     pub event: WatchEvent,
     /// The node's ACL then: who may not read it is not told.
     acl: SharedAcl,
@@ -126,14 +125,14 @@ impl NodeEvent {
     }
 }
 
-/// What applying an entry gave.
+/// The effects of applying an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
     /// The entry's own zxid, or the last one if it isn't counted.
     pub zxid: Zxid,
-    /// What it came to.
+    /// The result.
     pub outcome: Result<Outcome, ErrorCode>,
-    /// What watchers are to be told, in order.
+    /// The watch events, in order.
     pub events: Vec<NodeEvent>,
     /// Sessions that ended with it.
     pub ended: Vec<SessionId>,
@@ -267,7 +266,7 @@ impl Tree {
         self.sessions.iter().map(|(id, session)| (*id, session.timeout_ms)).collect()
     }
 
-    /// What the session's client shows when it comes back.
+    /// The password with which the client resumes the session.
     pub fn session_password(&self, session: SessionId) -> Option<[u8; 16]> {
         self.sessions.get(&session).map(|session| session.password)
     }
@@ -340,7 +339,7 @@ impl Tree {
                 match rest.split_once('/') {
                     None => names.push(rest.to_owned()),
                     Some((name, _)) if steps >= STEPS => {
-                        // What is below a child begins with its path and a slash; this is what comes next.
+                        // A child's descendants begin with its path and a slash; this key sorts right after them.
                         beyond = Some(format!("{prefix}{name}{AFTER_SLASH}"));
                         break;
                     }
@@ -444,7 +443,7 @@ impl Tree {
         if let Some(known) = self.acls.get(&acl) {
             return Arc::clone(known);
         }
-        // Whoever makes up a new one each time shares none; those that are shared come back.
+        // Clearing bounds the cache when every ACL is new. Frequent ones return to it.
         if self.acls.len() >= SHARED_ACLS {
             self.acls.clear();
         }

@@ -59,7 +59,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// What clients are shown. The visible cversion counts creations and deletions.
+    /// The node's stat, as clients see it. The visible cversion counts creations and deletions.
     pub fn stat(&self) -> Stat {
         let num_children = self.children;
         Stat {

@@ -1,11 +1,11 @@
 //! Quotas: how many nodes and bytes the subtree of a node may hold, itself included.
 //!
-//! A client limits P by making `/zookeeper/quota/P/zookeeper_limits` and `zookeeper_stats` with plain creates; the
-//! tree keeps the second one's numbers right. Texts and the order of checks are those of ZooKeeper 3.8 and 3.9. Soft limits
+//! A client limits P by making `/zookeeper/quota/P/zookeeper_limits` and `zookeeper_stats` with plain creates; the tree
+//! keeps the second one's numbers right. Texts and the order of checks are those of ZooKeeper 3.8 and 3.9. Soft limits
 //! bind nobody, and hard ones only where the server that took the write enforces them (ZooKeeper's `enforceQuota`): all
-//! servers must come to the same, so each write says whether they do. What exceeds a limit and is let through is told. The
-//! nearest limited ancestor alone counts. As in ZooKeeper, a number is written without a new version, and nobody who watches
-//! it is told.
+//! servers must come to the same, so each write says whether they do. A write that exceeds a limit and is still allowed
+//! is logged. The nearest limited ancestor alone counts. As in ZooKeeper, a number is written without a new version,
+//! and nobody who watches it is told.
 //!
 //! One difference: the numbers are counted anew when either node is made, and whenever their text makes no sense.
 //! ZooKeeper does so at its next start only, and lets them drift until then.
@@ -19,9 +19,9 @@ use super::{Tree, path};
 
 /// Below it, the limited nodes' paths are repeated.
 const QUOTAS: &str = "/zookeeper/quota";
-/// What a subtree may hold.
+/// The name of the node with a subtree's limits.
 const LIMITS: &str = "zookeeper_limits";
-/// What it holds.
+/// The name of the node with a subtree's usage.
 const STATS: &str = "zookeeper_stats";
 
 /// Stands among the identities of a write whom no quota binds. Entries had no room for it, and those of before it, which
@@ -92,7 +92,8 @@ fn kept_at(limited: &str, name: &str) -> String {
 }
 
 impl Tree {
-    /// Whether the quota over `path` allows somebody a change, before it is made. What doesn't change is not held against it.
+    /// Whether the quota over `path` allows somebody a change, before it is made. A quantity that the write doesn't
+    /// change isn't checked.
     pub(super) fn check_quota(&mut self, ids: &[Id], path: &str, change: Usage) -> Result<(), ErrorCode> {
         let Some(limited) = self.limited(path) else { return Ok(()) };
         let limits = self.nodes.get(kept_at(limited, LIMITS).as_str()).and_then(|node| node.data.clone());
@@ -113,7 +114,7 @@ impl Tree {
         if exceeds(hard) && are_bound(ids) {
             return Err(ErrorCode::QUOTA_EXCEEDED);
         }
-        // Who holds less than before isn't to blame.
+        // A write that only lowers the usage isn't reported.
         if (change.count > 0 || change.bytes > 0) && (exceeds(hard) || exceeds(soft)) {
             self.over_quota = Some(limited.to_owned());
         }
@@ -152,7 +153,7 @@ impl Tree {
             .find(|path| self.nodes.contains_key(kept_at(path, LIMITS).as_str()))
     }
 
-    /// What a limited node holds; `None` if nobody keeps count.
+    /// The usage of a subtree with a quota; `None` if it isn't tracked.
     fn held(&self, limited: &str) -> Option<Usage> {
         self.nodes.get(kept_at(limited, STATS).as_str())?;
         Some(self.stated(limited).unwrap_or_else(|| self.counted(limited)))

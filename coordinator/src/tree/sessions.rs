@@ -1,4 +1,4 @@
-//! Sessions as the log sees them: who holds one, and which of its entries is the next (design 2.6).
+//! Sessions as the log sees them: who holds one, and which of its entries is the next.
 //!
 //! A session is attached to one connection at a time, named by a *fence* that the serving server draws. Each entry
 //! of the session carries the fence and its place in that attachment. So an entry may be proposed twice, late, or
@@ -26,7 +26,7 @@ pub struct Stamp {
     pub number: u64,
 }
 
-/// What is known of a session.
+/// The replicated state of a session.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
     pub timeout_ms: u32,

@@ -1,5 +1,5 @@
-//! What a session sets for itself, by setting the data of a node to a number. Such a node is nobody's, stands in no list and
-//! shows each session its own setting. Called by `apply`, `wire::request` and the driver.
+//! Per-session settings, which a client changes by writing a number to a virtual node. Such a node is nobody's, stands
+//! in no list and shows each session its own setting. Called by `apply`, `wire::request` and the driver.
 
 use bytes::Bytes;
 use loggos_protocol::ids::SessionId;
@@ -15,10 +15,9 @@ const LINGER_MAX_MS: u32 = 60_000;
 pub enum Setting {
     /// Its ephemeral nodes stay for so many milliseconds when it expires (see `linger`).
     Linger,
-    /// It lives in the process of the server of this number, as the broker of a combined server does; 0 takes it back. What
-    /// happens to the one happens to the other: who takes the lead from a silent server needn't wait for such a client as
-    /// for others. It promises to act on an answered `sync` for no longer than three quarters of its time-out after it was
-    /// sent.
+    /// It lives in the process of the server of this number, as the broker of a combined server does; 0 takes it back.
+    /// Client and server fail together, so the successor of a silent leader may expire such a session sooner. It
+    /// promises to act on an answered `sync` for no longer than three quarters of its time-out after it was sent.
     Beside,
 }
 
@@ -34,7 +33,7 @@ impl Setting {
 }
 
 impl Tree {
-    /// What a session has set, as the node shows it.
+    /// A session's setting, as the data and stat of its node.
     pub fn setting(&self, session: SessionId, setting: Setting) -> (Bytes, Stat) {
         let number = self.sessions.get(&session).map_or(0, |session| match setting {
             Setting::Linger => session.linger_ms,

@@ -1,4 +1,4 @@
-//! What clients and their test suites observe of the tree.
+//! The tree's behaviour as clients and their test suites observe it.
 
 use bytes::Bytes;
 use loggos_protocol::ids::{SessionId, Zxid};
@@ -372,7 +372,7 @@ fn ephemeral_nodes_linger_when_their_session_expires_and_asked_for_it() {
     assert_eq!(bench.create("/a/x", CreateKind::Persistent), Err(ErrorCode::NO_CHILDREN_FOR_EPHEMERALS));
     assert_eq!(bench.create("/a", CreateKind::Ephemeral), Err(ErrorCode::NODE_EXISTS));
     bench.tree = Tree::restore(&bench.tree.snapshot()).expect("a snapshot");
-    // Whoever may delete it needs not wait.
+    // A client with permission to delete it need not wait.
     bench.write(Write::Delete { path: "/b".to_owned(), version: -1 }).expect("gone");
     assert_eq!(bench.tree.lingered(ends - 1, 9), Vec::<String>::new());
     assert_eq!(bench.tree.lingered(ends, 9), ["/a"]);

@@ -1,9 +1,8 @@
-//! How much memory requests that aren't answered may take: of one client, and of all.
+//! The memory budget for unanswered requests, per client and in total.
 //!
-//! A frame is read off its socket when there is room for it, and gives its room back when it is answered. Small frames
-//! don't count: how many of them may be under way is bounded elsewhere ([`super::outbox`], the driver's channel). As
-//! ZooKeeper's `largeRequestThreshold`, except that nobody is refused: whoever sends too much waits. Taken by
-//! `connection`, held by `driver`.
+//! A request takes a permit before it is decoded, and returns it when it is answered. Small frames are exempt:
+//! [`super::outbox`] and the driver's channel bound their number. This is like ZooKeeper's `largeRequestThreshold`,
+//! except that a client waits instead of being refused.
 
 use std::sync::Arc;
 
@@ -62,7 +61,7 @@ mod tests {
 
     use super::*;
 
-    /// What there is without waiting.
+    /// The permit, if it is available without waiting.
     fn soon(budget: &RequestBudget, bytes: usize) -> Option<Option<Permit>> {
         budget.acquire(bytes).now_or_never()
     }

@@ -1,10 +1,9 @@
-//! Why a client was cut off or turned away: a line in the log with who it was, the reason, and what helps.
+//! Log lines about clients that are disconnected, refused or over a quota: address, reason and remedy.
 //!
-//! All that such a client sees is a connection that ends, so the log must say more; and it must not fill up when a health
-//! check speaks HTTP to this port every second, or a thousand clients come back after a cut with sessions that are gone. So
-//! an address is told of once for each kind of reason, then after a minute, then after two, and so on; and a minute has a
-//! few lines in all. Whoever connects and goes without a word isn't told of. Quotas that are exceeded are told in the same
-//! way. Used by `connection`, `listener`, `driver`.
+//! Such a client sees only a closed connection, so the log must explain it. But the log must not fill up when a health
+//! check sends HTTP to this port every second, or a thousand clients return with expired sessions. Each address and
+//! kind of reason is logged once, again after a minute, then after two, and so on; the lines per minute are limited
+//! too. A client that connects and leaves without sending anything isn't logged.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -35,7 +34,7 @@ pub(crate) enum Reason {
     Http,
     /// It speaks TLS.
     Tls,
-    /// What it sent first is nothing that ZooKeeper's clients send.
+    /// Its first bytes aren't ZooKeeper's protocol.
     UnknownProtocol { begins: [u8; 4] },
     /// Its first request doesn't begin a session.
     NoSession,
@@ -182,7 +181,7 @@ impl ClientLog {
     }
 }
 
-/// What was told when.
+/// The times of recent log lines.
 #[derive(Debug, Default)]
 struct RateLimit {
     /// When the lines were told that count now.
@@ -213,7 +212,7 @@ impl RateLimit {
             self.quiet.retain(|_, quiet| now < quiet.until);
         }
         if self.quiet.len() < REMEMBERED || before.is_some() {
-            // Whoever was gone for long is new.
+            // After a long silence, an address starts again with the shortest pause.
             let pause = match before {
                 Some(quiet) if now < quiet.until + quiet.pause => (quiet.pause * 2).min(PAUSE_MAX),
                 _ => PAUSE,

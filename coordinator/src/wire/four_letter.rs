@@ -14,7 +14,7 @@ use loggos_protocol::zookeeper::code::op;
 /// nothing at all where there is another one; it is a fixed one, as equal sources make equal binaries.
 pub(crate) const VERSION: &str =
     concat!("3.9.3-loggos-", env!("CARGO_PKG_VERSION"), ", built on 12/01/2026 00:00 UTC");
-/// What is said when no tree is there to speak about.
+/// The answer of a server that isn't serving.
 pub(crate) const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
 
 /// A word.
@@ -119,14 +119,14 @@ pub(crate) struct Report {
     /// Slots that are known to be chosen, and those applied here: the rest is on its way.
     pub chosen_upto: u64,
     pub applied: u64,
-    /// What is left of a leader's lease.
+    /// The rest of a leader's lease.
     pub lease_left: Option<Duration>,
     pub voters: usize,
     /// Only on a leader.
     pub following: Option<Following>,
 }
 
-/// What a leader knows of the other members.
+/// A leader's figures about the other members.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Following {
     /// How long it has led.
@@ -445,7 +445,7 @@ fn environment() -> String {
 fn dump(report: &Report) -> String {
     let mut text = "SessionTracker dump:\n".to_owned();
     if report.expiries.is_empty() && !report.session_ids.is_empty() {
-        // Who doesn't lead doesn't know when they end.
+        // Only the leader knows the sessions' deadlines.
         let _ = writeln!(text, "Global Sessions({}):", report.session_ids.len());
         for (session, timeout) in &report.session_ids {
             let _ = writeln!(text, "0x{session:x}\t{}ms", timeout.as_millis());
@@ -466,7 +466,7 @@ fn dump(report: &Report) -> String {
             let _ = writeln!(text, "\t{path}");
         }
     }
-    // Whoever is silent for its time-out is cut off with its session: one set each.
+    // A silent connection ends with its session, so each is shown as an expiry set of its own.
     let count = report.clients.len();
     let _ = writeln!(text, "Connections dump:\nConnections Sets ({count})/({count}):");
     for client in &report.clients {

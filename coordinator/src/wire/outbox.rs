@@ -1,8 +1,8 @@
-//! What waits to be sent to one client: frames in the order in which the driver queued them.
+//! The frames that wait to be sent to one client, in the order in which the driver queued them.
 //!
-//! The driver never waits for a client. A client that reads slowly is not read from ([`Outbox::room`]); one whose
-//! watches pile up unread beyond [`BYTES_MAX`] is cut off, and its session lives on; so is whoever adds to a hoard of
-//! its own when all hoards together reach [`BYTES_ALL`]. Filled by `driver`, emptied by `connection`.
+//! The driver never waits for a client. A client that reads slowly is not read from ([`Outbox::room`]). It is
+//! disconnected, and its session lives on, when its backlog exceeds [`BYTES_MAX`], or when it is large and all backlogs
+//! together exceed [`BYTES_ALL`]. Filled by `driver`, emptied by `connection`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -125,12 +125,12 @@ impl Outbox {
         self.outstanding.load(Ordering::Relaxed)
     }
 
-    /// What is to be sent next; waits until there is something. `None` at the end.
+    /// Waits for frames to send, and takes them. `None` at the end.
     pub async fn next(&self) -> Option<BytesMut> {
         loop {
             {
                 let mut state = self.state.lock();
-                // Whoever asks for more has sent what it had.
+                // The caller has sent the frames that it took before.
                 self.all.fetch_sub(std::mem::take(&mut state.sending), Ordering::Relaxed);
                 if state.ended {
                     return None;

@@ -60,7 +60,7 @@ pub(crate) enum Classified {
     Refused { code: ErrorCode, last: bool },
 }
 
-/// What the reply to a write has to look like: that depends on the operation that asked.
+/// The form of a write's reply, which depends on the requested operation.
 pub(crate) struct Shape {
     op: i32,
     /// The operations of a multi's parts.
@@ -86,7 +86,7 @@ pub(crate) fn classify(
         Err(_) if code == op::CHECK => {
             return Classified::Refused { code: ErrorCode::UNIMPLEMENTED, last: true };
         }
-        // Who can't say who it is isn't listened to.
+        // A malformed authentication ends the connection.
         Err(_) if matches!(code, op::AUTH | op::SASL) => return Classified::Malformed,
         // A multi has its place in the order before it is read.
         Err(_) if code == op::MULTI => {
@@ -344,7 +344,7 @@ impl Reader<'_> {
         let mut answers = Vec::with_capacity(parts.len());
         for part in parts {
             let answer = self.read_part(part);
-            // What else an answer holds is in proportion to the request.
+            // The other parts of a reply are proportional to the request.
             bytes += match &answer {
                 PartReply::Data(Some(data), _) => data.len(),
                 PartReply::Names(names) => names.iter().map(String::len).sum(),

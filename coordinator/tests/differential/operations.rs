@@ -14,7 +14,7 @@ pub const CLIENTS: usize = 3;
 const AHEAD: usize = 5;
 const QUOTAS: &str = "/zookeeper/quota";
 
-/// What is done next, on both servers.
+/// The next step, performed on both servers.
 #[derive(Debug)]
 pub enum Step {
     /// A client sends requests in one write.
@@ -88,7 +88,7 @@ impl Operations {
         Step::Send { client: 0, sent: vec![self.sent(request)] }
     }
 
-    /// What came back names new nodes: sequential ones can be met again.
+    /// Remembers the paths in a reply, so that later steps can use sequential nodes.
     pub fn learn(&mut self, seen: &[String]) {
         for line in seen {
             let made = line.split(' ').find(|word| word.starts_with(&self.folder));
@@ -345,7 +345,7 @@ impl Operations {
         Sent::Request { xid: XID_AUTH, request }
     }
 
-    /// What ends a connection, or should never have been sent.
+    /// A request that is invalid or ends the connection.
     fn wrong(&mut self) -> Sent {
         self.xid += 1;
         let xid = self.xid;

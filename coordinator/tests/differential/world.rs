@@ -20,7 +20,7 @@ use crate::support::raw::{Raw, connect_request};
 const SILENCE: Duration = Duration::from_secs(60);
 /// Answers that are a connection's last.
 const LAST: [&str; 2] = ["UNIMPLEMENTED (-6)", "AUTH_FAILED (-115)"];
-/// What each client asks to learn that everything before has been told.
+/// The xid of the request with which a client waits for all earlier notifications.
 const BARRIER_XID: i32 = 1 << 20;
 
 /// A server and its clients.

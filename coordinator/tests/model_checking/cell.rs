@@ -5,7 +5,7 @@
 //! has heard only when it proposes or announces, which may be at any later time.
 //!
 //! The engines' clock stands still and leases have no length, so that nothing but messages, disks and crashes moves
-//! them. What left a server, what was issued and what was applied is remembered beside the state, for the properties.
+//! them. Sent messages, issued proposals and applied values are recorded beside the state, for the properties.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub const NOW: Now = Now { at: Moment::from_millis(1), wall: Timestamp::new(1) }
 /// Proposers are numbered from here, apart from the acceptors.
 pub const PROPOSERS: u16 = 100;
 
-/// What the model varies.
+/// The model's parameters.
 #[derive(Clone, Debug)]
 pub struct Cell {
     pub acceptors: u16,
@@ -122,7 +122,7 @@ fn config(voters: &[u16]) -> Config {
     Config::founding(voters.iter().map(member).collect())
 }
 
-/// What may happen next.
+/// A transition of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
     /// A proposer asks for promises.
@@ -158,7 +158,7 @@ impl Cell {
         state.network.insert(envelope.digest, envelope);
     }
 
-    /// What `proposer` may propose in `slot` now.
+    /// The value that the proposer may propose in `slot` now.
     fn proposal(&self, state: &State, number: usize, slot: Slot) -> Option<Value> {
         let proposer = &state.proposers[number];
         let in_order = proposer.issued.keys().next_back().map_or(Slot::FIRST, |last| last.next()) == slot;

@@ -24,7 +24,7 @@ const TICK: Duration = Duration::from_millis(20);
 const TICKS: u32 = 5;
 const ROUNDS: u64 = 1;
 
-/// What the model varies.
+/// The model's parameters.
 #[derive(Clone, Debug)]
 pub struct Leases {
     pub mutations: Mutations,
@@ -55,7 +55,7 @@ impl Leases {
         ConfigHistory::founding(Config::founding((1..=3).map(member).collect()), 64)
     }
 
-    /// What an acceptor's clock shows; the leader's own shows the true time.
+    /// The reading of an acceptor's clock; the leader's clock shows the true time.
     fn clock(&self, acceptor: u16, ticks: u32) -> Moment {
         let tenths = if acceptor == 1 { 10 } else { self.rate_tenths };
         Moment::from_millis(1000).after(TICK * ticks * tenths / 10)
@@ -109,7 +109,7 @@ pub struct State {
     hasty: bool,
 }
 
-/// What may happen next.
+/// A transition of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
     Tick,

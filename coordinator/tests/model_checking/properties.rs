@@ -1,4 +1,4 @@
-//! What must hold in every state of the model of choosing, and what must happen in some (design 1.14).
+//! The properties of the consensus model: those that hold in every state, and those that some state must reach.
 
 use loggos_coordinator::paxos::ballot::{ServerId, Slot};
 use loggos_coordinator::paxos::event::Record;
@@ -98,7 +98,7 @@ fn one_value_per_proposal(state: &State) -> bool {
     })
 }
 
-/// Whoever has no disk any more says nothing, and nothing is asked of it.
+/// A server that has lost its disk is exempt: it sends nothing.
 fn disks_cover_words(state: &State) -> bool {
     let promises = state.acceptors.iter().all(|(server, acceptor)| {
         let left = state.promised.get(&ServerId::new(*server)).copied().unwrap_or_default();

@@ -152,7 +152,7 @@ fn digest(value: &impl Hash) -> u64 {
 pub struct State {
     pub acceptors: BTreeMap<u16, Shared<Acceptor>>,
     pub proposers: Vec<Shared<Proposer>>,
-    /// What is under way, by its own hash.
+    /// The messages in flight, by their hash.
     pub network: BTreeMap<u64, Shared<Envelope>>,
     pub crashes: u32,
     pub duplicates: u32,
@@ -175,7 +175,7 @@ impl State {
         &proposer.expect("it issued what was voted for").issued[&slot]
     }
 
-    /// What is chosen.
+    /// The chosen values.
     pub fn chosen(&self) -> impl Iterator<Item = (Slot, Ballot, &Value)> {
         self.chosen.iter().map(|(slot, ballot)| (*slot, *ballot, self.issued(*slot, *ballot)))
     }

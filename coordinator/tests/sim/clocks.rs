@@ -15,7 +15,7 @@ const EPOCH_MS: i64 = 1_700_000_000_000;
 /// One server's clocks.
 #[derive(Clone, Debug)]
 pub struct Clock {
-    /// What it showed when its rate changed last, and when that was.
+    /// The reading at the last change of rate, and the true time of that change.
     shown: u64,
     since: True,
     /// How much faster than true time it runs, in parts per million.
@@ -29,7 +29,7 @@ impl Clock {
         Self { shown, since: 0, drift_ppm, wall_offset_ms }
     }
 
-    /// What it shows at `at`.
+    /// The reading at `at`.
     pub fn read(&self, at: True) -> Moment {
         let passed = i128::from(at.saturating_sub(self.since));
         let own = passed + passed * i128::from(self.drift_ppm) / 1_000_000;

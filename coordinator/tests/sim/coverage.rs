@@ -5,7 +5,7 @@ use std::fmt;
 
 macro_rules! seen {
     ($($name:ident),* $(,)?) => {
-        /// What is counted.
+        /// The counted situations.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[allow(missing_docs, reason = "the names say it")]
         pub enum Seen { $($name),* }
@@ -23,11 +23,11 @@ seen! {
     // Faults of servers and their disks.
     CrashIdle, CrashWhileWriting, TornGroup, WriteLostWhole, WriteKeptUnacknowledged, BitRot, LiveRot, FailedWrite, SlowDisk,
     VotesWithoutSpace, SnapshotWithoutSpace, PieceWithoutSpace, DiskLoss, Pause, ClockDrift, ClockBeyondBound, ClockJump, WallJump,
-    // What the ensemble does.
+    // Situations of the cell.
     Election, Canvass, CanvassRefused, Transfer, Rejected, NoopFilled, Recovered, CertainAgain, ReadIndexRead,
     LeaseRead, ReadRefused, SnapshotTaken, SnapshotTransferred, SnapshotBroken, SnapshotCutShort, CaughtUpByLog,
     ConfigChosen, Joined, Promoted, Replaced, GrewTo3, GrewTo5, ShrankTo3, ChangeRefused, WitnessVoted, Touched, Mended,
-    // What clients do.
+    // Situations of clients.
     SessionOpened, SessionMoved, SessionExpired, SessionClosed, Written, MultiWritten, ReadLocally, SyncRead,
     OutcomeUnknown, DuplicateEntry, LockPassedOn, WatchFired, QuotaExceeded,
 }
@@ -56,7 +56,7 @@ impl Coverage {
         }
     }
 
-    /// What never happened.
+    /// The situations that never occurred.
     pub fn missing(&self) -> Vec<Seen> {
         Seen::ALL.iter().copied().filter(|seen| self.of(*seen) == 0).collect()
     }

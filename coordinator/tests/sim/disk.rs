@@ -63,7 +63,7 @@ impl Blob {
     }
 }
 
-/// What a crash did to the group that was being written.
+/// The effect of a crash on the group that was being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Torn {
     /// There was none.
@@ -233,7 +233,7 @@ impl Disk {
     /// Some records rot while the server runs, which notices. False if there is nothing that could.
     pub fn rot_live(&mut self, rng: &mut SmallRng) -> bool {
         let Some((above, lost)) = self.take_some(rng) else { return false };
-        // What memory holds still counts as kept: it is lost with the process alone.
+        // The records still count as kept while the process holds them in memory.
         self.rotten = Some(Rotten { above, stood: self.records.len(), lost: votes(&lost).collect() });
         true
     }
@@ -243,7 +243,7 @@ impl Disk {
         self.rotten.is_some()
     }
 
-    /// What stood here when damage was found goes, the damage with it, and snapshots that need it.
+    /// Drops the records from before the damage was found, and the snapshots that depend on them.
     pub fn mended(&mut self, upto: Slot) {
         if let Some(Rotten { stood, .. }) = self.rotten.take() {
             self.records.drain(..stood);

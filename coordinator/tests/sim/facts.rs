@@ -1,5 +1,5 @@
-//! What an all-seeing observer knows: every proposal, promise and durable vote of every server that ever was, and
-//! what is chosen by them. The invariants compare the servers with this; no server sees any of it.
+//! The global view: every proposal, promise and durable vote of every server, and the values that these have chosen.
+//! The invariants compare the servers with this; no server sees any of it.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -24,9 +24,9 @@ pub enum Observation<'a> {
     Started {
         /// Which.
         server: ServerId,
-        /// What it remembers.
+        /// The state recovered from disk at the start.
         recovered: &'a Recovered,
-        /// What it let go, being covered elsewhere.
+        /// The prefix that it has released, because it is covered elsewhere.
         released: Slot,
         /// Its clock.
         at: Moment,
@@ -44,20 +44,20 @@ pub enum Observation<'a> {
         before: &'a Status,
         /// The event.
         event: &'a Event,
-        /// What it wants done.
+        /// The actions of the step.
         actions: &'a [Action],
         /// Its status after.
         after: &'a Status,
         /// Its clock.
         at: Moment,
-        /// What is durable there at this moment.
+        /// Its durable state at this moment.
         disk: &'a Disk,
     },
     /// A write became durable, be it that nobody will be told.
     Durable {
         /// Where.
         server: ServerId,
-        /// What.
+        /// The write.
         write: &'a Write,
     },
     /// A slot is chosen by durable votes.
@@ -77,7 +77,7 @@ pub enum Observation<'a> {
         slot: Slot,
         /// The value.
         value: &'a Value,
-        /// What its entries came to.
+        /// The effects of its entries.
         effects: &'a [Effect],
         /// The state after it.
         replica: &'a Replica,
@@ -121,7 +121,7 @@ pub enum Observation<'a> {
     },
     /// A client has received a reply.
     Seen {
-        /// Who.
+        /// The client.
         client: ClientId,
         /// The zxid that the reply carries.
         zxid: Zxid,
@@ -149,7 +149,7 @@ pub enum Observation<'a> {
 /// A lease in which a leader believes.
 #[derive(Clone, Copy, Debug)]
 pub struct Lease {
-    /// Whose leadership.
+    /// The leader's ballot.
     pub ballot: Ballot,
     /// When its belief ends.
     pub ends: True,
@@ -164,7 +164,7 @@ pub struct Decided {
     pub ballot: Ballot,
 }
 
-/// Who has accepted what at one ballot in one slot.
+/// The votes at one ballot in one slot.
 #[derive(Clone, Debug)]
 pub struct Votes {
     /// The value.
@@ -187,9 +187,9 @@ pub struct Facts {
     pub proposals: BTreeMap<(Slot, Ballot), Value>,
     /// Durable votes.
     pub votes: BTreeMap<Slot, BTreeMap<Ballot, Votes>>,
-    /// Who has durably promised exactly this ballot.
+    /// The servers that have durably promised exactly this ballot.
     pub promises: BTreeMap<Ballot, BTreeSet<ServerId>>,
-    /// What is chosen.
+    /// The chosen values.
     pub chosen: BTreeMap<Slot, Decided>,
     /// The end of the chosen prefix.
     pub prefix: Slot,

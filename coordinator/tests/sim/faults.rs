@@ -1,4 +1,4 @@
-//! What goes wrong, and the operator who changes the membership meanwhile.
+//! Fault injection, and the operator who changes the membership meanwhile.
 //!
 //! Any number of servers may be down at once: memory survives that. Memory itself is lost or damaged only while
 //! every membership that matters keeps a majority of sound ones, since no algorithm survives more.
@@ -21,7 +21,7 @@ use crate::world::{Happening, Step, World};
 /// Between two losses or damages of memory: time for leaders to see who is there.
 const BETWEEN_LOSSES: True = 4 * SECOND;
 
-/// Who lets machines in and changes who votes.
+/// The simulated operator, who adds servers and changes the voters.
 pub struct Operator {
     spares_left: u16,
     tokens: u64,
@@ -242,7 +242,7 @@ impl World {
             };
             !self.servers.get(id).is_some_and(sound)
         };
-        // Whoever governed slots that not every sound voter knows to be chosen may be the only one to know.
+        // Former voters may be the only ones to know slots that not every healthy voter has learned.
         let latest = self.judge.facts.configs.latest().1.voters();
         let known = latest.iter().filter(|voter| **voter != id && !weak(voter));
         let known = known.map(|voter| self.servers[voter].disk.known_upto()).min().unwrap_or(Slot::ZERO);
@@ -364,7 +364,7 @@ impl World {
             }
             Change::Voters(chosen)
         };
-        // Who loses its memory while the voters change may be needed by the new ones.
+        // While the voters change, the new ones may need a server that would lose its disk.
         if self.operator.last_loss + BETWEEN_LOSSES > self.now() {
             return Ok(());
         }
@@ -374,8 +374,8 @@ impl World {
         self.run_server_if_awake(leader, Event::Reconfigure { id, change })
     }
 
-    /// Everything is mended: links, clocks, disks; whoever is down or stands still comes back. Who is
-    /// no member any more goes on too: the others may need what it knows.
+    /// Everything is mended: links, clocks, disks; whoever is down or stands still comes back. Removed servers keep
+    /// running too: the others may need their logs.
     ///
     /// # Errors
     /// A rule that is broken meanwhile.

@@ -1,6 +1,5 @@
-//! The clients' history against the log: what was acknowledged is replayed through the reference tree in the order
-//! of its zxids, every result compared, every read evaluated at exactly the zxid that it showed, and real time
-//! respected (design 6.2, the fast path).
+//! Checks the clients' history against the log. Acknowledged writes are replayed through the reference tree in zxid
+//! order, every result is compared, every read is evaluated at its own zxid, and real-time order must hold.
 
 use std::collections::HashMap;
 
@@ -68,7 +67,7 @@ impl Replay {
 /// Compares.
 ///
 /// # Errors
-/// What a client was told and must not have been.
+/// A client received an answer that the log doesn't allow.
 pub fn check(facts: &Facts, history: &[Operation]) -> Result<(), String> {
     let replay = replay(facts);
     for operation in history {
@@ -102,8 +101,8 @@ fn state_at(replay: &Replay, zxid: Zxid) -> Result<&Reference, String> {
     replay.states.get(at).ok_or_else(|| format!("a reply shows zxid {zxid}, which the log does not have"))
 }
 
-/// Whoever was answered before another one asked comes before it: among writes strictly, among fresh reads and
-/// writes at least.
+/// An operation that was answered before another began precedes it: strictly among writes, weakly among fresh reads and
+/// writes.
 fn real_time(facts: &Facts, history: &[Operation]) -> Result<(), String> {
     let mut ends: Vec<(u64, Zxid)> = history
         .iter()

@@ -1,5 +1,5 @@
-//! What stands between clients and an engine on one server: connections with their requests in order, watches,
-//! touches, and the clock of sessions. The driver's rules (design 2.6, 2.7) in small, for virtual time.
+//! The simulated driver of one server: connections with their ordered requests, watches, touches, and session expiry.
+//! The driver's rules in small, for virtual time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -24,7 +24,7 @@ const PROPOSE_AGAIN: Duration = Duration::from_millis(300);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(pub usize);
 
-/// What a client wants.
+/// A client's request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
     /// Change the tree.
@@ -49,7 +49,7 @@ pub enum Request {
     },
 }
 
-/// What came of it.
+/// The result of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
     /// A write, or the end.
@@ -65,7 +65,7 @@ pub enum Answer {
 pub enum ToServer {
     /// A connection.
     Open {
-        /// Who.
+        /// The client.
         client: ClientId,
         /// The connection's name.
         fence: Fence,
@@ -82,7 +82,7 @@ pub enum ToServer {
         fence: Fence,
         /// Its name.
         operation: OperationId,
-        /// What.
+        /// The request.
         request: Request,
     },
     /// A sign of life.
@@ -114,7 +114,7 @@ pub enum ToClient {
     Closed,
 }
 
-/// What a host wants done, in order.
+/// An action of a host; they are performed in order.
 #[derive(Debug)]
 pub enum Output {
     /// For the engine.
@@ -187,7 +187,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// What has been asked for since the last call.
+    /// The outputs since the last call.
     pub fn take(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.out)
     }

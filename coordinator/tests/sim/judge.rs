@@ -12,9 +12,9 @@ use crate::invariants::{Broken, Invariants};
 
 /// The judge of one world.
 pub struct Judge {
-    /// What is known.
+    /// The global view.
     pub facts: Facts,
-    /// What happened how often.
+    /// The counts of situations.
     pub coverage: Coverage,
     invariants: Invariants,
     trace: bool,

@@ -1,18 +1,18 @@
 //! The ensemble in virtual time: whole cells of engines with real state machines, simulated disks, links and clocks,
 //! and clients; everything fails at its own rate, every rule is looked at after every step, and at the end the cell
-//! must live (design 6.2).
+//! must live.
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
-//! | `plan` | what a seed decides: shape, options, rates |
+//! | `plan` | the parameters drawn from a seed: shape, options, rates |
 //! | `world` | the queue of events; servers, disks and links |
 //! | `server`, `disk`, `clocks`, `network` | one server, its memory, its time, the links |
 //! | `replica`, `host` | the state machine with its seals; connections, watches, touches, session clocks |
-//! | `faults` | what goes wrong, and the operator |
+//! | `faults` | fault injection, and the operator |
 //! | `workload` | clients and their history |
-//! | `facts`, `judge`, `invariants/` | what is true, who looks, what must hold |
+//! | `facts`, `judge`, `invariants/` | the global view, its checker, the rules |
 //! | `history`, `reference`, `linearizability`, `register` | the clients' history: against the log, and as a black box |
-//! | `liveness/` | what must come to pass once all is mended |
+//! | `liveness/` | conditions to be reached once the faults end |
 //! | `coverage` | how often what happened |
 //! | `mutants` | errors planted on purpose, and which rule finds each |
 //!

@@ -18,7 +18,7 @@ pub struct Weather {
     pub duplication: f64,
     /// Shortest way, in microseconds.
     pub delay: u64,
-    /// What chance adds to it at most, in microseconds: messages overtake one another.
+    /// The largest random extra delay, in microseconds. It reorders messages.
     pub jitter: u64,
     /// Share of messages that are on their way for up to [`LONG`].
     pub long: f64,

@@ -1,4 +1,4 @@
-//! What one seed decides before anything happens: the cell's shape, its options, and how often what fails.
+//! The parameters that a seed fixes before a run: the cell's shape, its options, and the fault rates.
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ pub struct Plan {
     pub weather: Weather,
     /// Between two faults, on average.
     pub gap: True,
-    /// What fails how often.
+    /// The faults, with their weights.
     pub faults: Vec<(Fault, u32)>,
     /// The faults' end.
     pub duration: True,

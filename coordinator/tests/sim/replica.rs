@@ -13,12 +13,12 @@ pub use loggos_coordinator::tree::{Fence, Stamp};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u32);
 
-/// What a part of a value came to.
+/// The effect of one part of a value.
 #[derive(Clone, Debug)]
 pub struct Effect {
     /// The entry; `None` for a membership.
     pub command: Option<Command>,
-    /// What the tree said.
+    /// The tree's result.
     pub applied: Applied,
 }
 

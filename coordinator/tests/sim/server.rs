@@ -23,7 +23,7 @@ const CELL: CellId = CellId::new(0x51);
 pub struct Life {
     /// The thing itself.
     pub engine: Engine,
-    /// What it said of itself last.
+    /// Its latest status.
     pub status: Status,
     /// The state machine.
     pub replica: Replica,
@@ -88,7 +88,7 @@ impl Server {
         }
     }
 
-    /// What it remembers.
+    /// The state that it recovers from its disk.
     pub fn recover(&self, founding: &Config, alpha: u64) -> (Recovered, Replica) {
         let snapshot = self.disk.snapshot();
         let configs = match snapshot {

@@ -42,14 +42,14 @@ const PIPELINE: usize = 4;
 const OPEN_PATIENCE: u64 = 1_500_000;
 const ANSWER_PATIENCE: u64 = 2_500_000;
 
-/// What was asked, and what came of it.
+/// A request and its result.
 #[derive(Clone, Debug)]
 pub struct Operation {
     /// On which connection.
     pub fence: Fence,
     /// Its place among the connection's writes.
     pub number: Option<u64>,
-    /// What.
+    /// The request.
     pub request: Request,
     /// When.
     pub invoked: True,
@@ -137,7 +137,7 @@ impl Workload {
         self.clients.iter().all(|client| client.phase == Phase::Open)
     }
 
-    /// What a client does now.
+    /// Performs a client's next action.
     pub fn act(
         &mut self,
         id: ClientId,

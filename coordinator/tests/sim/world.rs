@@ -106,7 +106,7 @@ impl Ord for Scheduled {
 
 /// Everything.
 pub struct World {
-    /// What was decided beforehand.
+    /// The parameters of this run.
     pub plan: Plan,
     /// Chance.
     pub rng: SmallRng,
@@ -118,7 +118,7 @@ pub struct World {
     pub network: Network,
     /// The clients.
     pub workload: Workload,
-    /// Who changes the membership.
+    /// The source of membership changes.
     pub operator: Operator,
     /// Whether faults still happen.
     pub failing: bool,
@@ -127,7 +127,7 @@ pub struct World {
     order: u64,
 }
 
-/// What every step may end with.
+/// The result of a step.
 pub type Step = Result<(), Broken>;
 
 impl World {

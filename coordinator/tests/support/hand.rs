@@ -32,10 +32,10 @@ const WRITE: Duration = Duration::from_micros(200);
 /// More events than any test needs: one that doesn't come to rest fails here.
 const EVENTS_LIMIT: usize = 2_000_000;
 
-/// What was applied up to a slot, and the engine's part of it.
+/// The values applied up to a slot, and the engine's snapshot head.
 pub type Snapshot = (Slot, Vec<(Slot, Value)>, Bytes);
 
-/// What survives a crash.
+/// The state that survives a crash.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     pub promised: Ballot,
@@ -74,11 +74,11 @@ pub struct Node {
     writes: Vec<Write>,
     receiving: Vec<u8>,
     founding: ConfigHistory,
-    /// What its clock adds to the true time.
+    /// The offset of its clock from the true time.
     pub clock_ahead: Duration,
 }
 
-/// What is under way.
+/// A scheduled event.
 enum Due {
     Deliver(Envelope),
     Written(ServerId, u64),

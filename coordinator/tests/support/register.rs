@@ -15,7 +15,7 @@ const LIMIT: usize = 200_000;
 /// The end of a call that nobody saw answered.
 pub const FOREVER: u64 = u64::MAX;
 
-/// What a register can be asked.
+/// An operation on a register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
     Create(Bytes),
@@ -23,7 +23,7 @@ pub enum Call {
     Get,
 }
 
-/// What it answers; `None` for what nobody was told.
+/// The result of an operation; `None` stands for one that the client never received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told {
     Unknown,
@@ -46,7 +46,7 @@ pub struct Entry {
 /// Nothing yet, or a value and its version.
 type State = Option<(Bytes, i32)>;
 
-/// What a search found.
+/// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// There is such an order.
@@ -87,7 +87,7 @@ pub fn search(entries: &[Entry]) -> Verdict {
             continue;
         }
         let open = |at: usize| done[at / 64] >> (at % 64) & 1 == 0;
-        // Whoever was answered before another one asked must come first.
+        // An operation that was answered before another began must come first.
         let first_end = (0..entries.len()).filter(|at| open(*at)).map(|at| entries[at].to).min();
         let Some(first_end) = first_end.filter(|end| *end != FOREVER) else { return Verdict::Linearizable };
         for (at, entry) in entries.iter().enumerate().filter(|(at, _)| open(*at)) {

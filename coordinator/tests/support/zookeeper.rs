@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 const START_DEADLINE: Duration = Duration::from_secs(120);
 /// How long a server that is up may take to tell its state.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
-/// What the super user shows, `super:test`, as both servers keep it.
+/// The digest of the superuser's credentials, `super:test`, as both servers store it.
 pub const SUPER_DIGEST: &str = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
 
 /// A ZooKeeper that ends with its test.

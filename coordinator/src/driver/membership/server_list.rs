@@ -1,10 +1,10 @@
-//! What a client's `reconfig` says about servers, in ZooKeeper's words, and what of it can be done here (P).
+//! Memberships as text: renders ZooKeeper's server lines, and parses those of a `reconfig` (P).
 //!
 //! A line names a server and where it is: `server.4=host:2888:3888:participant;host:2181`. ZooKeeper takes anybody by
-//! that name. Here a number stands for one memory and is given out when its server joins (design 1.11), so that a
-//! line can give a server that has joined another role, and nothing else: its addresses are the ones that it told.
-//! Source: `PrepRequestProcessor`, `QuorumPeer.QuorumServer` and `QuorumPeerConfig.parseDynamicConfig` of ZooKeeper
-//! 3.9, which error comes of what included. Called by `reconfig`.
+//! that name. Here a number stands for one memory and is given out when its server joins, so that a line can give a
+//! server that has joined another role, and nothing else: its addresses are the ones that it told. Source:
+//! `PrepRequestProcessor`, `QuorumPeer.QuorumServer` and `QuorumPeerConfig.parseDynamicConfig` of ZooKeeper 3.9, which
+//! error comes of what included. Called by `reconfig`.
 
 use std::collections::BTreeMap;
 
@@ -35,10 +35,9 @@ pub(crate) fn summary(config: &Config) -> String {
     config.members.iter().map(member).collect::<Vec<_>>().join(", ")
 }
 
-/// The data of `/zookeeper/config` (design 3.7): a line per server, and the version. A server of its own shows
-/// nothing, as ZooKeeper's does: its clients keep to the addresses that they know. A witness stands there without a
-/// client address, as ZooKeeper's own configurations may have it: no client comes to think of it. Who is to become
-/// one isn't shown at all.
+/// The data of `/zookeeper/config`: a line per server, and the version. A server of its own shows nothing, as
+/// ZooKeeper's does: its clients keep to the addresses that they know. A witness stands there without a client address,
+/// as ZooKeeper's own configurations may have it: no client comes to think of it. Aspirants aren't shown.
 pub(crate) fn config_text(config: &Config, zxid: Zxid) -> Bytes {
     if config.members.len() <= 1 {
         return Bytes::new();
@@ -100,11 +99,11 @@ struct Line {
     client: Option<(Option<String>, u16)>,
 }
 
-/// The members that the wish leaves in the cell, and what each of them is to be.
+/// The members that remain after the request, with their roles.
 ///
 /// # Errors
-/// What ZooKeeper answers: `BAD_ARGUMENTS` for lines that make no sense or say other addresses than the servers',
-/// `MARSHALLING_ERROR` for numbers that are none, `NEW_CONFIG_NO_QUORUM` for servers that have not joined.
+/// As in ZooKeeper: `BAD_ARGUMENTS` for invalid lines or changed addresses, `MARSHALLING_ERROR` for malformed numbers,
+/// `NEW_CONFIG_NO_QUORUM` for servers that have not joined.
 pub(super) fn roles(request: &ReconfigRequest, now: &Config) -> Result<Vec<(ServerId, Role)>, ErrorCode> {
     let mut next: BTreeMap<i64, Option<Line>> = BTreeMap::new();
     if let Some(members) = &request.members {
@@ -141,7 +140,10 @@ pub(super) fn roles(request: &ReconfigRequest, now: &Config) -> Result<Vec<(Serv
     next.into_iter()
         .map(|(id, line)| {
             let Some(member) = known(now, id) else {
-                tracing::warn!(server = id, "reconfig: no such server has joined; let it --join first");
+                tracing::warn!(
+                    server = id,
+                    "a reconfig names an unknown server and is refused; start it with --join first"
+                );
                 return Err(ErrorCode::NEW_CONFIG_NO_QUORUM);
             };
             let Some(line) = line else { return Ok((member.id, member.role)) };

@@ -1,7 +1,7 @@
 //! Bytes of everything that leaves a server's memory: peers' frames, the ledger's records, memberships, and the
 //! engine's part of a snapshot. Versioned, big-endian; whatever is malformed is an error, never a panic.
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
 //! | `codec` | primitives, values, memberships, records, the head of a snapshot |
 //! | `message` | envelopes and messages, with their checksum |

@@ -1,4 +1,4 @@
-//! Addresses on what leaves, and the check of those on what arrives: cell, addressee, and lives (design 1.2).
+//! Addresses on what leaves, and the check of those on what arrives: cell, addressee, and lives.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use crate::paxos::ballot::{Incarnation, ServerId, Slot};
 use crate::paxos::event::{Action, Actions, Identity};
 use crate::paxos::message::{Envelope, Message};
 
-/// What is made of an envelope's addresses.
+/// The result of checking an envelope's addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
     /// Not for this server, or from or to a life that is over.

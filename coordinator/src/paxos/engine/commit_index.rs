@@ -1,7 +1,7 @@
-//! How members learn what is chosen: with the next proposal or round, and soon where there is none (design 1.6).
+//! Heartbeats, and the announcement of the commit index.
 //!
-//! A word of its own for each slot would cost a lone write as many messages again as its votes. So the members hear of
-//! it at once only where clients wait for it, and elsewhere a moment later, if nothing else has told them.
+//! A separate announcement per slot would double the messages of a lone write, so the index travels with the next
+//! proposal or heartbeat. Without one, it is sent at once to members whose clients wait, and a moment later to others.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::paxos::moment::Moment;
 /// A server whose clients asked for something is told at once for so many heartbeats.
 const WAITING_ROUNDS: u32 = 20;
 
-/// What the members have been told of the chosen prefix.
+/// The commit index as announced to each member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Announcements {
     /// All of them, by a proposal or a round.
@@ -59,7 +59,7 @@ impl Announcements {
         self.due = Moment::NEVER;
     }
 
-    /// Who is to be told now that `upto` is chosen.
+    /// The members that are due to hear that `upto` is chosen.
     fn recipients_due(&mut self, upto: Slot, now: Moment, options: &Options) -> Vec<ServerId> {
         let mut is_due = false;
         if self.told < upto {

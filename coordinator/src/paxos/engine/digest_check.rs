@@ -1,5 +1,5 @@
-//! Digests of the state on their way to the leader, and its verdict on the way back (`digests`): who differs from
-//! the majority stops.
+//! Comparison of states: members send their digests to the leader, which returns the majority's (see `digests`).
+//! A server that differs from the majority stops.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ impl Engine {
         self.on_verdict(self.digests.verdict(&full))
     }
 
-    /// What the majority's state was like.
+    /// Compares this server's digest with the majority's.
     ///
     /// # Errors
     /// This server's was another.
@@ -40,7 +40,7 @@ impl Engine {
         Ok(())
     }
 
-    /// What the members are told of it.
+    /// The majority's digest, which heartbeats carry.
     pub(super) fn verdict(&self) -> Digest {
         self.digests.verdict(&self.full_voters())
     }

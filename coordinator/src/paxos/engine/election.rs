@@ -1,6 +1,6 @@
-//! Elections: who stands, when, and how a candidate becomes the leader (design 1.4, 1.10).
+//! Leader election: pre-vote ("canvass"), phase 1a, and back-off.
 //!
-//! `Follower -> PreCandidate -> Candidate -> Leadership`. Time-outs, canvasses and back-off serve liveness alone; safety
+//! `Follower -> PreCandidate -> Candidate -> Leader`. Time-outs, canvasses and back-off serve liveness alone; safety
 //! rests on ballots, promises and P2c. A candidate's own promise is durable before its prepare leaves, so that no
 //! ballot is used twice with different values, whatever it forgets.
 
@@ -24,7 +24,7 @@ const BACK_OFF_LIMIT: Duration = Duration::from_secs(2);
 /// Doublings after which the limit is surely reached.
 const DOUBLINGS_LIMIT: u32 = 6;
 
-/// Where a server stands.
+/// A server's state in the election.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum State {
     /// Listens.
@@ -94,8 +94,8 @@ impl Engine {
         }
     }
 
-    /// This process stood still. What the others said meanwhile may wait to be read: it is read before anybody is
-    /// called dead. Once only: a machine that always stalls must still come to stand.
+    /// This process stood still. Heartbeats may be waiting unread, so the election is postponed. Once only: a machine
+    /// that always stalls must still come to stand.
     pub(super) fn stalled(&mut self, step: &Step<'_>, span: Duration) {
         self.stalls.note(step.at(), span);
         let soon = step.at().after(self.options.heartbeat);
@@ -325,7 +325,7 @@ impl Engine {
         self.election_at = step.at().max(self.grant.until()).after(wait);
     }
 
-    /// Whatever this server led or wanted to lead is over.
+    /// Ends this server's leadership or candidacy.
     pub(super) fn step_down(&mut self, step: &mut Step<'_>) {
         let state = std::mem::replace(&mut self.state, State::Follower);
         if let State::Leader(leading) = state {

@@ -1,5 +1,4 @@
-//! What a server makes of a leader's word: votes for its proposals (phase 2b), its commit index, its signs of life
-//! (design 1.3 rules 2 to 4, 1.6, 1.9).
+//! The follower: votes on proposals (phase 2b), follows the commit index, and answers heartbeats.
 
 use std::time::Duration;
 
@@ -14,10 +13,10 @@ use crate::paxos::mutation::Mutation;
 use crate::paxos::outbox::Held;
 use crate::paxos::value::Value;
 
-/// How far beyond its chosen prefix a server accepts. Whoever lags further catches up first: not to answer is always
-/// allowed, and its memory is bounded.
+/// How far beyond its chosen prefix a server accepts. A server that lags further catches up first. Not answering is
+/// always safe, and keeps its memory bounded.
 const AHEAD_LIMIT: u64 = 16_384;
-/// What a witness keeps at most while a full voter is away: so many votes,
+/// The most that a witness keeps while a full voter is away: this many votes,
 const WITNESS_VOTES_LIMIT: usize = 1 << 20;
 /// and so many bytes of values. Beyond it the cell waits until that voter is back, or replaced.
 const WITNESS_BYTES_LIMIT: usize = 256 << 20;
@@ -61,7 +60,7 @@ impl Engine {
     /// Votes for a proposal (P1a), its own or another's. False if a promise forbids it.
     ///
     /// # Errors
-    /// One ballot carried two values: the process must stop (rule 3).
+    /// One ballot carried two values: the process must stop.
     pub(super) fn vote(&mut self, ballot: Ballot, slot: Slot, value: &Value) -> Result<bool, Violation> {
         let outcome = if slot <= self.learner.chosen_upto() || self.learner.value(slot).is_some() {
             self.vote_for_chosen(ballot, slot, value)
@@ -75,7 +74,7 @@ impl Engine {
                 let planted = self.mutations.has(Mutation::AcceptBelowPromise);
                 assert!(ballot == self.acceptor.promised() || planted, "I2: a vote is cast at the promise");
                 if new_promise && !self.mutations.has(Mutation::PromiseInRecordOnly) {
-                    // Never only inside the record: that may be damaged, the promise must not be (design 1.11).
+                    // Never only inside the record: that may be damaged, the promise must not be.
                     self.outbox.promise(ballot);
                 }
                 self.outbox.record(Record::Accepted { ballot, slot, value: value.clone() });
@@ -139,8 +138,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Rule 1.6: of what is announced as chosen, the votes cast here at the announcing ballot are for the chosen
-    /// values. A vote at an older ballot may be for something else: that slot must be fetched.
+    /// Learns the announced slots in which this server voted at the announcing ballot. A vote at an older ballot may be
+    /// for something else: that slot must be fetched.
     pub(super) fn confirm(&mut self, step: &mut Step<'_>) -> Outcome {
         let (ballot, upto) = self.announced;
         let mut slot = self.learner.chosen_upto().next();
@@ -188,7 +187,7 @@ impl Engine {
         self.follow(step, ballot);
         let new_promise = self.acceptor.prepare(ballot) == Prepared::Promised;
         if new_promise {
-            // What is granted below must still bind after a restart, which remembers promises alone (I15).
+            // The lease granted below must outlast a restart, which only promises do (I15).
             self.outbox.promise(ballot);
         }
         if heartbeat.released {

@@ -1,8 +1,8 @@
-//! Signs of life of clients, on their way to the leader, and its word that it has them (design 2.6).
+//! Session keep-alives ("touches") on their way to the leader, and its confirmation that it has registered them.
 //!
-//! The word is a promise: the sessions live for their whole time-out from now on. So it is given under a valid lease
-//! only, when no other server can have begun to count their silence; and it is passed on only where everything is
-//! applied that this leader had been asked for when it heard of them: the end of one of them may be among it.
+//! The confirmation guarantees the sessions a full time-out. So the leader gives it only under a valid lease, when no
+//! other server can be timing them. And a server passes it on only after applying all entries that the leader had
+//! queued when the touches arrived, because one of those may expire a session.
 
 use std::collections::BTreeMap;
 
@@ -25,14 +25,14 @@ pub(super) struct Touches {
 }
 
 impl Touches {
-    /// What the leader at `ballot` hasn't heard yet.
+    /// The batch that the leader at `ballot` hasn't registered yet.
     pub fn unheard_by(&self, ballot: Ballot) -> Option<&(u64, Bytes)> {
         let is_heard = |batch| self.registered.is_some_and(|(by, upto, _)| by == ballot && upto >= batch);
         self.pending.as_ref().filter(|(batch, _)| !is_heard(*batch))
     }
 }
 
-/// What a leader has heard of one server's clients.
+/// A leader's record of one server's batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Batches {
     newest: u64,
@@ -41,7 +41,7 @@ struct Batches {
     registered: u64,
 }
 
-/// What a leader has heard of all servers' clients, itself included.
+/// A leader's record of all servers' batches, including its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct KeepAlives(BTreeMap<ServerId, Batches>);
 

@@ -1,4 +1,4 @@
-//! What a leader does: it proposes, counts votes, and speaks often enough to be believed (design 1.4, 1.5, 1.9).
+//! The leader: proposes (phase 2a), counts votes, and tracks the progress of its followers.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ use crate::paxos::proposer::{Proposer, View};
 use crate::paxos::value::Value;
 use crate::paxos::value_choice::Promises;
 
-/// What the leader knows of another member.
+/// The leader's record of another member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Progress {
     /// Its chosen prefix, as far as it is durable there.
@@ -179,8 +179,8 @@ impl Engine {
         self.addressing.send(step.actions, to, Message::Accept { ballot, slot, value, chosen_upto });
     }
 
-    /// Who is asked to accept a proposal: the voters of the slot's membership. A witness only while a full voter
-    /// isn't answering (Cheap Paxos' auxiliary acceptor).
+    /// The recipients of a proposal: the voters of the slot's membership. A witness only while a full voter isn't
+    /// answering (Cheap Paxos' auxiliary acceptor).
     fn acceptors_of(&self, slot: Slot, now: Moment) -> Vec<ServerId> {
         let config = self.configs.at(slot);
         let State::Leader(leading) = &self.state else { return Vec::new() };
@@ -200,7 +200,7 @@ impl Engine {
             .collect()
     }
 
-    /// What `to` is told to be chosen: who holds no state is told only what it may forget, see [`Heartbeat::chosen_upto`].
+    /// The commit index to send to `to`. A witness gets only the prefix that it may forget.
     pub(super) fn chosen_for(&self, to: ServerId) -> Slot {
         let chosen_upto = self.learner.chosen_upto();
         let stateless =

@@ -71,7 +71,7 @@ use super::stalls::Stalls;
 /// A step either succeeds or proves that safety was broken somewhere.
 type Outcome = Result<(), Violation>;
 
-/// What a step works with: the time, and where its actions go.
+/// The context of a step: its time, and the list of its actions.
 struct Step<'a> {
     now: Now,
     actions: &'a mut Actions,
@@ -106,7 +106,7 @@ pub struct Engine {
     view: LeaderView,
     /// The highest ballot seen anywhere.
     seen: Ballot,
-    /// What a leader last announced as chosen, and the ballot at which it did.
+    /// The latest commit index from a leader, with that leader's ballot.
     announced: (Ballot, Slot),
     /// Without a leader's word until then, stand for election.
     election_at: Moment,
@@ -132,7 +132,7 @@ pub struct Engine {
     answers: u64,
     /// This server's place in the spread of snapshots.
     snapshot_share: u64,
-    /// What the shell was last told of the peers.
+    /// The content of the last `Action::Peers`.
     peers_told: Config,
     /// `Event::Start` has come.
     started: bool,
@@ -219,7 +219,7 @@ impl Engine {
             .unwrap_or(Moment::NEVER)
     }
 
-    /// What an operator or a test may want to know.
+    /// The engine's state for operators and tests.
     pub fn status(&self) -> Status {
         Status {
             identity: self.identity,

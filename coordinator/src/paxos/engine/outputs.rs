@@ -1,7 +1,6 @@
-//! The end of every step: what was decided is written, what was written is let out, what is chosen is given out.
+//! The end of every step: issues the writes, sends the messages that waited for the disk, and applies chosen values.
 //!
-//! An answer never overtakes the write that it speaks of (design 1.8), and nothing is applied that is not the next slot
-//! of the chosen prefix.
+//! A message never overtakes the write that it reports, and slots are applied in order without gaps.
 
 use std::collections::BTreeMap;
 

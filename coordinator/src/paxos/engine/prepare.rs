@@ -1,4 +1,4 @@
-//! The acceptor's side of elections: canvasses and prepares (design 1.3 rule 1, 1.10).
+//! The acceptor's side of elections: canvasses and prepares.
 //!
 //! P1b of the paper: a promise never to accept below the ballot again, with all that was accepted before. One promise
 //! covers every slot from the one asked about on; it leaves once it is durable, in parts.

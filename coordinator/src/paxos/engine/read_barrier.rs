@@ -1,5 +1,4 @@
-//! Read barriers: up to where must a read have applied that is to see all that was acknowledged before it began
-//! (design 1.9).
+//! Read barriers: up to where must a read have applied that is to see all that was acknowledged before it began.
 //!
 //! On the leader: at once while its lease holds, else after a round of heartbeats *begun after the read* has been
 //! acknowledged by majorities. Elsewhere: ask the leader, then wait until that much is applied. Many reads share one
@@ -20,7 +19,7 @@ const READS_LIMIT: usize = 65_536;
 /// How often a question is asked before its reads are refused.
 const TRIES_LIMIT: u32 = 5;
 
-/// Who wants to read.
+/// The origin of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Reader {
     Here(ReadId),

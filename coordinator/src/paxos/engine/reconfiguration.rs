@@ -1,4 +1,4 @@
-//! Changes of the membership, as the leader makes them (design 1.12).
+//! Changes of the membership, as the leader makes them.
 //!
 //! One at a time: a membership chosen in slot `i` governs from `i + alpha` on, and an idle leader fills the slots
 //! between with no-ops. Before it proposes in a slot of the new membership it needs promises of that membership's
@@ -21,7 +21,7 @@ use crate::paxos::value::Value;
 /// A change that this leader has begun.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ChangeUnderWay {
-    /// Who asked; nobody, if the leader did it by itself.
+    /// The request; `None` for an automatic change.
     id: Option<RequestId>,
     config: Arc<Config>,
 }
@@ -143,8 +143,8 @@ impl Engine {
         }
     }
 
-    /// Makes the changes that need nobody's wish: 1 to 3 to 5 voters, a voter that is dead for good, a voter whose
-    /// successor has come up at its address.
+    /// Makes the automatic changes: growth from 1 to 3 to 5 voters, and the replacement of a voter that is long dead or
+    /// whose address a new server has taken.
     pub(super) fn change_automatically(&mut self, step: &mut Step<'_>) {
         let (_, latest) = self.configs.latest();
         let stand_by = latest.members.iter().any(|member| !member.role.votes());
@@ -171,7 +171,7 @@ impl Engine {
         }
     }
 
-    /// Who applies nothing must be told of memberships.
+    /// Sends the latest membership to a witness, which applies nothing and so can't learn it from the log.
     pub(super) fn inform_witness(&mut self, step: &mut Step<'_>, to: ServerId, config_slot: Slot) {
         let (slot, latest) = self.configs.latest();
         if slot > config_slot && latest.role(to).is_some_and(|role| !role.holds_state()) {
@@ -187,7 +187,7 @@ impl Engine {
         self.configs.latest().1.next_id <= self.identity.server
     }
 
-    /// Who can be asked for what is chosen.
+    /// The servers from which chosen values can be fetched.
     pub(super) fn sources(&self) -> BTreeSet<ServerId> {
         if self.is_before_entry() {
             return self.entry.members.iter().map(|member| member.id).collect();

@@ -1,5 +1,4 @@
-//! Damage that is found on the disk while the server runs: what the disk holds no more, memory still does (design
-//! 1.11).
+//! Damage that is found on the disk while the server runs: what the disk holds no more, memory still does.
 //!
 //! Every vote that is open here, and every value known to be chosen that isn't in the prefix yet, is written once
 //! more; a new snapshot stands for the prefix. When all that is durable, whatever was written before the damage was

@@ -1,4 +1,4 @@
-//! What a server knows when it starts: its votes, and what it knew to be chosen, from what its disk tells.
+//! Recovery after a restart: a server's votes and chosen values, from its ledger.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::paxos::learner::Learner;
 use crate::paxos::mutation::{Mutation, Mutations};
 use crate::paxos::value::Value;
 
-/// What the records, the hint and the snapshot tell of votes and of chosen values.
+/// Rebuilds acceptor and learner from the records, the commit hint and the snapshot.
 pub(super) fn recover(server: ServerId, recovered: &Recovered, mutations: Mutations) -> (Acceptor, Learner) {
     let voted = recovered.records.iter().filter_map(|record| match record {
         Record::Accepted { ballot, .. } => Some(*ballot),

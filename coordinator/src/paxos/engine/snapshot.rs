@@ -1,5 +1,5 @@
 //! Snapshots: when one is taken, what it lets go, and how a server that lies below everybody's log gets one from
-//! another (design 1.7). The bytes never pass through the engine in whole.
+//! another. The bytes never pass through the engine in whole.
 
 use std::collections::VecDeque;
 

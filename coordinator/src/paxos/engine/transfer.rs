@@ -1,4 +1,4 @@
-//! A leader that gives way: for a clean stop, a slow disk, its own removal, the operator's wish (design 1.4).
+//! Leadership transfer. A leader gives way for a clean stop, a slow disk, its own removal, or at an operator's request.
 //!
 //! It stops using its lease for good at this ballot, admits nothing new, waits until the target has all that was
 //! proposed, and tells it to stand. The target's prepare says who released it, so that acceptors need not wait for

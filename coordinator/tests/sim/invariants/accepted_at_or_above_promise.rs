@@ -1,8 +1,8 @@
 //! I2: a vote is cast only at a ballot at or above the promise, and is on disk only behind that promise.
 //!
 //! Source: P1a, "an acceptor can accept a proposal numbered n iff it has not responded to a prepare request having a
-//! number greater than n". The second half is design 1.3 rule 2: a promise that lives in a vote's record alone is
-//! lost with the record.
+//! number greater than n". The second half matters because a promise stored only in a vote's record is lost with that
+//! record.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
 //! I10: a follower takes a slot for chosen because of a leader's commit index only if it accepted that slot at that
 //! leader's ballot.
 //!
-//! Source: design 1.6; the classic error of Multi-Paxos, where a value of an older ballot is announced as chosen by
-//! the number of its slot alone. A restarted server trusts its own hint instead: below it the last vote, or what was
-//! learned since, is what was chosen.
+//! Source: the classic error of Multi-Paxos, where a value of an older ballot is announced as chosen by the number of
+//! its slot alone. A restarted server trusts its own hint instead: below it the last vote, or what was learned since,
+//! is what was chosen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use loggos_coordinator::paxos::message::{Message, Report};
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
 
-/// What one life of a server has heard and done.
+/// The history of one incarnation of a server.
 #[derive(Default)]
 struct Life {
     votes: BTreeMap<Slot, BTreeSet<Ballot>>,

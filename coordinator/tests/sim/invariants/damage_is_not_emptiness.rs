@@ -1,7 +1,7 @@
 //! I13: a slot whose vote was lost to damage is never reported as empty.
 //!
-//! Source: design 1.11; Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018): a
-//! damaged record is never a negative vote.
+//! Source: Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018): a damaged record is
+//! never a negative vote.
 
 use loggos_coordinator::paxos::event::Action;
 use loggos_coordinator::paxos::message::Message;

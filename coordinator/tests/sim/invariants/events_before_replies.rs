@@ -1,8 +1,8 @@
 //! I22: a one-shot watch fires at most once, and its event stands on the connection before any reply that reflects
 //! the change.
 //!
-//! Source: design 2.7 rule 4; ZooKeeper, "a client will see the watch event for a znode it is watching before seeing
-//! the new data". The tables are the real `watches`; the connections are the world's.
+//! Source: ZooKeeper, "a client will see the watch event for a znode it is watching before seeing the new data". The
+//! tables are the real `watches`; the connections are the world's.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! I16: a read that must be fresh sees every write acknowledged, anywhere, before it was asked for.
 //!
-//! Source: design 1.9 (lease, ReadIndex); linearizability, Herlihy and Wing (1990). Where leases are used under
-//! clocks beyond the bound, reads may be stale, and nothing is demanded.
+//! Source: linearizability, Herlihy and Wing (1990). Where leases are used under clocks beyond the bound, reads may be
+//! stale, and nothing is demanded.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use loggos_coordinator::paxos::ballot::{ServerId, Slot};
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
 
-/// What each open read must see.
+/// The writes that each open read must see.
 #[derive(Default)]
 pub struct Rule {
     acknowledged: Slot,

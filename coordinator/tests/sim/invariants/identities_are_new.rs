@@ -1,7 +1,8 @@
 //! I12: an identity is one memory: it is given out once, keeps its meaning, and never comes back.
 //!
-//! Source: design 1.1 and C3; the trace of 1.11 shows what a second memory under one identity does. That votes count
-//! only for members of the slot's membership is how the facts count them, so that I8 speaks up otherwise.
+//! Source: the test `one_instance_is_not_enough_to_vote_again` shows how a second disk under one identity loses a
+//! value. That votes count only for members of the slot's membership is how the facts count them, so that I8 speaks up
+//! otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use loggos_coordinator::paxos::membership::{Config, Member};
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
 
-/// Who was ever a member, and who votes from an empty memory.
+/// All past members, and the servers that vote with an empty disk.
 #[derive(Default)]
 pub struct Rule {
     members: BTreeMap<ServerId, Member>,

@@ -1,8 +1,8 @@
 //! I14: while a leader believes in its lease, no later leader's first word is chosen, as long as clock rates differ
 //! by no more than the bound.
 //!
-//! Source: design 1.9; Gray and Cheriton, "Leases" (1989). Where the clocks of a world break the bound nothing is
-//! demanded here, and everything else still is.
+//! Source: Gray and Cheriton, "Leases" (1989). Where the clocks of a world break the bound nothing is demanded here,
+//! and everything else still is.
 
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId};
 use loggos_coordinator::paxos::value::Value;

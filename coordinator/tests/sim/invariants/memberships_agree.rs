@@ -2,7 +2,7 @@
 //! proposed further than alpha slots beyond the proposer's chosen prefix; the tree shows the latest with effect.
 //!
 //! Source: "Paxos Made Simple" 3, "letting the set of servers that execute instance i + alpha of the consensus
-//! algorithm be specified by the state after execution of the ith state machine command"; design 1.12.
+//! algorithm be specified by the state after execution of the ith state machine command".
 
 use loggos_coordinator::paxos::ballot::Slot;
 use loggos_coordinator::paxos::event::Action;

@@ -2,8 +2,8 @@
 //! vote that ever left the server, or is marked uncertain.
 //!
 //! Source: "Paxos Made Simple" 2.5, "an acceptor records its intended response in stable storage before actually
-//! sending the response"; design 1.8. A server that lost its memory never starts again under its identity, so that a
-//! start with less than was said is an error here.
+//! sending the response". A server that lost its memory never starts again under its identity, so that a start with
+//! less than was said is an error here.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +15,14 @@ use super::{Invariant, ensure};
 use crate::disk::Disk;
 use crate::facts::{Facts, Observation};
 
-/// What a server has told others.
+/// The promises and votes that a server has sent.
 #[derive(Default)]
 struct Told {
     promise: Ballot,
     votes: BTreeMap<Slot, Ballot>,
 }
 
-/// What every server has told others.
+/// The promises and votes that each server has sent.
 #[derive(Default)]
 pub struct Rule {
     told: BTreeMap<ServerId, Told>,

@@ -1,5 +1,5 @@
-//! What must hold after every step, whatever happens: one file per rule, each with its source and the memory that it
-//! needs. The numbers are given here; the documents and failures name rules by them.
+//! The invariants that hold after every step: one file per rule, each with its source and its state. The numbers are
+//! given here; the documents and failures name rules by them.
 //!
 //! | rule | file | looked at |
 //! |---|---|---|
@@ -69,7 +69,7 @@ pub trait Invariant {
     /// Looks at something that was just seen; the facts include it already.
     ///
     /// # Errors
-    /// What is wrong, in a sentence.
+    /// A sentence that describes the violation.
     fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), String>;
 }
 
@@ -78,7 +78,7 @@ pub trait Invariant {
 pub struct Broken {
     /// Its number and name.
     pub rule: &'static str,
-    /// What was seen.
+    /// The observed violation.
     pub detail: String,
 }
 

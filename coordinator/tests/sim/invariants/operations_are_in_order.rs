@@ -1,7 +1,7 @@
 //! I19: per session, the applied operations are exactly 1, 2, 3, … of the current attachment: no gap, no repeat,
 //! none that succeeds after the close.
 //!
-//! Source: design 2.6, C6. Exactly-once as far as servers can give it.
+//! Source: ZooKeeper's FIFO order per client. Exactly-once as far as servers can give it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
 use crate::replica::{Effect, Fence};
 
-/// What each attachment has done; each slot is looked at once.
+/// The progress of each attachment; each slot is checked once.
 #[derive(Default)]
 pub struct Rule {
     upto: Slot,

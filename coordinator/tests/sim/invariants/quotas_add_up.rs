@@ -1,7 +1,7 @@
 //! I24: what a quota says of a subtree is what a walk counts there, however it changed: by a client, in a multi that came
 //! to nothing, by a session's end, or by a snapshot.
 //!
-//! Source: design 2.5; ZooKeeper's "Quotas" (Administrator's Guide).
+//! Source: ZooKeeper's "Quotas" (Administrator's Guide).
 
 use loggos_coordinator::paxos::ballot::Slot;
 use loggos_coordinator::tree::Tree;

@@ -1,7 +1,8 @@
 //! I15: a restarted server promises nothing to another candidate than the one it had promised before a whole lease
 //! has passed: it may have granted one in its former life.
 //!
-//! Source: design 1.3 rule 5. A candidate that the leader itself called for, giving its lease up, need not wait.
+//! Source: leases aren't stored, so a restarted server must assume that it has just granted one. A candidate that the
+//! leader itself called for, giving its lease up, need not wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,7 @@ impl Life {
         let over = match &envelope.message {
             // It can't be had back at that ballot.
             Message::Prepare { released, .. } => *released == self.promised,
-            // Whoever leads at a higher ballot has promises of a majority, which waited.
+            // A leader at a higher ballot has the promises of a majority, which has waited.
             Message::Accept { ballot, .. } => {
                 self.excused.insert(*ballot);
                 *ballot > self.promised

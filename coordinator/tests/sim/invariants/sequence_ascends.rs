@@ -1,6 +1,6 @@
 //! I21: the number in a sequential child's name is unique and ascending during its parent's life.
 //!
-//! Source: design 2.1; ZooKeeper's recipes for locks and queues rest on it.
+//! Source: ZooKeeper's recipes for locks and queues rest on it.
 
 use std::collections::BTreeMap;
 

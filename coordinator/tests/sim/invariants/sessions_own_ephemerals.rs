@@ -1,8 +1,8 @@
 //! I20: the owner of an ephemeral node is a live session; and no session that was heard of in time is ended by the
 //! clock.
 //!
-//! Source: design 2.6; Burrows, "The Chubby Lock Service" (OSDI 2006) 2.8: a session's lease is honoured until it
-//! ends, as long as the client renews it before. The second half is demanded where clocks keep within their bound.
+//! Source: Burrows, "The Chubby Lock Service" (OSDI 2006) 2.8: a session's lease is honoured until it ends, as long as
+//! the client renews it before. The second half is demanded where clocks keep within their bound.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
 //! I17: states at equal slots are equal, and no slot leaves a ledger before a stored snapshot covers it.
 //!
-//! Source: Schneider, "Implementing Fault-Tolerant Services Using the State Machine Approach" (1990); design 1.7.
+//! Source: Schneider, "Implementing Fault-Tolerant Services Using the State Machine Approach" (1990).
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ impl Invariant for Rule {
             Observation::Applied { server, slot, replica, .. } if slot.raw().is_multiple_of(EVERY) => {
                 self.compare(*server, *slot, replica)
             }
-            // Whoever took the snapshot may not have compared at this slot; whoever applies it later will.
+            // The snapshot's author may not have compared at this slot; servers that apply it later will.
             Observation::Restored { server, slot, replica } => self.compare(*server, *slot, replica),
             Observation::Stepped { server, actions, disk, .. } => {
                 actions.iter().try_for_each(|action| match action {

@@ -1,7 +1,7 @@
 //! I18: the zxid grows by exactly 1 per counted entry, no stat shows a later one, and no client sees it go back,
 //! whichever server it talks to.
 //!
-//! Source: design 2.2 and C5; ZooKeeper's guarantee of a single system image.
+//! Source: ZooKeeper's guarantee of a single system image.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
 use crate::replica::{ClientId, Effect};
 
-/// What servers and clients have seen.
+/// The zxids that servers and clients have seen.
 #[derive(Default)]
 pub struct Rule {
     servers: BTreeMap<ServerId, Zxid>,

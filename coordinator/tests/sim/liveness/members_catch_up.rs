@@ -1,7 +1,7 @@
 //! L3: every live member catches up: it knows the whole chosen prefix, follows the leader, and is certain of its votes.
 //! A witness holds no prefix.
 //!
-//! Source: design 1.7, 1.11, 1.14.
+//! It exercises catch-up, snapshot transfer and recovery from damage.
 
 use loggos_coordinator::paxos::membership::{Member, Role};
 

@@ -1,5 +1,5 @@
-//! What must come to pass once nothing fails any more, within bounded virtual time: one file per demand. Safety alone
-//! is satisfied by a cell that stands still (TigerBeetle's lesson; design 1.14).
+//! Liveness: the conditions that must be reached in bounded virtual time once the faults end, one file each. Safety
+//! alone is satisfied by a cell that stands still (TigerBeetle's lesson).
 //!
 //! | demand | file |
 //! |---|---|
@@ -23,7 +23,7 @@ const PATIENCE: True = 60 * SECOND;
 /// Between two looks.
 const LOOK: True = SECOND / 10;
 
-/// What is still missing, in a sentence.
+/// Fails with a sentence that describes the unmet condition.
 type Demand = fn(&World) -> Result<(), String>;
 
 /// All demands, by number and name.

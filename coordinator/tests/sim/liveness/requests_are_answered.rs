@@ -1,7 +1,7 @@
 //! L2: every admitted request is answered, or its connection closed, so that its client finds another server; and a
 //! machine that asks to be let in is.
 //!
-//! Source: design 1.14.
+//! It exercises the retries of clients and servers.
 
 use crate::invariants::ensure;
 use crate::world::World;
