@@ -1,4 +1,4 @@
-//! What can be wrong with bytes from the wire or the disk, sorted by what the reader of them can do about it.
+//! Errors in bytes from the wire or the disk, grouped by how the reader can react.
 //!
 //! Called by every room of this crate. `kafka::error_code` maps these to Kafka's codes; nothing here is worth a
 //! retry with the same bytes.
@@ -11,20 +11,20 @@ pub enum FrameError {
     /// The length is below zero.
     #[error("a frame announces {length} bytes")]
     Negative {
-        /// What the prefix says.
+        /// The length in the prefix.
         length: i32,
     },
     /// The length is above what the reader agreed to hold.
     #[error("a frame announces {length} bytes, more than the {limit} allowed")]
     Oversize {
-        /// What the prefix says, in bytes.
+        /// The length in the prefix, in bytes.
         length: usize,
         /// The reader's limit, in bytes.
         limit: usize,
     },
 }
 
-/// What is wrong with a record batch. None of these goes away by sending the same bytes again.
+/// A defect of a record batch. None of these goes away by sending the same bytes again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum BatchError {
     /// Fewer bytes than a header, or than the header says.
@@ -38,21 +38,21 @@ pub enum BatchError {
     /// A length field that cannot be: below the header's own size.
     #[error("a batch length of {length} is impossible")]
     Length {
-        /// What the field says.
+        /// The value of the length field.
         length: i32,
     },
     /// Message formats 0 and 1, which brokers since Kafka 4.0 refuse, or a format of the future.
     #[error("message format {magic} is not supported, only 2")]
     Magic {
-        /// What the magic byte says.
+        /// The value of the magic byte.
         magic: i8,
     },
     /// The bytes are not those that were checksummed: damage on the way or on the disk.
     #[error("CRC-32C is {found:08x}, the header says {expected:08x}")]
     Crc {
-        /// What the header says.
+        /// The checksum in the header.
         expected: u32,
-        /// What the bytes give.
+        /// The checksum computed from the bytes.
         found: u32,
     },
     /// Longer than the topic's `max.message.bytes`.
@@ -130,7 +130,7 @@ impl From<InvalidBatch> for BatchError {
     }
 }
 
-/// What is wrong with a request or a response; the connection is to be closed unless said otherwise.
+/// A defect of a request or a response. The connection must be closed unless the variant says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum WireError {
     /// The bytes end before the message, or hold what its schema forbids.

@@ -35,7 +35,7 @@ macro_rules! integer_id {
 }
 
 integer_id! {
-    /// The position of a record in its partition: records are counted from 0 (decision D3).
+    /// The position of a record in its partition: records are counted from 0.
     Offset(i64)
 }
 integer_id! {
@@ -99,7 +99,7 @@ impl Offset {
 }
 
 impl LeaderEpoch {
-    /// What the wire says when no epoch is known.
+    /// The wire value for an unknown epoch.
     pub const NONE: Self = Self(-1);
 
     /// The epoch of the next leader.
@@ -109,12 +109,12 @@ impl LeaderEpoch {
 }
 
 impl BrokerId {
-    /// What the wire says when there is no broker, for instance no leader.
+    /// The wire value for no broker, for instance no leader.
     pub const NONE: Self = Self(-1);
 }
 
 impl ProducerId {
-    /// What a batch carries whose producer is not idempotent.
+    /// The value in batches of a producer that is not idempotent.
     pub const NONE: Self = Self(-1);
 }
 

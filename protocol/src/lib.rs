@@ -1,6 +1,6 @@
 //! Bytes and values that cross Loggos' borders, and nothing else: no socket, no file, no clock, no thread.
 //!
-//! | room | what it knows |
+//! | module | job |
 //! |---|---|
 //! | [`ids`] | newtypes for everything that is counted, named or fenced |
 //! | [`frame`] | the 4-byte length prefix that Kafka, ZooKeeper and the ensemble's own servers share |

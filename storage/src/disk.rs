@@ -45,8 +45,8 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Whether an error of a read says that bytes on the disk are lost: a bad sector, or one that doesn't fit the checksum of
-/// the file system or of the disk. What lies around them can be read.
+/// Whether an error of a read says that bytes on the disk are lost: a bad sector, or one that doesn't fit the checksum
+/// of the file system or of the disk. The bytes around them are still readable.
 pub fn is_unreadable(error: &io::Error) -> bool {
     const LOST: [i32; 6] =
         [libc::EIO, libc::ENODATA, libc::EILSEQ, libc::EBADMSG, libc::EUCLEAN, libc::EREMOTEIO];
@@ -100,8 +100,9 @@ pub trait Disk: Debug + Send + Sync {
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory and all in it.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Has files that are made in this directory from now on written over in place, where the file system would otherwise
-    /// take new space for each write. A wish: where it can't be granted, a write may find a full disk.
+    /// Has files that are made in this directory from now on written over in place, where the file system would
+    /// otherwise take new space for each write. This is a hint: where it has no effect, an overwrite may fail on a full
+    /// disk.
     fn prefer_in_place(&self, _path: &Path) {}
     /// Makes the names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;

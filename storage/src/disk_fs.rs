@@ -19,7 +19,7 @@ use crate::writeback;
 /// `pwritev` takes at most this many parts at once (`IOV_MAX` of Linux).
 const PARTS_LIMIT: usize = 1024;
 
-/// What `statfs` says of btrfs.
+/// The `statfs` magic number of btrfs.
 const BTRFS: i64 = 0x9123_683e;
 
 /// The operating system's files.
@@ -88,7 +88,10 @@ impl Disk for FsDisk {
             Ok(rustix::fs::ioctl_setflags(&dir, flags | IFlags::NOCOW)?)
         };
         if let Err(error) = prefer() {
-            tracing::warn!(%error, path = %path.display(), "files here are copied at each write");
+            tracing::warn!(
+                %error, path = %path.display(),
+                "failed to disable copy-on-write; overwrites here may fail on a full disk"
+            );
         }
     }
 
@@ -122,7 +125,7 @@ fn settled(synced: io::Result<()>, path: &Path) -> io::Result<()> {
             if !TOLD.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
                     %error, path = %path.display(),
-                    "this file system can't make the names of files durable: a power cut may lose the latest"
+                    "this file system can't fsync directories; a power cut may lose the newest files"
                 );
             }
             Ok(())

@@ -23,7 +23,7 @@ use crate::disk::{DirEntry, Disk, DiskFile, OpenMode};
 
 const SECTOR: usize = 512;
 
-/// What the disk shall do wrong.
+/// The faults to inject.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
     /// Stop the world at this step (each write, sync, rename and so on is one): it happens in part, and everything
@@ -63,9 +63,9 @@ struct State {
 
 #[derive(Clone, Debug, Default)]
 struct Inode {
-    /// What processes see.
+    /// The content as processes see it.
     cache: Vec<u8>,
-    /// What is on the platter for certain.
+    /// The content that is certainly durable.
     platter: Vec<u8>,
     /// The sectors that the next sync writes.
     dirty: BTreeSet<usize>,
@@ -229,7 +229,7 @@ impl Inode {
         }
     }
 
-    /// What a crash leaves: each sector that waits to be written is the platter's or the cache's; so is the length.
+    /// The content after a crash: each dirty sector, and the length, is either the durable or the cached one.
     fn survivors(&self, rng: &mut SmallRng) -> Vec<u8> {
         let len = if rng.random_bool(0.5) { self.cache.len() } else { self.platter.len() };
         let mut bytes = vec![0; len];
@@ -494,7 +494,7 @@ impl DiskFile for SimFile {
             if read > 0
                 && let Some(bad) = inode.bad.range(sectors(position, read)).next()
             {
-                // What lies before it is given.
+                // The bytes before the bad sector are returned.
                 read = (bad * SECTOR).saturating_sub(position);
                 if read == 0 {
                     return Err(io::Error::from_raw_os_error(libc::EIO));
@@ -559,7 +559,7 @@ impl DiskFile for SimFile {
             let before = inode.cache.len();
             inode.reserved = 0;
             inode.cache.resize(len as usize, 0);
-            // What is cut may come back with a longer file, and is zero then.
+            // A truncated range reads as zeros if the file grows again.
             inode.dirty.extend(sectors(before.min(len as usize), before.abs_diff(len as usize)));
         }
         state.ended(())

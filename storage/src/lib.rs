@@ -1,6 +1,7 @@
-//! What both durable rooms stand on: the disk behind a small trait, and the commit journal (docs/decisions/0006).
+//! The storage layer of broker and coordinator: the disk behind a small trait, and the commit journal
+//! (docs/decisions/0006).
 //!
-//! | room | what it knows |
+//! | module | job |
 //! |---|---|
 //! | [`disk`] | the trait [`disk::Disk`] |
 //! | `disk_fs` | the real one, [`disk::FsDisk`]: the only `std::fs` outside the binary |

@@ -32,7 +32,7 @@ fn options(direct: bool) -> JournalOptions {
     }
 }
 
-/// What one history knows: what may be, and what must be in the journal.
+/// The model of one history: the entries that may be in the journal, and those that must.
 #[derive(Default)]
 struct Model {
     /// Every append since the last release, by number, with the end it was acknowledged at.
@@ -161,7 +161,7 @@ fn rot_before_the_end_is_told_and_what_follows_is_replayed() {
 
 #[test]
 fn a_group_that_the_disk_can_not_read_is_told_wherever_it_stands() {
-    // What stood before the first group of a ring isn't known without a checkpoint.
+    // Without a checkpoint, the predecessor of a ring's first group is unknown.
     for broken in 1..3u64 {
         let disk = SimDisk::new(1, Faults::default());
         let (journal, ..) = open(&disk, true, None);

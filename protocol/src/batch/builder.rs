@@ -9,7 +9,7 @@ use super::records::RecordHeader;
 use super::{Batch, varint};
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
-/// Who numbers the batch's records, for an idempotent producer (KIP-98).
+/// The idempotent producer of a batch, and its sequence number (KIP-98).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchProducer {
     /// The producer's number.
@@ -20,7 +20,7 @@ pub struct BatchProducer {
     pub base_sequence: Sequence,
 }
 
-/// What a batch is to be, apart from its records. The default is an uncompressed batch of a plain producer.
+/// The properties of a batch, apart from its records. The default is an uncompressed batch of a plain producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchOptions {
     /// The codec.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::header::Compression;
 use crate::error::BatchError;
 
-/// What xerial's Java binding puts in front of its blocks: magic, then version 1 and lowest readable version 1.
+/// The header of xerial's Java binding: magic, then version 1 and lowest readable version 1.
 const XERIAL_HEADER: [u8; 16] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0, 0, 0, 0, 1, 0, 0, 0, 1];
 /// The part of it that tells framed data from a bare block; the versions behind it may grow.
 const XERIAL_MAGIC: usize = 8;

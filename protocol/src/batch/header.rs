@@ -102,7 +102,7 @@ impl std::fmt::Display for Compression {
     }
 }
 
-/// Who gave the records their timestamps.
+/// The source of the records' timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum TimestampType {
     /// The producer, record by record.
@@ -137,7 +137,7 @@ impl Attributes {
         self.0 & UNUSED != 0
     }
 
-    /// Who gave the timestamps.
+    /// The source of the records' timestamps.
     pub const fn timestamp_type(self) -> TimestampType {
         if self.0 & APPEND_TIME != 0 { TimestampType::LogAppendTime } else { TimestampType::CreateTime }
     }
@@ -200,7 +200,7 @@ pub struct BatchHeader {
     pub attributes: Attributes,
     /// The last record's offset minus the first's.
     pub last_offset_delta: i32,
-    /// What the records' timestamps are relative to: the first record's.
+    /// The first record's timestamp, to which the others are relative.
     pub base_timestamp: Timestamp,
     /// The greatest timestamp of its records.
     pub max_timestamp: Timestamp,
@@ -326,7 +326,7 @@ impl BatchHeader {
         Compression::from_code(codec).ok_or(BatchError::Codec { codec })
     }
 
-    /// Who gave the timestamps.
+    /// The source of the records' timestamps.
     pub const fn timestamp_type(&self) -> TimestampType {
         self.attributes.timestamp_type()
     }

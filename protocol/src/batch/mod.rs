@@ -1,6 +1,6 @@
 //! Kafka's record batch of message format 2: the unit that is produced, stored, replicated and fetched.
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
 //! | `header` | the 61 bytes in front |
 //! | `scan` | walking many batches, and the checks that a produced one must pass |
@@ -35,7 +35,7 @@ use crate::ids::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 /// One batch: the header as values, which the broker stamps, and the bytes after it, which nobody touches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// The decoded header. Whoever changes a field inside the CRC calls [`Batch::seal`] afterwards.
+    /// The decoded header. Call [`Batch::seal`] after changing a field that the CRC covers.
     pub header: BatchHeader,
     /// The records as they came, compressed or not: everything after the first [`HEADER_LEN`] bytes.
     pub payload: Bytes,

@@ -1,10 +1,10 @@
 //! The checks that bytes from a producer must pass before they become part of a log: Kafka's `UnifiedLog` and
 //! `LogValidator`, as far as they go without decompression.
 //!
-//! The order is Kafka's, so that the same broken batch gets the same code. What Kafka checks by decompressing each
-//! batch and looking at each record (its bytes, its timestamp, that offset deltas run from 0 without gaps, and a
-//! key for compacted topics) is not checked: the CRC covers the producer's own bytes, a consumer checks them again,
-//! and decision D4 keeps the broker out of the payload. The one exception are batches whose header leaves out the
+//! The order is Kafka's, so that the same broken batch gets the same code. Kafka also decompresses each batch and
+//! checks each record: its bytes, its timestamp, that offset deltas run from 0 without gaps, and a key for compacted
+//! topics. These checks are left out: the CRC covers the producer's own bytes, a consumer checks them again, and the
+//! broker doesn't read payloads (docs/decisions/0003). The one exception are batches whose header leaves out the
 //! greatest timestamp, as some clients do: it is worked out from the records and put into the header, as Kafka does.
 //! Called by the broker's produce handler and followers.
 
@@ -14,7 +14,7 @@ use super::{Batch, split};
 use crate::error::{BatchError, InvalidBatch};
 use crate::ids::{Offset, ProducerId, Timestamp};
 
-/// What a topic and the sender's role allow.
+/// The limits set by the topic and by the sender's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The topic's `max.message.bytes`: the largest batch, header included.
@@ -42,7 +42,7 @@ impl Limits {
         }
     }
 
-    /// What a follower asks of its leader's bytes.
+    /// The limits that a follower applies to its leader's batches.
     pub const fn replicated() -> Self {
         Self { replicated: true, ..Self::produced(usize::MAX) }
     }

@@ -1,4 +1,4 @@
-//! The table of Kafka's API keys that Loggos knows, with the versions it can read and write (decision D13).
+//! The table of Kafka's API keys that Loggos knows, with the versions it can read and write.
 //!
 //! A key being here doesn't mean that it's served: the broker's table of handlers says that, within these ranges.
 //! Keys of KRaft's own business (votes, broker registration, snapshots) are absent, as are keys that ended with
@@ -22,7 +22,7 @@ impl VersionRange {
     }
 }
 
-/// What is known of one API key.
+/// The description of one API key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Api {
     /// The key.

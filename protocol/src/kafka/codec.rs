@@ -14,13 +14,13 @@ use super::guard::{GuardedBytes, REQUEST_FIELDS, RESPONSE_FIELDS, Verdict};
 use crate::error::WireError;
 use crate::frame::PREFIX_LEN;
 
-/// What all requests have in common: an API key, and the type of their answer.
+/// The trait of all requests: an API key, and the type of the response.
 pub use kafka_protocol::protocol::Request as KafkaRequest;
 
 /// Room for most answers, so that small ones take one allocation.
 const RESPONSE_GUESS: usize = 256;
 
-/// What stands in front of a request, checked against the table of keys.
+/// A request's header, checked against the table of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestHeader {
     /// The key and what is known of it.
@@ -29,7 +29,7 @@ pub struct RequestHeader {
     pub version: i16,
     /// The client's number for the request, to be given back with the answer.
     pub correlation_id: i32,
-    /// What the client calls itself.
+    /// The client's name for itself.
     pub client_id: Option<StrBytes>,
 }
 

@@ -1,6 +1,6 @@
-//! What consumers tell each other inside JoinGroup and SyncGroup: subscriptions and assignments, which the broker
-//! carries unread, save where it shows or converts them. A version stands in front of each. Source:
-//! `ConsumerProtocolSubscription.json` and `ConsumerProtocolAssignment.json` of Kafka 4.1.
+//! The consumer protocol inside JoinGroup and SyncGroup: subscriptions and assignments. The broker reads them only to
+//! show or convert them. A version stands in front of each. Source: `ConsumerProtocolSubscription.json` and
+//! `ConsumerProtocolAssignment.json` of Kafka 4.1.
 //!
 //! Called by the broker's groups and by the client's tools.
 
@@ -22,12 +22,12 @@ const ASSIGNMENT_MAX: i16 = 3;
 /// Partitions by topic.
 pub type Partitions = BTreeMap<TopicName, Vec<PartitionId>>;
 
-/// What a consumer asks for.
+/// A consumer's subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subscription {
     /// Topics.
     pub topics: Vec<TopicName>,
-    /// What it holds and would keep; empty with the eager protocol.
+    /// The partitions that it owns; empty with the eager protocol.
     pub owned: Partitions,
     /// Its rack.
     pub rack: Option<String>,

@@ -38,7 +38,7 @@ impl Records for Bytes {
 /// The answer.
 #[derive(Debug)]
 pub struct FetchAnswer<R> {
-    /// What is wrong with the request as a whole.
+    /// The error of the request as a whole.
     pub error: ErrorCode,
     /// The fetch session, or 0.
     pub session_id: i32,
@@ -64,7 +64,7 @@ pub struct FetchedTopic<R> {
 pub struct FetchedPartition<R> {
     /// Which.
     pub partition: PartitionId,
-    /// What is wrong with it.
+    /// The partition's error.
     pub error: ErrorCode,
     /// Consumers see nothing at or behind it.
     pub high_watermark: Offset,
@@ -72,7 +72,7 @@ pub struct FetchedPartition<R> {
     pub log_start: Offset,
     /// Where the follower's log goes another way (KIP-595).
     pub diverging: Option<(LeaderEpoch, Offset)>,
-    /// Who leads instead (KIP-951).
+    /// The current leader, if it is another broker (KIP-951).
     pub leader: Option<(BrokerId, LeaderEpoch)>,
     /// The replica nearest to the consumer, that it should read from instead (KIP-392); from version 11 on.
     pub preferred: Option<BrokerId>,

@@ -24,7 +24,7 @@ pub(super) const REQUEST_FIELDS: usize = 4_000_000;
 /// No response has more fields than this; a broker is trusted more than a client, and knows more partitions.
 pub(super) const RESPONSE_FIELDS: usize = 64_000_000;
 
-/// What the guard saw by the end of a message.
+/// The guard's finding at the end of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// Every number was handed out as it is.
@@ -77,7 +77,7 @@ impl GuardedBytes {
         }
     }
 
-    /// What is left to read.
+    /// The unread bytes.
     pub(super) fn into_rest(self) -> Bytes {
         self.rest
     }

@@ -1,6 +1,6 @@
 //! Kafka's wire: messages, versions, error codes. The only place that names the crate `kafka_protocol`.
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
 //! | `api` | the table API key → versions, and which of them are flexible |
 //! | `codec` | frames to requests and back: headers and bodies |

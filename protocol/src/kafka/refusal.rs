@@ -3,8 +3,8 @@
 //!
 //! *ApiVersions*: a client asks in its newest version and learns from the refusal, always in version 0, what to ask
 //! instead (KIP-511). *Produce* below 3: advertised for the sake of old librdkafka, which then sends version 2 to
-//! nobody; a client that does send it carries message formats 0 or 1 and is told that per partition (D13).
-//! Called by the broker's connection when `decode_request` fails.
+//! nobody; a client that does send it carries message formats 0 or 1 and is told that per partition. Called by the
+//! broker's connection when `decode_request` fails.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 

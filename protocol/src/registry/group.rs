@@ -1,7 +1,7 @@
-//! What the registry holds of a consumer group, whoever runs it: the mark that says who does, offsets, consumers.
+//! A consumer group's records in the registry: the mark that says how it is run, its offsets, its consumers.
 //!
 //! A group is run by a broker, for Kafka's clients, or by its own members straight on the registry (the 2011
-//! algorithm). The first comer marks the group's node; the other kind is refused (decision D9).
+//! algorithm). The first comer marks the group's node; the other kind is refused.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::record::Record;
 use crate::ids::{LeaderEpoch, Offset, Timestamp, TopicId};
 
-/// Who runs a group.
+/// The party that runs a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RunBy {
@@ -24,7 +24,7 @@ pub enum RunBy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupMark {
     version: i32,
-    /// Who runs it.
+    /// The party that runs it.
     pub run_by: RunBy,
 }
 
@@ -47,7 +47,7 @@ pub struct OffsetRecord {
     /// The leader epoch of the record before it, or -1.
     #[serde(default = "no_epoch")]
     pub leader_epoch: LeaderEpoch,
-    /// What the client noted.
+    /// The client's metadata for this offset.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub metadata: String,
     /// When it was committed.

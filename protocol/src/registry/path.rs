@@ -28,7 +28,7 @@ pub const TOPICS: &str = "/brokers/topics";
 pub const BROKER_LIVES: &str = "/brokers/lives";
 /// Broker ids come of its version.
 pub const SEQID: &str = "/brokers/seqid";
-/// Who the controller is.
+/// The node that names the controller.
 pub const CONTROLLER: &str = "/controller";
 /// How many controllers there have been.
 pub const CONTROLLER_EPOCH: &str = "/controller_epoch";
@@ -84,7 +84,7 @@ pub fn topic(topic: &TopicName) -> String {
     format!("{TOPICS}/{topic}")
 }
 
-/// What stands as long as this topic: versions of nodes begin anew with the next one of its name.
+/// A node that lives exactly as long as this topic. Node versions start over with the next topic of the same name.
 pub fn identity(topic: &TopicName, id: TopicId) -> String {
     format!("{TOPICS}/{topic}/{id}")
 }
@@ -176,17 +176,17 @@ pub fn member_of(name: &str) -> Option<MemberId> {
     decoded(name).map(MemberId::new)
 }
 
-/// Who holds a group's partitions.
+/// The parent of a group's partition owners.
 pub fn owners(id: &GroupId) -> String {
     format!("{}/owners", group(id))
 }
 
-/// Who holds a group's partitions of a topic.
+/// The parent of a group's partition owners for one topic.
 pub fn topic_owners(id: &GroupId, topic: &TopicName) -> String {
     format!("{}/owners/{topic}", group(id))
 }
 
-/// Who holds a partition.
+/// The node that names a partition's owner.
 pub fn owner(id: &GroupId, topic: &TopicName, partition: PartitionId) -> String {
     format!("{}/owners/{topic}/{partition}", group(id))
 }
@@ -206,7 +206,7 @@ pub fn offset(id: &GroupId, topic: &TopicName, partition: PartitionId) -> String
     format!("{}/offsets/{topic}/{partition}", group(id))
 }
 
-/// What a path that changed is about.
+/// The subject of a changed path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// The list of brokers, or one of them.
@@ -219,7 +219,7 @@ pub enum Subject {
     State(TopicName, PartitionId),
     /// Brokers' configs.
     BrokerConfigs,
-    /// Who the controller is.
+    /// The controller's identity.
     Controller,
     /// Topics that are to go.
     Deletions,

@@ -11,15 +11,15 @@ use crate::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
 #[derive(Debug, Error)]
 #[error("{what}: {reason}")]
 pub struct RecordError {
-    /// What they should be.
+    /// The expected kind of record.
     pub what: &'static str,
-    /// What is wrong.
+    /// The defect.
     pub reason: String,
 }
 
 /// A value of a node.
 pub trait Record: Serialize + for<'de> Deserialize<'de> {
-    /// What it is called in messages.
+    /// The record's name in error messages.
     const WHAT: &'static str;
 
     /// The node's bytes.
@@ -174,7 +174,7 @@ impl Record for TopicRecord {
 pub struct PartitionState {
     #[serde(default = "one")]
     version: i32,
-    /// Who leads; -1 is nobody.
+    /// The leader, or -1 for none.
     pub leader: BrokerId,
     /// In which epoch.
     pub leader_epoch: LeaderEpoch,

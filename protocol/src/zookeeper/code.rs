@@ -104,7 +104,7 @@ codes! {
     OK = 0;
     /// The server failed in a way that has no code.
     SYSTEM_ERROR = -1;
-    /// What the parts of a multi behind the failing one say.
+    /// The code of a multi's parts after the one that failed.
     RUNTIME_INCONSISTENCY = -2;
     /// The connection broke; clients make it up themselves.
     CONNECTION_LOSS = -4;

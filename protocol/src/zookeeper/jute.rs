@@ -92,7 +92,8 @@ impl Reader {
         Ok(Some(self.bytes.split_to(count)))
     }
 
-    /// A string that may be null. What is no UTF-8 becomes a replacement character, as in Java: no path has one.
+    /// A string that may be null. Invalid UTF-8 becomes a replacement character, as in Java; no valid path contains
+    /// one.
     pub fn nullable_string(&mut self) -> Result<Option<String>, JuteError> {
         let bytes = self.buffer()?;
         Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))

@@ -1,6 +1,6 @@
 //! ZooKeeper's records: bytes as its clients write and read them (3.5 and newer, 3.9's operations included).
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
 //! | `code` | operation codes, error codes, special xids |
 //! | `stat` | stat, ACL, watch event |

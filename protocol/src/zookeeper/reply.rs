@@ -1,4 +1,4 @@
-//! What the server sends: the connect response, replies behind a header of xid, zxid and error, notifications.
+//! The server's frames: the connect response, replies behind a header of xid, zxid and error, and notifications.
 //!
 //! Source: `zookeeper.jute` of ZooKeeper 3.9 and `MultiResponse`. Called by the coordinator's connections, which
 //! append whole frames to a connection's outbox.
@@ -23,7 +23,7 @@ pub struct ConnectResponse {
     pub timeout_ms: i32,
     /// The session; 0 when it is no more.
     pub session: SessionId,
-    /// What takes the session up again.
+    /// The password with which the client resumes the session.
     pub password: [u8; 16],
     /// Present exactly if the request said something about it.
     pub read_only: Option<bool>,
@@ -64,7 +64,7 @@ impl ConnectResponse {
     }
 }
 
-/// What stands before every reply.
+/// The header of every reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplyHeader {
     /// The request's.
@@ -109,7 +109,7 @@ pub enum Reply {
     Parts(Vec<PartReply>),
 }
 
-/// What one part of a multi or multiRead came to.
+/// The result of one part of a multi or multiRead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PartReply {
     /// Of create.

@@ -1,4 +1,4 @@
-//! What clients send: the connect request, and every operation behind a header of xid and type.
+//! The clients' frames: the connect request, and every operation behind a header of xid and type.
 //!
 //! Source: `zookeeper.jute` of ZooKeeper 3.9 and `Request`/`MultiOperationRecord`. Called by the coordinator's
 //! connections. A malformed body leaves the header readable, so that it can be answered with -5.
@@ -74,7 +74,7 @@ pub const fn is_meant_session_ms(timeout_ms: i32) -> bool {
     timeout_ms >= USUAL_SESSION_MIN_MS || timeout_ms % 10 == MEANT
 }
 
-/// What stands before every operation.
+/// The header of every operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestHeader {
     /// The client's number for it, echoed in the reply.
@@ -92,7 +92,7 @@ pub struct Create {
     pub path: String,
     /// Its data; null and empty differ.
     pub data: Option<Bytes>,
-    /// Who may do what to it.
+    /// The node's ACL.
     pub acl: Vec<Acl>,
     /// 0 persistent, 1 ephemeral, 2 and 3 the same with a number, 4 container, 5 and 6 with a time to live.
     pub flags: i32,

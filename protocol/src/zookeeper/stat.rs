@@ -1,13 +1,13 @@
-//! What a node is described by: its stat, its ACL, and the event of its change.
+//! A node's metadata: its stat, its ACL, and its watch events.
 
 use crate::ids::{SessionId, Zxid};
 
 /// A node's counters and times, 68 bytes on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stat {
-    /// What created it.
+    /// The zxid of its creation.
     pub czxid: Zxid,
-    /// What changed its data last.
+    /// The zxid of the last change of its data.
     pub mzxid: Zxid,
     /// When it was created, in milliseconds since 1970.
     pub ctime_ms: i64,
@@ -25,7 +25,7 @@ pub struct Stat {
     pub data_length: i32,
     /// How many children it has.
     pub num_children: i32,
-    /// What changed its list of children last.
+    /// The zxid of the last change of its children.
     pub pzxid: Zxid,
 }
 
@@ -45,7 +45,7 @@ pub mod perms {
     pub const ALL: i32 = 31;
 }
 
-/// Who someone is, under a scheme.
+/// An identity under an authentication scheme.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id {
     /// `world`, `ip`, `digest`, `auth`, `super`.
@@ -54,7 +54,7 @@ pub struct Id {
     pub id: String,
 }
 
-/// What someone may do to a node.
+/// The permissions of one identity on a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Acl {
     /// Bits of [`perms`].
@@ -70,7 +70,7 @@ impl Acl {
     }
 }
 
-/// What happened to a node, as a watcher is told.
+/// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(i32)]
 pub enum EventType {
@@ -87,7 +87,7 @@ pub enum EventType {
 /// One notification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchEvent {
-    /// What happened.
+    /// The event's type.
     pub event: EventType,
     /// To which node.
     pub path: String,

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::{Entry, Lsn};
 use crate::disk::DIRECT_ALIGNMENT;
 
-/// What the disk writes whole, in bytes.
+/// The unit that the disk writes atomically, in bytes.
 pub(super) const SECTOR: usize = 512;
 /// Bytes of a sector's own head.
 const SECTOR_HEAD: usize = 12;
@@ -42,7 +42,7 @@ pub(super) const fn entries_room(disk_len: usize) -> usize {
     (disk_len / SECTOR * SECTOR_TEXT).saturating_sub(TEXT_HEAD)
 }
 
-/// Who writes: the journal's id, and the group before.
+/// A group's place in the chain: the journal's id, and the previous group.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GroupPlace {
     /// The journal that the sectors belong to.
@@ -124,7 +124,7 @@ impl SectorWriter<'_> {
     }
 }
 
-/// What stands at a place of a journal file.
+/// The content at one position of a journal file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
     /// No group of this journal begins here that is newer than the last one.

@@ -68,7 +68,7 @@ enum Preparation {
 }
 
 impl Preparation {
-    /// What is being done, and what comes of it.
+    /// The receiver of the running step's result, and the state that follows its success.
     fn step(&self) -> Option<(&mpsc::Receiver<io::Result<()>>, Self)> {
         match self {
             Self::UnderWay(waiting) => Some((waiting, Self::Ready)),
@@ -185,7 +185,7 @@ impl Files {
             Ok(Ok(())) => next,
             Ok(Err(error)) => {
                 // A plain file takes its place; if the disk is full, the write will say so.
-                tracing::warn!(%error, "a journal file could not be prepared");
+                tracing::warn!(%error, "failed to preallocate a journal file; using a plain file instead");
                 Preparation::None
             }
             Err(mpsc::TryRecvError::Empty) => return,
@@ -335,7 +335,7 @@ impl Files {
         while self.live.iter().filter(|number| **number < released).count() > SPARE_FILES {
             let Some(number) = self.take_free(released) else { return };
             if let Err(error) = self.disk.remove_file(&self.path(number)) {
-                tracing::warn!(%error, file = number, "a released journal file could not be removed");
+                tracing::warn!(%error, file = number, "failed to delete a released journal file; it stays on disk");
             }
         }
     }
@@ -352,8 +352,8 @@ struct Preparing {
     gently: bool,
 }
 
-/// Makes a file whose blocks were all written, out of `from` if that is one. What `from` holds may stay: its groups
-/// have lower numbers.
+/// Makes a file whose blocks were all written, out of `from` if that is one. The old content of `from` may stay: its
+/// groups have lower numbers.
 fn prepare(disk: &dyn Disk, dir: &Path, from: Option<&Path>, how: Preparing) -> io::Result<()> {
     let path = dir.join(PREPARED);
     if let Some(from) = from {
@@ -389,7 +389,7 @@ pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:012}{SUFFIX}"))
 }
 
-/// What a file holds.
+/// The content of a file.
 pub(super) struct Content {
     pub bytes: Vec<u8>,
     /// Which of them the disk can't read; they are zero in `bytes`.
@@ -410,7 +410,10 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, most: u64) -> io::Result<Conten
     let unreadable = read_past_damage(file.as_ref(), &mut bytes, 0)?;
     if let Some(first) = unreadable.first() {
         let position = first.start;
-        tracing::error!(path = %path.display(), position, "the disk can't read a part of a journal file");
+        tracing::error!(
+            path = %path.display(), position,
+            "failed to read a part of a journal file; treating that part as corrupt"
+        );
     }
     Ok(Content { bytes, unreadable })
 }
@@ -449,7 +452,10 @@ fn id_in_files(disk: &dyn Disk, dir: &Path, live: &[u64]) -> Option<u32> {
         |number: &u64| block::id_of(&read(disk, &path(dir, *number), DIRECT_ALIGNMENT as u64).ok()?.bytes);
     let ids: Vec<u32> = live.iter().filter_map(first).collect();
     let id = ids.iter().copied().max_by_key(|id| ids.iter().filter(|other| *other == id).count())?;
-    tracing::warn!(dir = %dir.display(), id, "the journal's id was lost; its files name it");
+    tracing::warn!(
+        dir = %dir.display(), id,
+        "the journal's id file is missing or corrupt; using the id in its data files"
+    );
     Some(id)
 }
 
@@ -474,7 +480,10 @@ fn can_go_direct(disk: &dyn Disk, dir: &Path) -> bool {
     match disk.open(&path, OpenMode { direct: true, ..OpenMode::default() }) {
         Ok(_) => true,
         Err(error) => {
-            tracing::warn!(%error, dir = %dir.display(), "no direct writes here: the journal uses fdatasync");
+            tracing::warn!(
+                %error, dir = %dir.display(),
+                "direct I/O is not available; the journal uses fdatasync instead"
+            );
             false
         }
     }

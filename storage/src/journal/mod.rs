@@ -1,7 +1,7 @@
 //! The commit journal: what is appended here stands on the disk when its callback runs, and survives any crash of
 //! the machine after that (docs/decisions/0006 and docs/ARCHITECTURE.md, "Durability").
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
 //! | `block` | how a group of entries stands in sectors; torn told from damaged |
 //! | `files` | the journal's files: names, numbers, preparing them ahead |
@@ -41,10 +41,10 @@ use writer::Writer;
 /// How often an inline journal tries again where the disk is full: its caller can't wait for space.
 const INLINE_TRIES: usize = 20;
 
-/// What is appended: stands in the journal as head and body side by side, and is replayed as one piece.
+/// An entry to append. Its head and body are stored side by side, and replayed as one piece.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// What the appender puts in front, such as where the body belongs.
+    /// The appender's prefix, for instance the body's destination.
     pub head: Vec<u8>,
     /// The bytes to keep, shared with whoever received them.
     pub body: Bytes,
@@ -68,7 +68,7 @@ impl Lsn {
         bytes
     }
 
-    /// What `to_bytes` gave.
+    /// The inverse of `to_bytes`.
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         let (group, position) = bytes.split_at(8);
         let long = |part: &[u8]| part.iter().fold(0u64, |sum, byte| sum << 8 | u64::from(*byte));
@@ -136,11 +136,11 @@ pub enum JournalError {
     /// was appended waits for space.)
     #[error("journal {}: can't {what}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
         /// On which file or folder.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: Arc<io::Error>,
     },
@@ -189,7 +189,7 @@ pub struct Journal {
     limit: usize,
 }
 
-/// What the handle and the writer's thread share.
+/// The state shared by the handle and the writer's thread.
 struct Shared {
     queue: Mutex<Queue>,
     /// Wakes the writer: something was appended or released, or the end has come.

@@ -13,7 +13,7 @@ use super::files::{Content, Files};
 use super::{JournalError, Lsn};
 use crate::disk::DIRECT_ALIGNMENT;
 
-/// What replay meets, in order.
+/// An item of a replay; they come in order.
 #[derive(Debug)]
 pub enum Replayed {
     /// A group that was written: all its entries.
@@ -120,7 +120,7 @@ impl<'a> Scan<'a> {
                         let found = block::decode(rest, self.journal_id, self.last, position);
                         let certain = match found {
                             Found::Damaged { .. } => true,
-                            // What the disk can't read must not be taken for what was never written.
+                            // Unreadable sectors must not be mistaken for unwritten ones.
                             Found::Torn { .. } => content.loses(at..bytes.len()),
                             _ => content.loses(at..at + DIRECT_ALIGNMENT),
                         };

@@ -12,7 +12,7 @@ use super::replay::{Replayed, Scan};
 use super::{Journal, JournalError, JournalOptions, Lsn};
 use crate::disk::Disk;
 
-/// What came of reading one file again.
+/// The result of scrubbing one file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scrubbed {
     /// Where to go on; nothing if the pass is through.
@@ -95,7 +95,7 @@ impl Journal {
             }
             visit(replayed);
         };
-        // What is not released is all there, from the first group on.
+        // All unreleased groups must be present, from the first one on.
         let mut scan = Scan::new(reader.journal_id, last, true, &mut visit);
         scan.file(&content, start, &path);
         let (reached, read) = (scan.end(), content.bytes.len() as u64);
@@ -166,7 +166,7 @@ mod tests {
             assert!(read >= 50 * 4096 && damage.is_empty(), "{read} of {} {damage:?}", journal.durable_end());
             let files = files::numbers(&disk, Path::new("/journal")).expect("a list");
             assert!(files.len() > 2);
-            // Whatever group rots, in its text or in a sector's head, is found; one at a time.
+            // Corruption of any one group is found, in its payload or in a sector header.
             for number in &files {
                 let path = files::path(Path::new("/journal"), *number);
                 let bytes = files::read(&disk, &path, 64 << 10).expect("a file").bytes;

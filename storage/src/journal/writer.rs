@@ -68,7 +68,7 @@ impl Writer {
         }
     }
 
-    /// What fits into one write, the first append in any case.
+    /// Takes the appends that fit into one write, and at least one.
     fn take_group(&self, queue: &mut Queue) -> Vec<Append> {
         let room = block::entries_room(self.group_bytes_max);
         let (mut group, mut bytes) = (Vec::new(), 0);
@@ -160,7 +160,7 @@ impl Writer {
         let before = queue.released;
         queue.starving = true;
         if self.complained.is_none_or(|last| last.elapsed() > COMPLAIN_EVERY) {
-            tracing::warn!("the journal has no space: appends wait");
+            tracing::warn!("no space left for the journal; appends wait until space is freed");
             self.complained = Some(Instant::now());
         }
         if queue.released == before {
@@ -177,7 +177,7 @@ impl Writer {
         match &result {
             Ok(end) => queue.durable_end = *end,
             Err(error) => {
-                // What a failed write left isn't known: nothing is ever written again.
+                // The file's state after a failed write is unknown, so the journal never writes again.
                 queue.failed = Some(error.clone());
                 queue.bytes = 0;
                 group.extend(queue.appends.drain(..));
