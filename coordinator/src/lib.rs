@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `start` | starting and stopping |
+//! | `operator` | operators' requests to a running server |
 //! | `bootstrap` | founding or joining a cell |
 //! | `server` | client sockets |
 //! | `driver` | the task that owns engine and tree: events, actions, replies |
@@ -23,6 +24,7 @@ mod driver;
 pub mod error;
 pub mod ledger;
 mod metrics;
+mod operator;
 pub mod paxos;
 mod peer;
 mod server;
@@ -35,4 +37,5 @@ mod wire;
 pub use config::CoordinatorOptions;
 pub use driver::{CellStatus, MemberStatus};
 pub use error::{CoordinatorError, DriverError, LedgerError};
-pub use start::{Coordinator, CoordinatorHandle, Operator};
+pub use operator::Operator;
+pub use start::{Coordinator, CoordinatorHandle};

@@ -15,32 +15,27 @@ use tokio::task::JoinHandle;
 
 use crate::bootstrap::{self, Listening};
 use crate::config::CoordinatorOptions;
-use crate::driver::{
-    self, CellStatus, INPUTS_MAX, Inbox, Input, PEER_EVENTS_MAX, QUESTIONS_MAX, Replica, Start, config_text,
-};
+use crate::driver::{self, INPUTS_MAX, Inbox, PEER_EVENTS_MAX, QUESTIONS_MAX, Replica, Start, config_text};
 use crate::error::{CoordinatorError, DriverError, LedgerError};
 use crate::ledger::{Identity, IdentityFile, Ledger, Memory, refuse_old_layout};
 use crate::metrics;
-use crate::paxos::ballot::{ServerId, Slot};
+use crate::operator::Operator;
+use crate::paxos::ballot::Slot;
 use crate::paxos::codec::decode_history;
 use crate::paxos::engine::Engine;
-use crate::paxos::event::{self, Options, Recovered};
-use crate::paxos::membership::{Change, Config, ConfigHistory};
+use crate::paxos::event::{Options, Recovered};
+use crate::paxos::membership::{Config, ConfigHistory};
 use crate::paxos::mutation::Mutations;
-use crate::peer::handshake::{Answer, Question, ServerInfo};
-use crate::peer::listener::{ListenerState, PendingQuestion, SharedState, accept};
-use crate::peer::{Links, ask};
+use crate::peer::Links;
+use crate::peer::handshake::ServerInfo;
+use crate::peer::listener::{ListenerState, SharedState, accept};
 use crate::server::connection::Limits;
 use crate::server::early_clients::EarlyClients;
 use crate::server::listener::{self, ConnectionLimits};
 use crate::tree::Tree;
 use crate::wire::backpressure::RequestBudget;
 use crate::wire::client_log::ClientLog;
-use crate::wire::four_letter::{self, Word};
 use crate::wire::outbox::Unsent;
-
-/// The most redirects that an operator's request follows.
-const FORWARDS_MAX: usize = 4;
 
 /// A coordination server.
 #[derive(Debug)]
@@ -76,13 +71,6 @@ impl Drop for PeerListeners {
 
 /// A future that is compiled with this crate, whoever awaits it.
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-
-/// The administrative interface of a running server.
-#[derive(Clone, Debug)]
-pub struct Operator {
-    inputs: mpsc::Sender<Input>,
-    identity: event::Identity,
-}
 
 impl Coordinator {
     /// Starts a server and returns when clients can connect. With `servers` or `join` and an empty directory, that
@@ -247,88 +235,6 @@ impl CoordinatorHandle {
             // It ends by itself: its own wait has a deadline.
             let _ = accepting.await;
         }
-    }
-}
-
-impl Operator {
-    /// How the server and its cell are; `None` when it has stopped.
-    pub async fn status(&self) -> Option<CellStatus> {
-        let (answer, answered) = oneshot::channel();
-        self.inputs.send(Input::Status(answer)).await.ok()?;
-        answered.await.ok()
-    }
-
-    /// The output of the four-letter word `mntr`.
-    pub async fn monitor(&self) -> Option<String> {
-        self.word(*b"mntr").await
-    }
-
-    /// The output of a four-letter word, even if the server can't serve clients; `None` for an unknown word or a
-    /// stopped server.
-    pub async fn word(&self, word: [u8; 4]) -> Option<String> {
-        self.ask(Word::of_bytes(&word)?).await
-    }
-
-    /// Sets the mask that ZooKeeper traces by: kept, told, and without effect here.
-    pub async fn set_trace_mask(&self, mask: i64) -> Option<String> {
-        self.ask(Word::Stmk(mask)).await
-    }
-
-    async fn ask(&self, word: Word) -> Option<String> {
-        let (answer, answered) = oneshot::channel();
-        self.inputs.send(Input::Ask { word, answer }).await.ok()?;
-        answered.await.ok().map(|report| four_letter::tell(word, &report))
-    }
-
-    /// Makes these the voters.
-    ///
-    /// # Errors
-    /// A sentence that says why not.
-    pub async fn set_voters(&self, ids: impl IntoIterator<Item = u16>) -> Result<(), String> {
-        let ids = ids.into_iter().map(ServerId::new).collect();
-        self.through_leader(Question::Change(Change::Voters(ids))).await
-    }
-
-    /// Takes these out of the cell.
-    ///
-    /// # Errors
-    /// A sentence that says why not.
-    pub async fn remove(&self, ids: impl IntoIterator<Item = u16>) -> Result<(), String> {
-        let ids = ids.into_iter().map(ServerId::new).collect();
-        self.through_leader(Question::Change(Change::Remove(ids))).await
-    }
-
-    /// Has the leader give the lead to this server, or to the best one.
-    ///
-    /// # Errors
-    /// A sentence that says why not.
-    pub async fn transfer(&self, to: Option<u16>) -> Result<(), String> {
-        self.through_leader(Question::Transfer(to.map(ServerId::new))).await
-    }
-
-    /// Asks this server, and then the one that it names, until the leader has answered.
-    async fn through_leader(&self, question: Question) -> Result<(), String> {
-        let (answer, answered) = oneshot::channel();
-        let asked = PendingQuestion { question: question.clone(), answer };
-        let stopped = || "the server stops".to_owned();
-        self.inputs.send(Input::Question(asked)).await.map_err(|_| stopped())?;
-        let mut heard = answered.await.map_err(|_| stopped())?;
-        for _ in 0..FORWARDS_MAX {
-            match heard {
-                Answer::Done | Answer::ServerInfo(_) => return Ok(()),
-                Answer::Refused(why) => return Err(why),
-                Answer::Configured(_) | Answer::Failed(_) => return Err("that is no answer".to_owned()),
-                Answer::Redirect(leader) if leader.is_empty() => {
-                    return Err("no leader is known; try again".to_owned());
-                }
-                Answer::Redirect(leader) => {
-                    let asking = ask(&leader, Some(self.identity), &question).await;
-                    heard =
-                        asking.map_err(|error| format!("the leader at {leader} can't be asked: {error}"))?.0;
-                }
-            }
-        }
-        Err("the leader changes too often; try again".to_owned())
     }
 }
 
