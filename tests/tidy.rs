@@ -29,11 +29,21 @@ const CRATES: [(&str, &[&str], &[&str]); 6] = [
 ];
 
 /// Edges between rooms of one crate that must not exist: no file under the first path names the second.
-const FORBIDDEN_EDGES: [(&str, &str, &str); 24] = [
+const FORBIDDEN_EDGES: [(&str, &str, &str); 34] = [
     ("coordinator/src/paxos", "crate::tree", "votes are opaque bytes"),
     ("coordinator/src/tree", "crate::paxos", "the tree knows no ballot"),
     ("coordinator/src/tree", "crate::server", "the tree knows no connection"),
     ("coordinator/src/tree", "crate::ledger", "the tree touches no disk"),
+    ("coordinator/src/driver", "crate::server", "sockets call the driver, never the reverse"),
+    ("coordinator/src/wire", "crate::driver", "it lies below driver and server"),
+    ("coordinator/src/wire", "crate::server", "it lies below driver and server"),
+    ("coordinator/src/peer", "crate::driver", "it lies below driver and server"),
+    ("coordinator/src/peer", "crate::server", "it lies below driver and server"),
+    ("coordinator/src/driver/clients", "Driver", "an owner sees only the replica"),
+    ("coordinator/src/driver/membership", "Driver", "an owner sees only the replica"),
+    ("coordinator/src/driver/sessions.rs", "Driver", "an owner sees only the replica"),
+    ("coordinator/src/driver/storage.rs", "Driver", "an owner sees only the replica"),
+    ("coordinator/src/paxos/membership.rs", "super::event", "events name memberships"),
     ("broker/src/log", "crate::partition", "a log knows no replica"),
     ("broker/src/log", "crate::metadata", "a log knows no cluster"),
     ("broker/src/log", "crate::api", "a log knows no request"),
@@ -63,6 +73,9 @@ const PURE: &[&str] = &[
     "coordinator/src/tree",
     "coordinator/src/watches.rs",
     "coordinator/src/session_expiry.rs",
+    "coordinator/src/peer/handshake.rs",
+    "coordinator/src/wire/request.rs",
+    "coordinator/src/driver/membership/server_list.rs",
     "broker/src/log/policy.rs",
     "broker/src/log/producer_sequence.rs",
     "broker/src/log/epochs.rs",
