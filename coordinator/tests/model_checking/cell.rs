@@ -18,8 +18,8 @@ use loggos_coordinator::paxos::membership::{Config, ConfigHistory, Member, Role}
 use loggos_coordinator::paxos::message::{Envelope, Heartbeat, Message};
 use loggos_coordinator::paxos::moment::{Moment, Now};
 use loggos_coordinator::paxos::mutation::{Mutation, Mutations};
-use loggos_coordinator::paxos::value_choice::{Finding, Promises};
 use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::value_choice::{Finding, Promises};
 use loggos_protocol::ids::Timestamp;
 use stateright::{Model, Property};
 

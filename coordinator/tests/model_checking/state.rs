@@ -11,8 +11,8 @@ use loggos_coordinator::paxos::event::{Record, Write};
 use loggos_coordinator::paxos::membership::ConfigHistory;
 use loggos_coordinator::paxos::message::Envelope;
 use loggos_coordinator::paxos::quorum::Tally;
-use loggos_coordinator::paxos::value_choice::Promises;
 use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::value_choice::Promises;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Disk {

@@ -242,3 +242,28 @@ fn validate(replica: &Replica, request: &ReconfigRequest) -> Result<Change, Erro
 fn removes(config: &Config, server: ServerId) -> bool {
     config.member(server).is_none() && config.next_id > server
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::membership::{Member, Role};
+
+    #[test]
+    fn a_membership_from_before_a_server_came_does_not_remove_it() {
+        let member = |id: u16| Member {
+            id: ServerId::new(id),
+            role: Role::Voter,
+            peer: String::new(),
+            bulk_port: 0,
+            client: String::new(),
+            zone: String::new(),
+            token: 0,
+        };
+        let before = Config::founding(vec![member(1), member(2), member(3)]);
+        let with = Config::founding(vec![member(1), member(2), member(3), member(4)]);
+        let after = Config { members: before.members.clone(), next_id: with.next_id };
+        let four = ServerId::new(4);
+        assert!(!removes(&before, four) && !removes(&with, four));
+        assert!(removes(&after, four) && !removes(&after, ServerId::new(1)));
+    }
+}

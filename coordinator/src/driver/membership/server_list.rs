@@ -59,36 +59,6 @@ pub(crate) fn config_text(config: &Config, zxid: Zxid) -> Bytes {
     text.into()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use Member;
-
-    #[test]
-    fn the_config_node_says_what_java_clients_parse() {
-        let member = |id: u16, role| Member {
-            id: ServerId::new(id),
-            role,
-            peer: format!("host{id}:2888"),
-            bulk_port: 2889,
-            client: format!("host{id}:2181"),
-            zone: String::new(),
-            token: 0,
-        };
-        let alone = Config::founding(vec![member(1, Role::Voter)]);
-        assert!(config_text(&alone, Zxid::new(1)).is_empty());
-        let two = Config::founding(vec![member(1, Role::Voter), member(12, Role::Learner)]);
-        let text = "server.1=host1:2888:2889:participant;host1:2181\n\
-                    server.12=host12:2888:2889:observer;host12:2181\nversion=1f";
-        assert_eq!(config_text(&two, Zxid::new(31)), text);
-        let mut small = vec![member(1, Role::Voter), member(2, Role::Witness), member(3, Role::Aspirant)];
-        small.iter_mut().skip(1).for_each(|member| member.client.clear());
-        let text = "server.1=host1:2888:2889:participant;host1:2181\n\
-                    server.2=host2:2888:2889:participant\nversion=1";
-        assert_eq!(config_text(&Config::founding(small), Zxid::new(1)), text);
-    }
-}
-
 /// A server as a line names it.
 #[derive(Debug, PartialEq, Eq)]
 struct Line {
@@ -377,5 +347,29 @@ mod tests {
             prop_assert!(line.is_at(&member));
             prop_assert_eq!(line.votes, votes);
         }
+    }
+
+    #[test]
+    fn the_config_node_says_what_java_clients_parse() {
+        let member = |id: u16, role| Member {
+            id: ServerId::new(id),
+            role,
+            peer: format!("host{id}:2888"),
+            bulk_port: 2889,
+            client: format!("host{id}:2181"),
+            zone: String::new(),
+            token: 0,
+        };
+        let alone = Config::founding(vec![member(1, Role::Voter)]);
+        assert!(config_text(&alone, Zxid::new(1)).is_empty());
+        let two = Config::founding(vec![member(1, Role::Voter), member(12, Role::Learner)]);
+        let text = "server.1=host1:2888:2889:participant;host1:2181\n\
+                    server.12=host12:2888:2889:observer;host12:2181\nversion=1f";
+        assert_eq!(config_text(&two, Zxid::new(31)), text);
+        let mut small = vec![member(1, Role::Voter), member(2, Role::Witness), member(3, Role::Aspirant)];
+        small.iter_mut().skip(1).for_each(|member| member.client.clear());
+        let text = "server.1=host1:2888:2889:participant;host1:2181\n\
+                    server.2=host2:2888:2889:participant\nversion=1";
+        assert_eq!(config_text(&Config::founding(small), Zxid::new(1)), text);
     }
 }
