@@ -17,13 +17,13 @@ use crate::bootstrap::{self, Listening};
 use crate::config::CoordinatorOptions;
 use crate::driver::{self, INPUTS_MAX, Inbox, PEER_EVENTS_MAX, QUESTIONS_MAX, Replica, Start, config_text};
 use crate::error::{CoordinatorError, DriverError, LedgerError};
-use crate::ledger::{Identity, IdentityFile, Ledger, Memory, refuse_old_layout};
+use crate::ledger::{Identity, IdentityFile, Ledger, refuse_old_layout};
 use crate::metrics;
 use crate::operator::Operator;
 use crate::paxos::ballot::Slot;
 use crate::paxos::codec::decode_history;
 use crate::paxos::engine::Engine;
-use crate::paxos::event::{Options, Recovered};
+use crate::paxos::event::Recovered;
 use crate::paxos::membership::{Config, ConfigHistory};
 use crate::paxos::mutation::Mutations;
 use crate::peer::Links;
@@ -109,11 +109,12 @@ impl Coordinator {
         let peer_listeners = PeerListeners { state, tasks };
         let joining = async {
             let file = bootstrap::ensure_member(&options, &listening, &info, file).await?;
-            let memory = restore(&options, file.get(), listening.clone()).await?;
-            Ok::<_, CoordinatorError>((file, memory))
+            let (dir, identity) = (options.data_dir.clone(), file.get().clone());
+            let restored = on_disk(&dir, move || restore(options, &identity, &listening)).await?;
+            Ok::<_, CoordinatorError>((file, restored))
         };
         let mut early_clients = EarlyClients::default();
-        let (file, memory) = match &clients {
+        let (file, (ledger, replica)) = match &clients {
             Some(listener) => tokio::select! {
                 joined = joining => joined?,
                 never = early_clients.accept(listener) => match never {},
@@ -121,19 +122,19 @@ impl Coordinator {
             None => joining.await?,
         };
         let clients = clients.map(|clients| (clients, early_clients.into_waiting()));
-        Ok(Self::serve(options, file, info, memory, clients, peer_listeners))
+        Ok(Self::serve(replica, ledger, file, info, clients, peer_listeners))
     }
 
     fn serve(
-        options: CoordinatorOptions,
+        replica: Replica,
+        ledger: Ledger,
         file: IdentityFile,
         info: ServerInfo,
-        restored: Restored,
         clients: Option<(TcpListener, Vec<(TcpStream, SocketAddr)>)>,
         peers: PeerListeners,
     ) -> CoordinatorHandle {
         let identity = file.get().clone();
-        let Restored { ledger, engine, tree, applied, configs } = restored;
+        let Replica { options, tree, .. } = &replica;
         let (client_addr, peer_addr) = (options.client_listen, options.peer_listen);
         let own = identity.of_engine();
         let takes_clients = clients.is_some();
@@ -166,8 +167,7 @@ impl Coordinator {
         let info = ServerInfo { cell: own.cell, server: own.server, founding: identity.founding, ..info };
         let links = Links::new(own, frames);
         let stateless = (!takes_clients).then_some(file);
-        let replica = Replica::new(options, own, engine, tree, applied, configs);
-        let start = Start { replica, info, ledger, links, stateless, client_log };
+        let start = Start { replica, info, ledger: Arc::new(ledger), links, stateless, client_log };
         let inbox = Inbox { inputs: received, peers: heard, questions: asked, stop: stopped };
         let driver = tokio::spawn(driver::run(start, inbox));
         let (stop_accepting, accept_until) = oneshot::channel();
@@ -298,43 +298,21 @@ async fn open_identity(dir: &Path) -> Result<IdentityFile, CoordinatorError> {
     .await
 }
 
-/// The state restored from the data directory.
-struct Restored {
-    ledger: Arc<Ledger>,
-    engine: Engine,
-    tree: Tree,
-    applied: Slot,
-    configs: ConfigHistory,
-}
-
-async fn restore(
-    options: &CoordinatorOptions,
+/// Opens the ledger, and rebuilds tree and engine from it. Blocks on the disk.
+fn restore(
+    options: CoordinatorOptions,
     identity: &Identity,
-    listening: Listening,
-) -> Result<Restored, CoordinatorError> {
-    let (dir, settings, identity) = (options.data_dir.clone(), options.engine(), identity.clone());
-    on_disk(&options.data_dir, move || {
-        let (ledger, memory) = Ledger::open(Arc::new(FsDisk), &dir, settings.keep_slots, false)?;
-        rebuild(&dir, &settings, &identity, listening, ledger, memory)
-    })
-    .await
-}
-
-fn rebuild(
-    dir: &Path,
-    settings: &Options,
-    identity: &Identity,
-    listening: Listening,
-    ledger: Ledger,
-    memory: Memory,
-) -> Result<Restored, LedgerError> {
+    listening: &Listening,
+) -> Result<(Ledger, Replica), LedgerError> {
+    let (dir, settings) = (&options.data_dir, options.engine());
+    let (ledger, memory) = Ledger::open(Arc::new(FsDisk), dir, settings.keep_slots, false)?;
     let damaged = |why: &str| LedgerError::Damaged { path: dir.to_owned(), why: why.to_owned() };
     let configs = match &memory.snapshot {
         Some(snapshot) => decode_history(snapshot.head.clone(), settings.alpha)
             .map_err(|_| damaged("the head of a snapshot is of another version"))?,
         None => ConfigHistory::founding(identity.entry.clone(), settings.alpha),
     };
-    let configs = with_current_addresses(configs, identity, &listening, settings.alpha);
+    let configs = with_current_addresses(configs, identity, listening, settings.alpha);
     if memory.uncertain_above.is_some() && configs.latest().1.voters().len() == 1 {
         // Nobody else has what is lost here.
         return Err(damaged("entries that were acknowledged can't be read any more"));
@@ -361,9 +339,8 @@ fn rebuild(
         entry: Arc::new(identity.entry.clone()),
         uncertain_above: memory.uncertain_above,
     };
-    let engine =
-        Engine::new(identity.of_engine(), recovered, settings.clone(), Mutations::NONE, rand::random());
-    Ok(Restored { ledger: Arc::new(ledger), engine, tree, applied, configs })
+    let engine = Engine::new(identity.of_engine(), recovered, settings, Mutations::NONE, rand::random());
+    Ok((ledger, Replica::new(options, identity.of_engine(), engine, tree, applied, configs)))
 }
 
 /// A server of its own may have moved to other ports since it was made: nobody else has to be told.

@@ -123,10 +123,7 @@ impl Learner {
         let part = |whole: u64| whole / 2 + whole / 2 * share / SNAPSHOT_SPREAD;
         let due = self.entries_since >= part(options.snapshot_entries)
             || self.bytes_since >= part(options.snapshot_bytes);
-        if !due || self.snapshot_under_way {
-            return false;
-        }
-        self.begin_snapshot()
+        due && self.begin_snapshot()
     }
 
     /// A snapshot is asked for now; false if one is under way.

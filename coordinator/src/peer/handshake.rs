@@ -129,7 +129,7 @@ impl Hello {
             Channel::Bulk => 2,
             Channel::Question => 3,
         });
-        put_who(&mut out, self.cell, self.from, self.incarnation);
+        put_identity(&mut out, self.cell, self.from, self.incarnation);
         out.freeze()
     }
 
@@ -144,7 +144,7 @@ impl Hello {
             3 => Channel::Question,
             _ => return Err(CodecError::Range("a channel")),
         };
-        let (cell, from, incarnation) = take_who(&mut reader)?;
+        let (cell, from, incarnation) = take_identity(&mut reader)?;
         reader.end(Self { channel, cell, from, incarnation })
     }
 }
@@ -153,7 +153,7 @@ impl Welcome {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u64(MAGIC);
-        put_who(&mut out, self.cell, self.server, self.incarnation);
+        put_identity(&mut out, self.cell, self.server, self.incarnation);
         out.put_u16(self.bulk_port);
         out.freeze()
     }
@@ -163,19 +163,19 @@ impl Welcome {
         if reader.u64()? != MAGIC {
             return Err(CodecError::Range("the first word"));
         }
-        let (cell, server, incarnation) = take_who(&mut reader)?;
+        let (cell, server, incarnation) = take_identity(&mut reader)?;
         let bulk_port = reader.u16()?;
         reader.end(Self { cell, server, incarnation, bulk_port })
     }
 }
 
-fn put_who(out: &mut BytesMut, cell: CellId, server: ServerId, incarnation: Incarnation) {
+fn put_identity(out: &mut BytesMut, cell: CellId, server: ServerId, incarnation: Incarnation) {
     out.put_u128(cell.raw());
     out.put_u16(server.raw());
     out.put_u64(incarnation.raw());
 }
 
-fn take_who(reader: &mut Reader) -> Result<(CellId, ServerId, Incarnation), CodecError> {
+fn take_identity(reader: &mut Reader) -> Result<(CellId, ServerId, Incarnation), CodecError> {
     Ok((CellId::new(reader.u128()?), reader.server()?, Incarnation::new(reader.u64()?)))
 }
 
@@ -194,7 +194,7 @@ impl Question {
             }
             Self::Reconfig(request) => {
                 out.put_u8(4);
-                put_wish(&mut out, request);
+                put_reconfig(&mut out, request);
             }
         }
         out.freeze()
@@ -206,14 +206,14 @@ impl Question {
             1 => Self::Info,
             2 => Self::Change(take_change(&mut reader)?),
             3 => Self::Transfer(Some(reader.server()?).filter(|server| !server.is_none())),
-            4 => Self::Reconfig(take_wish(&mut reader)?),
+            4 => Self::Reconfig(take_reconfig(&mut reader)?),
             _ => return Err(CodecError::Range("a question")),
         };
         reader.end(question)
     }
 }
 
-fn put_wish(out: &mut BytesMut, request: &ReconfigRequest) {
+fn put_reconfig(out: &mut BytesMut, request: &ReconfigRequest) {
     for text in [&request.joining, &request.leaving, &request.members] {
         put_list(out, text.iter(), |out, text| put_bytes(out, text.as_bytes()));
     }
@@ -224,7 +224,7 @@ fn put_wish(out: &mut BytesMut, request: &ReconfigRequest) {
     });
 }
 
-fn take_wish(reader: &mut Reader) -> Result<ReconfigRequest, CodecError> {
+fn take_reconfig(reader: &mut Reader) -> Result<ReconfigRequest, CodecError> {
     let text = |reader: &mut Reader| Ok(reader.list(1, Reader::text)?.pop());
     Ok(ReconfigRequest {
         joining: text(reader)?,

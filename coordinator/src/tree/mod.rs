@@ -205,35 +205,31 @@ impl Default for Tree {
         insert("/zookeeper/config", config);
         let data_bytes =
             nodes.keys().filter(|path| path::split(path).is_some()).map(|path: &Arc<str>| path.len()).sum();
-        let (sessions, expirable, lingering) = (OrdMap::new(), OrdSet::new(), OrdSet::new());
-        let passwords = OrdMap::new();
-        let (epoch, zxid, time_ms) = (0, Zxid::new(0), 0);
-        let acls = OrdSet::new();
-        Self {
-            nodes,
-            acls,
-            sessions,
-            passwords,
-            epoch,
-            expirable,
-            lingering,
-            zxid,
-            time_ms,
-            data_bytes,
-            over_quota: None,
-        }
+        Self { nodes, data_bytes, ..Self::empty() }
     }
 }
 
 impl Tree {
+    /// A tree without even a root.
+    fn empty() -> Self {
+        Self {
+            nodes: OrdMap::new(),
+            acls: OrdSet::new(),
+            sessions: OrdMap::new(),
+            passwords: OrdMap::new(),
+            epoch: 0,
+            expirable: OrdSet::new(),
+            lingering: OrdSet::new(),
+            zxid: Zxid::new(0),
+            time_ms: 0,
+            data_bytes: 0,
+            over_quota: None,
+        }
+    }
+
     /// The last counted entry's zxid.
     pub const fn zxid(&self) -> Zxid {
         self.zxid
-    }
-
-    /// The last entry's time.
-    pub const fn last_time_ms(&self) -> i64 {
-        self.time_ms
     }
 
     /// The leadership that entries of a leader's own must name to take effect.

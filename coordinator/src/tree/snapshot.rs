@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use bytes::BufMut;
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdSet;
 use loggos_protocol::ids::{SessionId, Zxid};
 use sha1::{Digest as _, Sha1};
 
@@ -69,19 +69,8 @@ impl Tree {
             Ok((id, Session { timeout_ms, password, fence, next_number, linger_ms, beside, ephemerals }))
         })?;
         let passwords = sessions.iter().map(|(id, session)| (session.password, *id)).collect();
-        let mut tree = Self {
-            nodes: OrdMap::new(),
-            acls: OrdSet::new(),
-            sessions: sessions.into_iter().collect(),
-            passwords,
-            epoch,
-            expirable: OrdSet::new(),
-            lingering: OrdSet::new(),
-            zxid,
-            time_ms,
-            data_bytes: 0,
-            over_quota: None,
-        };
+        let sessions = sessions.into_iter().collect();
+        let mut tree = Self { sessions, passwords, epoch, zxid, time_ms, ..Self::empty() };
         // Each at once: what a million nodes were read into would leave its holes between them.
         reader.list(|reader| {
             let (path, node) = take_node(reader)?;

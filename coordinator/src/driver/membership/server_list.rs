@@ -220,12 +220,11 @@ impl Line {
         };
         let client = match &self.client {
             None => true,
-            // Clients' port on whatever address.
-            Some((None, at)) => member.client.rsplit(':').next().is_some_and(|own| own.parse() == Ok(*at)),
-            Some((Some(host), at)) if matches!(host.as_str(), "0.0.0.0" | "::") => {
-                member.client.rsplit(':').next().is_some_and(|own| own.parse() == Ok(*at))
+            Some((Some(host), at)) if !matches!(host.as_str(), "0.0.0.0" | "::") => {
+                same(host, *at, &member.client)
             }
-            Some((Some(host), at)) => same(host, *at, &member.client),
+            // The client port on any address.
+            Some((_, at)) => member.client.rsplit(':').next().is_some_and(|own| own.parse() == Ok(*at)),
         };
         client && self.bulk_port == member.bulk_port && same(&self.host, self.peer_port, &member.peer)
     }

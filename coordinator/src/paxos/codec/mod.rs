@@ -3,7 +3,6 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `codec` | primitives, values, memberships, records, the head of a snapshot |
 //! | `message` | envelopes and messages, with their checksum |
 //!
 //! Called by `engine` (snapshot heads), `ledger` (records) and `peer` (frames). docs/FORMATS.md has the tables.
@@ -272,24 +271,14 @@ pub(crate) fn take_member(reader: &mut Reader) -> Result<Member, CodecError> {
 
 /// A record of the ledger as bytes.
 pub fn encode_record(record: &Record) -> Bytes {
-    let mut out = BytesMut::new();
-    match record {
-        Record::Accepted { ballot, slot, value } => {
-            out.reserve(32 + value.weight());
-            out.put_u8(VERSION);
-            out.put_u8(1);
-            out.put_u64(slot.raw());
-            out.put_u64(ballot.raw());
-            put_value(&mut out, value);
-        }
-        Record::Learned { slot, value } => {
-            out.reserve(32 + value.weight());
-            out.put_u8(VERSION);
-            out.put_u8(2);
-            out.put_u64(slot.raw());
-            put_value(&mut out, value);
-        }
+    let mut out = BytesMut::with_capacity(32 + record.value().weight());
+    out.put_u8(VERSION);
+    out.put_u8(if matches!(record, Record::Accepted { .. }) { 1 } else { 2 });
+    out.put_u64(record.slot().raw());
+    if let Record::Accepted { ballot, .. } = record {
+        out.put_u64(ballot.raw());
     }
+    put_value(&mut out, record.value());
     out.freeze()
 }
 

@@ -1,5 +1,6 @@
 //! A server that lacks chosen values fetches them from another, in ranges.
 
+use super::election::State;
 use super::{Engine, Outcome, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::Record;
@@ -121,7 +122,12 @@ impl Engine {
         if news && !voted {
             self.outbox.record(Record::Learned { slot, value: value.clone() });
         }
-        self.learn(step, slot, value, Ballot::NONE)
+        if let State::Leader(leading) = &mut self.state
+            && !leading.proposer.learned(slot, &value)
+        {
+            self.step_down(step);
+        }
+        self.learner.learn(slot, value, Ballot::NONE)
     }
 
     /// A witness looks for memberships alone.

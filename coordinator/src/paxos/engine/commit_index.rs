@@ -98,22 +98,17 @@ impl Engine {
         if !leading.tenure.is_given_up() {
             self.grant.extend(ballot, step.at(), &self.options);
         }
-        self.send_heartbeats(step);
-        self.register_own_touches(step);
-        self.advance_barriers(step);
-    }
-
-    fn send_heartbeats(&mut self, step: &mut Step<'_>) {
         let chosen_upto = self.learner.chosen_upto();
-        let State::Leader(leading) = &mut self.state else { return };
         leading.announcements.tell_all(chosen_upto);
-        let (ballot, last_proposed) = (leading.proposer.ballot(), leading.proposer.last_proposed());
+        let last_proposed = leading.proposer.last_proposed();
         self.end_uncertainty(ballot, last_proposed);
         for member in self.configs.everyone(chosen_upto) {
             if member != self.identity.server {
                 self.send_heartbeat(step, member);
             }
         }
+        self.register_own_touches(step);
+        self.advance_barriers(step);
     }
 
     /// One member hears of the round that is under way, and of how far things are.

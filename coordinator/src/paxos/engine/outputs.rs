@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use super::election::State;
 use super::{Engine, Outcome, Step};
 use crate::paxos::ballot::{Ballot, Slot, SlotRange};
 use crate::paxos::event::{Action, Violation};
@@ -93,15 +92,5 @@ impl Engine {
         self.release_reads(step, upto);
         self.touches_applied(step);
         Ok(())
-    }
-
-    /// Takes note that `value` is chosen in `slot`, however that became known.
-    pub(super) fn learn(&mut self, step: &mut Step<'_>, slot: Slot, value: Value, ballot: Ballot) -> Outcome {
-        if let State::Leader(leading) = &mut self.state
-            && !leading.proposer.learned(slot, &value)
-        {
-            self.step_down(step);
-        }
-        self.learner.learn(slot, value, ballot)
     }
 }
