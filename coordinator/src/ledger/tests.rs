@@ -233,7 +233,7 @@ fn a_sector_that_can_not_be_read_makes_uncertain_and_keeps_nobody_from_starting(
         };
         disk.break_sector(&path, position);
         let (_, memory) = open(&disk).unwrap_or_else(|error| panic!("{file}: {error}"));
-        assert_eq!(memory.promised, promise.expect("one"), "{file}");
+        assert_eq!(Some(memory.promised), promise, "{file}");
         assert_eq!(memory.uncertain_above.is_some(), file == "votes", "{file} at {position}");
     }
 }
