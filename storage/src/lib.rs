@@ -3,8 +3,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`disk`] | the trait [`disk::Disk`] |
-//! | `disk_fs` | the real one, [`disk::FsDisk`]: the only `std::fs` outside the binary |
+//! | [`disk`] | the trait [`disk::Disk`] and the real one, [`disk::FsDisk`]: the only `std::fs` outside the binary |
 //! | `disk_sim` | its faulty twin for tests (feature `sim`): torn, lost and reordered writes, failing syncs, a full disk |
 //! | `writeback` | has the page cache written early; the one `unsafe` call of this crate |
 //! | [`journal`] | group commit of opaque entries into blocks written before, direct and synchronous |
@@ -12,7 +11,6 @@
 //! No tokio, no socket, nobody's wire format.
 
 pub mod disk;
-mod disk_fs;
 #[cfg(feature = "sim")]
 pub mod disk_sim;
 pub mod journal;

@@ -1,5 +1,5 @@
 //! Has the page cache written to the disk early and steadily, so that a checkpoint's syncs find little to do and no
-//! burst of theirs stands in the way of the journal (measured: docs/decisions/0006). Called by `disk_fs`.
+//! burst of theirs stands in the way of the journal (measured: docs/decisions/0006). Called by `disk::fs`.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};

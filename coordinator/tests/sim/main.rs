@@ -11,7 +11,7 @@
 //! | `faults` | fault injection, and the operator |
 //! | `workload` | clients and their history |
 //! | `facts`, `judge`, `invariants/` | the global view, its checker, the rules |
-//! | `history`, `reference`, `linearizability`, `register` | the clients' history: against the log, and as a black box |
+//! | `history`, `reference`, `linearizability` | the clients' history: against the log, and as a black box |
 //! | `liveness/` | conditions to be reached once the faults end |
 //! | `coverage` | how often what happened |
 //! | `mutants` | errors planted on purpose, and which rule finds each |

@@ -1,7 +1,6 @@
 //! A server that lacks chosen values fetches them from another, in ranges.
 
-use super::election::State;
-use super::{Engine, Outcome, Step};
+use super::{Engine, Outcome, State, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::Record;
 use crate::paxos::membership::Role;

@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::election::State;
-use super::{Engine, Step};
+use super::{Engine, State, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::event::Options;
 use crate::paxos::message::{Heartbeat, Message};

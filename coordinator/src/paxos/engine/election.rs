@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::leader::Leadership;
-use super::{Engine, Step};
+use super::{Engine, State, Step};
 use crate::paxos::acceptor::Prepared;
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::LeaderView;
@@ -23,24 +23,6 @@ const BACK_OFF: Duration = Duration::from_millis(50);
 const BACK_OFF_LIMIT: Duration = Duration::from_secs(2);
 /// Doublings after which the limit is surely reached.
 const DOUBLINGS_LIMIT: u32 = 6;
-
-/// A server's state in the election.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum State {
-    /// Listens.
-    Follower,
-    /// Asks whether a candidacy would be welcome.
-    PreCandidate {
-        /// The ballot that it would use.
-        ballot: Ballot,
-        /// Those who said yes.
-        pre_votes: Tally,
-    },
-    /// Phase 1.
-    Candidate(Candidacy),
-    /// Phase 2.
-    Leader(Box<Leadership>),
-}
 
 /// A phase 1 under way.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::election::State;
-use super::{Engine, Step};
+use super::{Engine, State, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::Action;
 

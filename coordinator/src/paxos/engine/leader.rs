@@ -6,12 +6,11 @@ use bytes::Bytes;
 
 use super::addressing::Addressing;
 use super::commit_index::Announcements;
-use super::election::State;
 use super::keep_alive::KeepAlives;
 use super::read_barrier::Barriers;
 use super::reconfiguration::ChangeUnderWay;
 use super::transfer::Transfer;
-use super::{Engine, Outcome, Step};
+use super::{Engine, Outcome, State, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot, SlotRange};
 use crate::paxos::event::{Actions, LeaderView, Options};
 use crate::paxos::learner::Learner;

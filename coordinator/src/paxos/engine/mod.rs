@@ -48,8 +48,9 @@ use loggos_protocol::ids::Timestamp;
 
 use self::addressing::{Addressing, Admission};
 use self::catch_up::Fetch;
-use self::election::State;
+use self::election::Candidacy;
 use self::keep_alive::Touches;
+use self::leader::Leadership;
 use self::read_barrier::FollowerReads;
 use self::repair::Repair;
 use self::restart::recover;
@@ -66,6 +67,7 @@ use super::message::{Envelope, Message};
 use super::moment::{Moment, Now};
 use super::mutation::Mutations;
 use super::outbox::Outbox;
+use super::quorum::Tally;
 use super::stalls::Stalls;
 
 /// A step either succeeds or proves that safety was broken somewhere.
@@ -85,6 +87,24 @@ impl Step<'_> {
     fn act(&mut self, action: Action) {
         self.actions.push(action);
     }
+}
+
+/// A server's state in the election.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum State {
+    /// Listens.
+    Follower,
+    /// Asks whether a candidacy would be welcome.
+    PreCandidate {
+        /// The ballot that it would use.
+        ballot: Ballot,
+        /// Those who said yes.
+        pre_votes: Tally,
+    },
+    /// Phase 1.
+    Candidate(Candidacy),
+    /// Phase 2.
+    Leader(Box<Leadership>),
 }
 
 /// One server's Paxos.

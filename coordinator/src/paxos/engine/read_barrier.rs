@@ -7,8 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::addressing::Addressing;
-use super::election::State;
-use super::{Engine, Step};
+use super::{Engine, State, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::event::{Action, Actions, ReadId};
 use crate::paxos::message::Message;

@@ -7,8 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::election::State;
-use super::{Engine, Step};
+use super::{Engine, State, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::event::{Action, Actions, ChangeError, RequestId};
 use crate::paxos::membership::{Change, Config, apply_change, has_live_majority};

@@ -4,8 +4,7 @@
 //! proposed, and tells it to stand. The target's prepare says who released it, so that acceptors need not wait for
 //! the old lease to end.
 
-use super::election::State;
-use super::{Engine, Step};
+use super::{Engine, State, Step};
 use crate::paxos::ballot::{Ballot, ServerId};
 use crate::paxos::message::Message;
 use crate::paxos::moment::Moment;

@@ -13,7 +13,7 @@ use std::time::UNIX_EPOCH;
 use rustix::fs::{FallocateFlags, FlockOperation, IFlags, OFlags};
 use rustix::io::ReadWriteFlags;
 
-use crate::disk::{DirEntry, Disk, DiskFile, OpenMode};
+use super::{DirEntry, Disk, DiskFile, OpenMode};
 use crate::writeback;
 
 /// `pwritev` takes at most this many parts at once (`IOV_MAX` of Linux).

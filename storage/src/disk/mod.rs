@@ -1,6 +1,8 @@
 //! The disk as the durable rooms see it. Everything that Loggos keeps goes through these two traits, so that the
 //! faulty twin in `disk_sim` can stop the world at any write and show what a crash would have left.
 
+mod fs;
+
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -8,7 +10,7 @@ use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use crate::disk_fs::FsDisk;
+pub use fs::FsDisk;
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
