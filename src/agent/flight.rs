@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
 use loggos_client::{ClientError, Delivery, RecordMeta};
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::ErrorCode;
@@ -166,7 +165,7 @@ impl Flight {
         while let Some(front) = self.sent.front_mut() {
             match &mut front.delivery {
                 None => self.settled(None),
-                Some(delivery) => match delivery.now_or_never() {
+                Some(delivery) => match delivery.try_outcome() {
                     None => break,
                     outcome => self.settled(outcome),
                 },

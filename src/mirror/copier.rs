@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use futures::FutureExt;
 use loggos_client::{
     Admin, ClientError, ConsumerConfig, Delivery, Message, OffsetSpec, Producer, ProducerConfig, Reader,
     RecordMeta, SimpleConsumer,
@@ -323,7 +322,7 @@ impl Copier {
 
     fn collect(&mut self) -> Result<(), Ended> {
         while let Some(front) = self.sent.front_mut() {
-            let Some(outcome) = (&mut front.delivery).now_or_never() else { break };
+            let Some(outcome) = front.delivery.try_outcome() else { break };
             let sent = self.sent.pop_front().expect("it was in front");
             self.settled(&sent.place, sent.offset, outcome)?;
         }

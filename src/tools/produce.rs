@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use clap::Args;
-use futures::FutureExt;
 use indicatif::{ProgressBar, ProgressStyle};
 use loggos_client::{ClientError, Delivery, Message, Producer};
 use loggos_protocol::batch::RecordHeader;
@@ -101,7 +100,7 @@ impl Tally {
     /// Takes the outcomes that are there, without waiting.
     fn collect(&mut self) {
         while let Some(&mut (place, ref mut delivery)) = self.waiting.front_mut()
-            && let Some(outcome) = delivery.now_or_never()
+            && let Some(outcome) = delivery.try_outcome()
         {
             self.waiting.pop_front();
             self.note(place, outcome);

@@ -62,6 +62,17 @@ pub struct Delivery {
     outcome: oneshot::Receiver<Result<RecordMeta, ClientError>>,
 }
 
+impl Delivery {
+    /// The outcome, if it is there; the delivery must not be used after that. Polling is no substitute: tokio reports
+    /// "pending" once a task has taken 128 outcomes without yielding.
+    pub fn try_outcome(&mut self) -> Option<Result<RecordMeta, ClientError>> {
+        match self.outcome.try_recv() {
+            Err(oneshot::error::TryRecvError::Empty) => None,
+            received => Some(received.unwrap_or(Err(ClientError::Closed))),
+        }
+    }
+}
+
 impl Future for Delivery {
     type Output = Result<RecordMeta, ClientError>;
 
