@@ -9,8 +9,7 @@ use loggos_protocol::batch::Compression;
 use loggos_protocol::ids::TopicName;
 use serde::{Deserialize, Deserializer, de};
 
-use super::listener;
-use super::sockets::Format;
+use super::listener::{self, Format};
 use crate::config_file;
 
 /// The agent never gives a record up: whoever is away for longer than this won't come back.

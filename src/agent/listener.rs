@@ -7,11 +7,17 @@ use std::path::PathBuf;
 
 use tokio::net::{TcpListener, UdpSocket, UnixDatagram, UnixListener};
 
-use super::config::Listener;
-use super::sockets::Format;
-
 /// The receive buffer that a UDP socket asks for, to outlast bursts. The kernel grants up to `net.core.rmem_max`.
 const UDP_BUFFER: usize = 8 * 1024 * 1024;
+
+/// What a listener's records are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// One line each.
+    Lines,
+    /// Syslog messages.
+    Syslog,
+}
 
 /// The kind of a socket.
 #[derive(Clone, Copy, Debug)]
@@ -54,18 +60,18 @@ pub fn parse(listen: &str, format: Format) -> Result<(Transport, &str), String> 
 }
 
 /// Binds a listener's socket; the error is a sentence.
-pub async fn bind(listener: &Listener, format: Format) -> Result<Socket, String> {
-    let (transport, address) = parse(&listener.listen, format)?;
+pub async fn bind(listen: &str, mode: u32, format: Format) -> Result<Socket, String> {
+    let (transport, address) = parse(listen, format)?;
     let bound = match transport {
         Transport::Tcp => TcpListener::bind(address).await.map(Socket::Tcp),
         Transport::Udp => UdpSocket::bind(address).await.and_then(|socket| {
             socket2::SockRef::from(&socket).set_recv_buffer_size(UDP_BUFFER)?;
             Ok(Socket::Udp(socket))
         }),
-        Transport::Unix => bind_path(address, listener.mode, UnixListener::bind).map(Socket::Unix),
-        Transport::Unixgram => bind_path(address, listener.mode, UnixDatagram::bind).map(Socket::Unixgram),
+        Transport::Unix => bind_path(address, mode, UnixListener::bind).map(Socket::Unix),
+        Transport::Unixgram => bind_path(address, mode, UnixDatagram::bind).map(Socket::Unixgram),
     };
-    bound.map_err(|error| format!("can't listen on {}: {error}", listener.listen))
+    bound.map_err(|error| format!("can't listen on {listen}: {error}"))
 }
 
 fn bind_path<'a, S>(path: &'a str, mode: u32, bind: impl Fn(&'a str) -> io::Result<S>) -> io::Result<S> {

@@ -60,9 +60,10 @@ use tokio::task::JoinSet;
 
 use self::config::{Config, Files, From as Begin, Key, Stdin};
 use self::item::{Origin, Parcel, Stamp, wall_clock};
+use self::listener::Format;
 use self::position::Positions;
 use self::pump::{Inputs, Pump};
-use self::sockets::{Format, Outlet};
+use self::sockets::Outlet;
 use self::spool::Spool;
 use self::status::Status;
 use crate::{exit, http, signals, telemetry};
@@ -275,7 +276,7 @@ impl Starting<'_> {
                 tracing::info!(listen = listener.listen, "--once does not open this socket");
                 continue;
             }
-            let socket = listener::bind(listener, format).await?;
+            let socket = listener::bind(&listener.listen, listener.mode, format).await?;
             addresses.push(socket.address());
             let outlet = self.outlet(listener.topic.as_ref(), &listener.listen, listener.key, to);
             self.tasks.spawn(sockets::serve(socket, format, outlet));

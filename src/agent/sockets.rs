@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, mpsc};
 use super::framing::{self, Frame, Framer};
 use super::item::{Item, Origin, Parcel, Stamp, wall_clock};
 use super::lines::{Cutting, Line, Lines};
-use super::listener::Socket;
+use super::listener::{Format, Socket};
 use super::status::{Status, add};
 use super::syslog;
 
@@ -39,15 +39,6 @@ const DATAGRAM: usize = 64 * 1024;
 const TOGETHER: usize = 128;
 /// After an accept that failed, as when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// What a listener's records are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
-    /// One line each.
-    Lines,
-    /// Syslog messages.
-    Syslog,
-}
 
 /// What every listener needs.
 #[derive(Clone, Debug)]
