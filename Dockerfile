@@ -2,11 +2,10 @@
 FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-# Symbols are four fifths of the file, and nobody debugs in here.
-RUN cargo build --release --locked --bin loggos && strip target/release/loggos
+RUN cargo build --profile dist --locked --bin loggos
 
 FROM docker.io/library/debian:bookworm-slim
-COPY --from=build /src/target/release/loggos /usr/local/bin/loggos
+COPY --from=build /src/target/dist/loggos /usr/local/bin/loggos
 RUN useradd --system --home-dir /data --create-home loggos
 USER loggos
 WORKDIR /data
