@@ -225,13 +225,13 @@ fn put_reconfig(out: &mut BytesMut, request: &ReconfigRequest) {
 }
 
 fn take_reconfig(reader: &mut Reader) -> Result<ReconfigRequest, CodecError> {
-    let text = |reader: &mut Reader| Ok(reader.list(1, Reader::text)?.pop());
+    let text = |reader: &mut Reader| Ok(reader.list(1, Reader::long_text)?.pop());
     Ok(ReconfigRequest {
         joining: text(reader)?,
         leaving: text(reader)?,
         members: text(reader)?,
         version: reader.u64()?.cast_signed(),
-        identities: reader.list(IDENTITIES_MAX, |reader| Ok((reader.text()?, reader.text()?)))?,
+        identities: reader.list(IDENTITIES_MAX, |reader| Ok((reader.text()?, reader.long_text()?)))?,
     })
 }
 
@@ -371,7 +371,7 @@ mod tests {
             Change::Roles(vec![(server, Role::Learner), (ServerId::new(1), Role::Witness)]),
         ];
         let request = ReconfigRequest {
-            joining: Some("server.4=a:1:2;3".to_owned()),
+            joining: Some("server.4=zk-4.zk.production.svc.cluster.local:2888:3888;2181,".repeat(7)),
             leaving: None,
             members: Some(String::new()),
             version: -1,

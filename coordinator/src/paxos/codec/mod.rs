@@ -118,11 +118,14 @@ impl Reader {
 
     /// A short text.
     pub fn text(&mut self) -> Result<String, CodecError> {
-        let bytes = self.bytes()?;
-        if bytes.len() > ADDRESS_LIMIT {
-            return Err(CodecError::Range("a text's length"));
-        }
-        String::from_utf8(bytes.into()).map_err(|_| CodecError::Range("a text"))
+        Some(self.long_text()?)
+            .filter(|text| text.len() <= ADDRESS_LIMIT)
+            .ok_or(CodecError::Range("a text's length"))
+    }
+
+    /// A text that a client wrote: only the frame bounds it.
+    pub fn long_text(&mut self) -> Result<String, CodecError> {
+        String::from_utf8(self.bytes()?.into()).map_err(|_| CodecError::Range("a text"))
     }
 
     /// A count and so many items.
