@@ -17,7 +17,7 @@ use parquet::file::properties::WriterProperties;
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
 
-use super::format::weight;
+use super::file_limits::weight;
 use super::layout::TextColumns;
 
 /// Records in a row group: what is held in memory, and what a reader takes at once.

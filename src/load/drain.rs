@@ -10,8 +10,8 @@ use loggos_protocol::ids::{Offset, TopicId, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::file_limits::{Extent, Limits};
-use super::format::{Format, weight};
+use super::file_limits::{Extent, Limits, weight};
+use super::format::Format;
 use super::manifest::{Manifest, Span, Subject, another_topic};
 use super::staging::Staging;
 use super::store::{Root, Store, folder_of};

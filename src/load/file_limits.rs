@@ -2,7 +2,16 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use loggos_protocol::batch::Record;
 use loggos_protocol::ids::Offset;
+
+/// A record's size, as counted for the file size limit.
+pub fn weight(record: &Record) -> u64 {
+    let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+    let headers: usize = record.headers.iter().map(|header| header.key.len() + length(&header.value)).sum();
+    (length(&record.key) + length(&record.value) + headers) as u64
+}
 
 /// When a file is full.
 #[derive(Clone, Copy, Debug)]

@@ -76,13 +76,6 @@ impl Encoder {
     }
 }
 
-/// A record's size, as counted for the file size limit.
-pub fn weight(record: &Record) -> u64 {
-    let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-    let headers: usize = record.headers.iter().map(|header| header.key.len() + length(&header.value)).sum();
-    (length(&record.key) + length(&record.value) + headers) as u64
-}
-
 /// Text as it is; bytes that aren't text in base64, under another name.
 fn put(object: &mut Map<String, Value>, name: &str, bytes: Option<&Bytes>) {
     match bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| BASE64.encode(bytes))) {

@@ -9,7 +9,8 @@ use std::path::PathBuf;
 
 use loggos_protocol::batch::Record;
 
-use super::format::{Encoder, Format, weight};
+use super::file_limits::weight;
+use super::format::{Encoder, Format};
 use super::layout::Layout;
 use super::store::Store;
 use super::store_types::TempFile;
