@@ -73,6 +73,8 @@ chaos: setup build
 	LOGGOS_GROUP_CHAOS_SECONDS=$${LOGGOS_GROUP_CHAOS_SECONDS:-600} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture --test-threads 1 \
 	  group_chaos how_soon_groups
+	LOGGOS_AGENT_SOAK_SECONDS=$${LOGGOS_AGENT_SOAK_SECONDS:-3600} \
+	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture agent_soak
 	LOGGOS_FAIL_OVERS=$${LOGGOS_FAIL_OVERS:-50} $(CARGO) test --release -p loggos --test e2e -- --nocapture --test-threads 1 fail_over_after
 	$(CARGO) bench -p loggos-benches --bench failover -- --runs $${LOGGOS_FAILOVER_RUNS:-30} $(BENCH_FAILOVER)
 	$(CARGO) bench -p loggos-benches --bench scale -- moves

@@ -1,10 +1,10 @@
 //! The agent beside Debian's rsyslog with its output to Kafka (package rsyslog-kafka): the same files of real lines, the
-//! same broker. First as fast as each goes, then at a thousand lines a second. Prints a Markdown table of medians with
-//! their ranges.
+//! same broker. First as fast as each goes; then a thousand lines a second go into one more file while the others
+//! stay idle. Prints a Markdown table of medians with their ranges for each number of files.
 //!
 //! `cargo bench -p loggos-benches --bench agent -- --runs 3`
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
 use std::process::Command;
@@ -33,11 +33,14 @@ struct Options {
     #[arg(long, default_value_t = 3)]
     runs: usize,
     /// Lines of each run
-    #[arg(long, default_value_t = 2_000_000)]
+    #[arg(long, default_value_t = 1_000_000)]
     lines: u64,
-    /// Files that they stand in
-    #[arg(long, default_value_t = 8)]
-    files: u64,
+    /// Files that they stand in; a table for each number
+    #[arg(long, value_delimiter = ',', default_values = ["1", "1000", "50000"])]
+    files: Vec<u64>,
+    /// A limit of descriptors for the shippers, soft and hard
+    #[arg(long)]
+    descriptors: Option<u64>,
     /// Seconds at a thousand lines a second; 0 leaves that out
     #[arg(long, default_value_t = 20)]
     seconds: u64,
@@ -67,7 +70,14 @@ impl Who {
     }
 
     /// Has it follow `*.log` in `dir`, with its own files in `state`.
-    fn start(self, bootstrap: &str, topic: &str, dir: &Path, state: &Path) -> std::io::Result<Shipper> {
+    fn start(
+        self,
+        bootstrap: &str,
+        topic: &str,
+        dir: &Path,
+        state: &Path,
+        descriptors: Option<u64>,
+    ) -> std::io::Result<Shipper> {
         fs::create_dir_all(state)?;
         let pattern = dir.join("*.log").display().to_string();
         let command = match self {
@@ -96,19 +106,23 @@ impl Who {
                 command
             }
         };
-        Shipper::start(command, state)
+        let Some(limit) = descriptors else { return Shipper::start(command, state) };
+        let mut limited = Command::new("prlimit");
+        limited.arg(format!("--nofile={limit}:{limit}")).arg(command.get_program()).args(command.get_args());
+        Shipper::start(limited, state)
     }
 }
 
 #[expect(clippy::print_stderr, reason = "a bench reports its progress on stderr")]
 fn main() {
     let options = Options::parse();
-    let dir = tempfile::TempDir::with_prefix("loggos-lines-").expect("a directory");
-    let bytes =
-        text::write_lines(dir.path(), options.files, options.lines).expect("text of installed packages");
-    eprintln!("{} lines, {} MiB", options.lines, bytes >> 20);
-    let measure = |who: &Who, figures: &mut Figures| measure(*who, &options, dir.path(), figures);
-    in_turn(options.runs, &options.shippers, |who| who.name(), measure);
+    for &files in &options.files {
+        let dir = tempfile::TempDir::with_prefix("loggos-lines-").expect("a directory");
+        let bytes = text::write_lines(dir.path(), files, options.lines).expect("text of installed packages");
+        eprintln!("{} lines, {} MiB, {files} files", options.lines, bytes >> 20);
+        let measure = |who: &Who, figures: &mut Figures| measure(*who, &options, dir.path(), figures);
+        in_turn(options.runs, &options.shippers, |who| who.name(), measure);
+    }
 }
 
 fn measure(who: Who, options: &Options, lines: &Path, figures: &mut Figures) -> Result<(), String> {
@@ -119,8 +133,11 @@ fn measure(who: Who, options: &Options, lines: &Path, figures: &mut Figures) -> 
     let state = tempfile::TempDir::with_prefix("loggos-shipper-").map_err(failed)?;
     let shape = |topic: &str| Shape { topic: topic.into(), partitions: 1, record_bytes: 0, linger_ms: 0 };
     load::create_topic(&broker.bootstrap, &shape("bulk"))?;
+    let mut live = File::create(lines.join("live.log")).map_err(failed)?;
     let began = Instant::now();
-    let shipper = who.start(&broker.bootstrap, "bulk", lines, &state.path().join("bulk")).map_err(failed)?;
+    let shipper = who
+        .start(&broker.bootstrap, "bulk", lines, &state.path().join("bulk"), options.descriptors)
+        .map_err(failed)?;
     wait_for(&broker.bootstrap, "bulk", options.lines)?;
     let (took, cpu) = (began.elapsed().as_secs_f64(), kernel::cpu_time(shipper.pid()).as_secs_f64());
     let each = options.lines as f64;
@@ -131,16 +148,9 @@ fn measure(who: Who, options: &Options, lines: &Path, figures: &mut Figures) -> 
         "as fast as it goes: the broker's CPU µs per line",
         kernel::cpu_time(broker.pid()).as_secs_f64() * 1e6 / each,
     );
-    drop(shipper);
     if options.seconds == 0 {
         return Ok(());
     }
-    load::create_topic(&broker.bootstrap, &shape("steady"))?;
-    let dir = state.path().join("live");
-    fs::create_dir(&dir).map_err(failed)?;
-    let mut live = OpenOptions::new().create(true).append(true).open(dir.join("live.log")).map_err(failed)?;
-    let shipper =
-        who.start(&broker.bootstrap, "steady", &dir, &state.path().join("steady")).map_err(failed)?;
     let text = fs::read_to_string(lines.join("0.log")).map_err(failed)?;
     let mut text = text.lines().cycle();
     pace(&mut live, &mut text, SETTLING).map_err(failed)?;
@@ -148,7 +158,7 @@ fn measure(who: Who, options: &Options, lines: &Path, figures: &mut Figures) -> 
     let time = Duration::from_secs(options.seconds);
     pace(&mut live, &mut text, time).map_err(failed)?;
     let cpu = kernel::cpu_time(shipper.pid()) - before;
-    wait_for(&broker.bootstrap, "steady", PACE * (SETTLING + time).as_secs())?;
+    wait_for(&broker.bootstrap, "bulk", options.lines + PACE * (SETTLING + time).as_secs())?;
     figures.note("1,000 lines/s: % of a core", cpu.as_secs_f64() * 100.0 / time.as_secs_f64());
     figures.note("1,000 lines/s: resident MiB", kernel::memory_mib(shipper.pid()).0);
     Ok(())

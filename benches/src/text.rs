@@ -14,8 +14,8 @@ const LINE_LIMIT: usize = 4_000;
 pub fn write_lines(dir: &Path, files: u64, lines: u64) -> io::Result<u64> {
     let mut texts = Vec::new();
     HOMES.iter().for_each(|home| find(Path::new(home), &mut texts));
-    let create = |number| Ok(BufWriter::new(File::create(dir.join(format!("{number}.log")))?));
-    let mut files: Vec<_> = (0..files).map(create).collect::<io::Result<_>>()?;
+    let create = |number: u64| File::create(dir.join(format!("{number}.log"))).map(BufWriter::new);
+    let (mut number, mut file) = (0, create(0)?);
     let (mut written, mut bytes) = (0, 0);
     while written < lines {
         let before = written;
@@ -25,10 +25,15 @@ pub fn write_lines(dir: &Path, files: u64, lines: u64) -> io::Result<u64> {
             }
             // Skip files that aren't UTF-8.
             let Ok(text) = fs::read_to_string(path) else { continue };
-            let fitting = text.lines().filter(|line| !line.trim().is_empty() && line.len() < LINE_LIMIT);
+            let plain = text.lines().map(|line| line.trim_matches(['\r', '\0', '\u{feff}']));
+            let fitting = plain.filter(|line| !line.trim().is_empty() && line.len() < LINE_LIMIT);
             for line in fitting.take((lines - written) as usize) {
-                let place = written * files.len() as u64 / lines;
-                writeln!(files[place as usize], "{line}")?;
+                while number < written * files / lines {
+                    file.flush()?;
+                    number += 1;
+                    file = create(number)?;
+                }
+                writeln!(file, "{line}")?;
                 written += 1;
                 bytes += line.len() as u64 + 1;
             }
@@ -37,7 +42,7 @@ pub fn write_lines(dir: &Path, files: u64, lines: u64) -> io::Result<u64> {
             return Err(io::Error::other("this machine has no text"));
         }
     }
-    files.iter_mut().try_for_each(Write::flush)?;
+    file.flush()?;
     Ok(bytes)
 }
 

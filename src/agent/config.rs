@@ -12,6 +12,8 @@ use serde::{Deserialize, Deserializer, de};
 use super::listener::{self, Format};
 use crate::config_file;
 
+use super::text::{self, Encoding, LongLines};
+
 /// The agent never gives a record up: whoever is away for longer than this won't come back.
 const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// How long one attempt to hand a record to the producer may take before the agent looks after everything else.
@@ -165,6 +167,28 @@ pub struct Files {
     /// Where a file begins that is there when the agent starts for the first time.
     #[serde(default)]
     pub from: From,
+    /// A new file that was last written longer ago is read from its end, in milliseconds; 0 is no limit.
+    #[serde(default)]
+    pub ignore_older_ms: u64,
+    /// How the files are encoded.
+    #[serde(default)]
+    pub encoding: Encoding,
+    /// What surrounds the text of each line.
+    #[serde(default)]
+    pub format: text::Format,
+    /// What happens to a line longer than `max-record-bytes`.
+    #[serde(default)]
+    pub long_lines: LongLines,
+    /// How long a last line waits for its newline, in milliseconds; 0 waits until the file is finished.
+    #[serde(default = "five_seconds")]
+    pub newline_wait_ms: u64,
+}
+
+impl Files {
+    /// An input with every default.
+    pub fn with_paths(paths: Vec<String>) -> Self {
+        serde_json::from_value(serde_json::json!({ "paths": paths })).expect("all other keys have defaults")
+    }
 }
 
 /// Where reading begins.
@@ -258,6 +282,10 @@ const fn by_host() -> Key {
 
 const fn one_second() -> u64 {
     1_000
+}
+
+const fn five_seconds() -> u64 {
+    5_000
 }
 
 const fn ten_seconds() -> u64 {

@@ -110,6 +110,11 @@ impl Detour {
         Ok(self.read.pop_front())
     }
 
+    /// The next record of the batch that was read last. The spool's position moves only with whole batches.
+    pub fn next_of_batch(&mut self) -> Option<Item> {
+        self.read.pop_front()
+    }
+
     /// Takes a record back that couldn't be sent.
     pub fn put_back(&mut self, item: Item) {
         self.read.push_front(item);

@@ -151,9 +151,10 @@ impl Flight {
 
     /// Waits for the oldest outcome; for ever if there is none to come.
     pub async fn next(&mut self) {
-        match self.sent.front_mut().and_then(|sent| sent.delivery.as_mut()) {
+        match self.sent.front_mut().map(|sent| sent.delivery.as_mut()) {
             None => std::future::pending().await,
-            Some(delivery) => {
+            Some(None) => self.settled(None),
+            Some(Some(delivery)) => {
                 let outcome = delivery.await;
                 self.settled(Some(outcome));
             }

@@ -7,8 +7,8 @@ use loggos_client::Message;
 use loggos_protocol::batch::RecordHeader;
 use loggos_protocol::ids::{Timestamp, TopicName};
 
+use super::checkpoints::Checkpoint;
 use super::config::Key;
-use super::sighting::{FileKey, Inode, Remembered};
 use super::spool::Cursor;
 
 /// Something on its way, in the order of its input.
@@ -32,9 +32,7 @@ pub enum Origin {
     #[default]
     None,
     /// A file's position.
-    File(FilePosition),
-    /// Nothing more will come of a file.
-    Finished(FileKey, Box<Remembered>),
+    File(Box<Checkpoint>),
     /// A journal's cursor.
     Journal {
         /// Which journal.
@@ -44,32 +42,6 @@ pub enum Origin {
     },
     /// The spool's beginning.
     Spool(Cursor),
-}
-
-/// How far a file has arrived.
-#[derive(Clone, Debug)]
-pub struct FilePosition {
-    /// The file.
-    pub key: FileKey,
-    /// What doesn't change while it's read.
-    pub meta: Arc<FileMeta>,
-    /// The file's first bytes.
-    pub head: Bytes,
-    /// The position behind the record.
-    pub end: u64,
-    /// The last bytes before it.
-    pub mark: Bytes,
-}
-
-/// What doesn't change while a file is read.
-#[derive(Debug)]
-pub struct FileMeta {
-    /// The path that it's reported under.
-    pub path: String,
-    /// Its inode.
-    pub inode: Inode,
-    /// When it was last written, as of its opening or later.
-    pub mtime: std::sync::atomic::AtomicU64,
 }
 
 /// What all records of one source share.

@@ -1,218 +1,59 @@
-//! Bytes of a file into records (P): whole lines, or several lines that belong together.
-//!
-//! What has no end yet is kept for what comes next. With a pattern a record begins at each line that it matches, and
-//! ends when the next one begins or nothing has come for a while. What is longer than a record may be goes in pieces.
-//! Called by `files` and by the listeners.
+//! The bytes of a socket or of stdin into records (P), by the same rules as the text of files. Called by `sockets`.
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use regex::bytes::Regex;
+use super::text::{Assembler, Encoding, Format, Framer, LongLines, Record, Records, Rules};
 
-use super::sighting::MARK_LIMIT;
-
-/// One record's text.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
-    /// Its bytes, with the newline at the end if there is one.
-    whole: Bytes,
-    /// Where it begins.
-    pub start: u64,
-    /// Whether it is a part of something that was too long.
-    pub piece: bool,
-}
-
-impl Line {
-    /// Where the next one begins.
-    pub const fn end(&self) -> u64 {
-        self.start + self.whole.len() as u64
-    }
-
-    /// The last bytes before `end`.
-    pub fn mark(&self) -> Bytes {
-        self.whole.slice(self.whole.len().saturating_sub(MARK_LIMIT)..)
-    }
-
-    /// The text, without the newline at its end.
-    pub fn into_text(mut self) -> Bytes {
-        if self.whole.ends_with(b"\n") {
-            self.whole.truncate(self.whole.len() - 1);
-        }
-        self.whole
-    }
-}
-
-/// How records are told apart.
-#[derive(Clone, Debug)]
-pub struct Cutting {
-    /// What the first line of a record looks like; each line is one when absent.
-    pub pattern: Option<Regex>,
-    /// How long a record of several lines waits for one more.
-    pub wait: Duration,
-    /// The longest text.
-    pub limit: usize,
-}
-
-/// What one file has given so far.
+/// The unfinished line of one stream.
 #[derive(Debug)]
 pub struct Lines {
-    cutting: Cutting,
-    pending: BytesMut,
-    /// Where `pending` begins.
-    start: u64,
-    /// Bytes at the front of `pending` that are whole lines of a record that may go on.
-    held: usize,
-    /// Bytes of `pending` that were searched for a newline.
-    searched: usize,
-    /// Whether `pending` begins in the middle of something that was too long.
-    torn: bool,
-    grown: Duration,
+    rules: Rules,
+    framer: Framer,
+    assembler: Assembler,
+    position: u64,
 }
 
 impl Lines {
-    /// Nothing yet; the first byte comes from `start`.
-    pub fn new(cutting: Cutting, start: u64) -> Self {
-        let grown = Duration::ZERO;
-        Self { cutting, pending: BytesMut::new(), start, held: 0, searched: 0, torn: false, grown }
+    /// Lines longer than `limit` go in pieces.
+    pub fn new(limit: usize) -> Self {
+        let (format, long_lines) = (Format::Plain, LongLines::Split);
+        let rules = Rules {
+            format,
+            multiline: None,
+            multiline_wait: Duration::ZERO,
+            newline_wait: None,
+            limit,
+            long_lines,
+        };
+        Self { rules, framer: Framer::default(), assembler: Assembler::default(), position: 0 }
     }
 
-    /// Takes the bytes that come next.
-    pub fn push(&mut self, now: Duration, bytes: &[u8], out: &mut Vec<Line>) {
-        self.grown = now;
-        self.pending.extend_from_slice(bytes);
-        while let Some(at) = self.pending[self.searched..].iter().position(|byte| *byte == b'\n') {
-            let end = self.searched + at + 1;
-            match &self.cutting.pattern {
-                None => out.push(self.take(end, false)),
-                Some(pattern) => {
-                    let begins = self.held > 0 && pattern.is_match(&self.pending[self.held..end - 1]);
-                    let end = if begins {
-                        let length = end - self.held;
-                        out.push(self.take(self.held, false));
-                        length
-                    } else {
-                        end
-                    };
-                    (self.held, self.searched) = (end, end);
-                    if self.held > self.cutting.limit {
-                        out.push(self.take(self.held, false));
-                    }
-                }
-            }
+    /// Takes what a read has given; no bytes mean the end of the stream.
+    pub fn push(&mut self, bytes: &[u8]) -> Vec<Record> {
+        if self.position == 0 {
+            self.framer.prepare(Encoding::Auto, bytes);
         }
-        self.searched = self.pending.len();
-        if self.held > 0 && self.pending.len() > self.cutting.limit {
-            out.push(self.take(self.held, false));
+        let mut records = Records::default();
+        let mut take = |fragment| self.assembler.push(&self.rules, Duration::ZERO, fragment, &mut records);
+        self.framer.push(self.position, bytes, &mut take);
+        self.position += bytes.len() as u64;
+        if bytes.is_empty() {
+            self.framer.flush(self.position).into_iter().for_each(take);
+            self.assembler.expire(&self.rules, Duration::MAX, &mut records);
         }
-        while self.pending.len() > self.cutting.limit {
-            out.push(self.take(self.cutting.limit, true));
-        }
-        self.searched = self.pending.len();
-    }
-
-    /// Gives a record of several lines up that nothing was added to for long enough.
-    pub fn expire(&mut self, now: Duration, out: &mut Vec<Line>) {
-        if self.held > 0 && now >= self.grown + self.cutting.wait {
-            out.push(self.take(self.held, false));
-            self.searched = self.pending.len();
-        }
-    }
-
-    /// Gives everything up that is left, a last line without its newline too.
-    pub fn finish(&mut self, out: &mut Vec<Line>) {
-        if self.held > 0 {
-            out.push(self.take(self.held, false));
-        }
-        if !self.pending.is_empty() {
-            out.push(self.take(self.pending.len(), false));
-        }
-    }
-
-    /// Cuts `count` bytes off the front.
-    fn take(&mut self, count: usize, torn: bool) -> Line {
-        let (whole, start) = (self.pending.split_to(count).freeze(), self.start);
-        self.start += count as u64;
-        self.held = self.held.saturating_sub(count);
-        self.searched = 0;
-        let piece = torn || self.torn;
-        self.torn = torn;
-        Line { whole, start, piece }
+        records.list
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
-
-    fn cutting(pattern: Option<&str>, limit: usize) -> Cutting {
-        let pattern = pattern.map(|pattern| Regex::new(pattern).expect("a pattern"));
-        Cutting { pattern, wait: Duration::from_secs(1), limit }
-    }
-
-    fn texts(lines: &[Line]) -> Vec<String> {
-        let text = |line: &Line| String::from_utf8(line.clone().into_text().to_vec()).expect("text");
-        lines.iter().map(text).collect()
-    }
 
     #[test]
-    fn a_record_of_several_lines_ends_where_the_next_begins_or_after_a_while() {
-        let mut lines = Lines::new(cutting(Some("^[0-9]"), 1_000), 0);
-        let mut out = Vec::new();
-        lines.push(Duration::ZERO, b"1 first\n  at a\n  at b\n2 sec", &mut out);
-        assert!(out.is_empty(), "the second may still belong to the first");
-        lines.push(Duration::ZERO, b"ond\n  at c\n", &mut out);
-        assert_eq!(texts(&out), ["1 first\n  at a\n  at b"]);
-        lines.expire(Duration::from_millis(999), &mut out);
-        assert_eq!(out.len(), 1);
-        lines.expire(Duration::from_secs(1), &mut out);
-        assert_eq!(texts(&out)[1], "2 second\n  at c");
-        assert_eq!(out[1].end(), 38);
-    }
-
-    #[test]
-    fn what_is_too_long_goes_in_pieces() {
-        let mut lines = Lines::new(cutting(None, 4), 0);
-        let mut out = Vec::new();
-        lines.push(Duration::ZERO, b"abcdefghij\nxy\n", &mut out);
-        assert_eq!(texts(&out), ["abcdefghij", "xy"], "a line that is there whole is one record");
-        out.clear();
-        lines.push(Duration::ZERO, b"abcdef", &mut out);
-        lines.push(Duration::ZERO, b"gh\nxy\n", &mut out);
-        assert_eq!(texts(&out), ["abcd", "efgh", "xy"]);
-        assert_eq!(out.iter().map(|line| line.piece).collect::<Vec<_>>(), [true, true, false]);
-    }
-
-    proptest! {
-        #[test]
-        fn however_the_bytes_arrive_the_lines_are_the_same(
-            text in proptest::collection::vec("[a-c1 ]{0,12}", 0..40),
-            cuts in proptest::collection::vec(1usize..9, 1..200),
-            several in any::<bool>(),
-        ) {
-            let whole: String = text.iter().map(|line| format!("{line}\n")).collect();
-            let cutting = cutting(several.then_some("^1"), 100_000);
-            let mut at_once = Vec::new();
-            let mut lines = Lines::new(cutting.clone(), 0);
-            lines.push(Duration::ZERO, whole.as_bytes(), &mut at_once);
-            lines.finish(&mut at_once);
-            let mut piecemeal = Vec::new();
-            let mut lines = Lines::new(cutting, 0);
-            let mut rest = whole.as_bytes();
-            for cut in cuts.iter().cycle().take(whole.len()) {
-                let (now, later) = rest.split_at((*cut).min(rest.len()));
-                lines.push(Duration::ZERO, now, &mut piecemeal);
-                rest = later;
-            }
-            lines.push(Duration::ZERO, rest, &mut piecemeal);
-            lines.finish(&mut piecemeal);
-            prop_assert_eq!(&at_once, &piecemeal);
-            let mut end = 0;
-            for line in &at_once {
-                prop_assert_eq!(line.start, end);
-                end = line.end();
-            }
-            prop_assert_eq!(end, whole.len() as u64);
-        }
+    fn a_stream_ends_with_its_last_line() {
+        let mut lines = Lines::new(4);
+        let records =
+            ["\u{feff}a\r\nbcd", "ef\ng", ""].into_iter().flat_map(|text| lines.push(text.as_bytes()));
+        assert_eq!(records.map(|record| record.text).collect::<Vec<_>>(), ["a", "bcde", "f", "g"]);
     }
 }

@@ -3,9 +3,12 @@
 //! | file | what it does |
 //! |---|---|
 //! | `config` | the TOML file |
+//! | `input`, `pattern` (P) | which files are followed, and by which rules |
+//! | `discovery`, `directories` | which paths exist and have changed |
+//! | `text` (P) | the bytes of files into records: encodings, container formats, multi-line records |
 //! | `tail` (P) | which file to read next, from where: rotation, truncation, copies, inodes given out again |
 //! | `sighting` (P) | what is known of a file, and how to know it again |
-//! | `lines` (P) | bytes into records |
+//! | `lines` (P) | the bytes of streams into records |
 //! | `framing`, `syslog` (P) | messages on a stream, and what their headers say |
 //! | `files`, `on_disk`, `sockets`, `journal`, `host` | the inputs |
 //! | `item` | a record on its way, and what its arrival moves |
@@ -15,25 +18,30 @@
 //! | `brokers`, `faults` | whether brokers and topics are there; what keeps the agent from shipping |
 //! | `timestamps` (P) | what replaces a timestamp that brokers refuse |
 //! | `allowance` (P) | the user's limit |
-//! | `spool`, `position` | what is kept on disk |
-//! | `status` | the numbers |
+//! | `spool`, `position`, `checkpoints` | what is kept on disk |
+//! | `status`, `unread` | the numbers; the files that aren't read |
 //!
 //! Of our crates it names the client's producer alone. Called by `main`.
 
 mod allowance;
 mod brokers;
+mod checkpoints;
 mod config;
 mod detour;
+mod directories;
+mod discovery;
 mod faults;
 mod files;
 mod flight;
 mod framing;
 mod host;
+mod input;
 mod item;
 mod journal;
 mod lines;
 mod listener;
 mod on_disk;
+mod pattern;
 mod position;
 mod pump;
 mod sighting;
@@ -42,7 +50,9 @@ mod spool;
 mod status;
 mod syslog;
 mod tail;
+mod text;
 mod timestamps;
+mod unread;
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -58,7 +68,7 @@ use serde::Serialize;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use self::config::{Config, Files, From as Begin, Key, Stdin};
+use self::config::{Config, Files, Key, Stdin};
 use self::item::{Origin, Parcel, Stamp, wall_clock};
 use self::listener::Format;
 use self::position::Positions;
@@ -116,16 +126,7 @@ impl Options {
     fn config(&self) -> Result<Config, String> {
         let mut config = self.config.as_deref().map_or_else(|| Ok(Config::default()), Config::read)?;
         if !self.paths.is_empty() {
-            config.files.push(Files {
-                paths: self.paths.clone(),
-                exclude: Vec::new(),
-                rotated_to: Vec::new(),
-                topic: None,
-                key: Key::Path,
-                multiline: None,
-                multiline_wait_ms: 0,
-                from: Begin::Beginning,
-            });
+            config.files.push(Files::with_paths(self.paths.clone()));
         }
         if self.stdin && config.stdin.is_none() {
             config.stdin = Some(Stdin { topic: None, key: Key::Path });
@@ -190,16 +191,15 @@ async fn ship(config: Arc<Config>, once: bool) -> Result<(), String> {
     let halt = Arc::new(AtomicBool::new(false));
     let host = if config.host.is_empty() { machine_name() } else { config.host.clone() };
     let mut inputs = Starting { config: &config, host: &host, once, status: &status, tasks: JoinSet::new() };
+    let descriptors = on_disk::descriptor_budget();
     if !config.files.is_empty() {
-        let (tail, adopted) = files::tail(&config, positions.remembered());
-        positions.adopt(adopted);
         let follower = files::Follower::new(
-            Arc::clone(&config),
+            &config,
             &host,
-            tail,
+            positions.take_restored(),
             files_to.clone(),
             Arc::clone(&status),
-            files::Run { once, stop: Arc::clone(&halt) },
+            files::Run { once, stop: Arc::clone(&halt), descriptors },
         )?;
         std::thread::Builder::new()
             .name("tail".to_owned())
@@ -215,11 +215,11 @@ async fn ship(config: Arc<Config>, once: bool) -> Result<(), String> {
         signals::wait().await;
         stop.send_replace(true);
     });
-    let pump = Pump::new(Arc::clone(&config), producer, spool, positions, status, once);
+    let pump = Pump::new(Arc::clone(&config), producer, spool, positions, Arc::clone(&status), once);
     let outcome = pump.run(Inputs { files, live }, stopped).await;
     halt.store(true, Ordering::Release);
     let _ = tokio::time::timeout(HTTP_STOP_DEADLINE, http).await;
-    outcome
+    outcome.and_then(|()| if once { status.unread.check() } else { Ok(()) })
 }
 
 /// What starting an input needs.

@@ -1,178 +1,278 @@
-//! What files hold, as the disk has it: the facts that the tail asks for. Called by `files`.
+//! The real file system behind [`Disk`]. It keeps a bounded number of files open, closing the least recently used, and
+//! reads compressed files through a decompressor. Called by `tail`.
 
 use std::collections::BTreeMap;
-use std::fs::{File, Metadata};
-use std::io::{self, BufReader, Read};
-use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::Path;
+use std::fs::{self, File, Metadata};
+use std::io::{self, BufReader, Read, Seek};
+use std::os::unix::fs::{DirEntryExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use flate2::bufread::MultiGzDecoder;
+use rustix::io::Errno;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::files::{CHUNK, Reading, Source};
-use super::sighting::{Contents, FileKey, HEAD_LIMIT, Inode, Progress, Sighting, keep_mark};
+use super::directories::{Directories, or_dot};
+use super::pattern::{join, split};
+use super::sighting::{Disk, FileId, Sighting};
 
-/// Bytes at the end of what two files share that say whether they are the same.
-const SAME_LIMIT: u64 = 1_024;
+/// The most files that are kept open, however high the system's limit is.
+const OPEN_LIMIT: u64 = 4_096;
+/// A renamed file is also searched for in a directory's subdirectories, if there are at most so many.
+const SUBDIRECTORY_LIMIT: usize = 16;
+/// Bytes read at a time in search of the end of a hole.
+const SCAN_BLOCK: usize = 4_096;
 
-/// Whether the first bytes are still those that were seen before they were read.
-pub fn begins_as_known(file: &File, position: u64, known: &[u8]) -> io::Result<bool> {
-    if position >= known.len() as u64 {
-        return Ok(true);
+/// The file system.
+pub struct OnDisk {
+    /// The listings of its directories.
+    pub directories: Directories,
+    open: BTreeMap<FileId, Open>,
+    limit: usize,
+    uses: u64,
+    /// The paths in and below a directory by inode number, kept for one poll.
+    inodes: BTreeMap<String, BTreeMap<u64, Arc<str>>>,
+}
+
+struct Open {
+    file: Arc<File>,
+    last_use: u64,
+    /// A decompressor, and how many bytes it has given.
+    stream: Option<(Box<dyn Read + Send>, u64)>,
+}
+
+/// Raises the limit of descriptors as far as allowed. Returns how many files may be open; sockets need the rest.
+pub fn descriptor_budget() -> usize {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        tracing::warn!(%error, "the limit of open files stays as it is");
     }
-    let mut head = vec![0; known.len()];
-    match file.read_exact_at(&mut head, 0) {
-        Ok(()) => Ok(head == known),
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
-        Err(error) => Err(error),
+    getrlimit(Resource::Nofile).current.map_or(OPEN_LIMIT, |limit| (limit / 2).clamp(1, OPEN_LIMIT)) as usize
+}
+
+impl OnDisk {
+    /// Keeps at most `limit` files open.
+    pub fn new(limit: usize) -> Self {
+        Self {
+            directories: Directories::new(),
+            open: BTreeMap::new(),
+            limit,
+            uses: 0,
+            inodes: BTreeMap::new(),
+        }
+    }
+
+    /// How many files are open.
+    pub fn open_count(&self) -> usize {
+        self.open.len()
+    }
+
+    /// Drops what was kept for one poll.
+    pub fn next_poll(&mut self) {
+        self.inodes.clear();
+    }
+
+    fn open(&mut self, at: &Sighting) -> io::Result<&mut Open> {
+        if !self.open.contains_key(&at.id) {
+            if self.open.len() >= self.limit {
+                self.evict();
+            }
+            // The path may have become a pipe, whose opening would block.
+            let open = || {
+                File::options()
+                    .read(true)
+                    .custom_flags(rustix::fs::OFlags::NONBLOCK.bits() as i32)
+                    .open(&*at.path)
+            };
+            let file = open().or_else(|error| match Errno::from_io_error(&error) {
+                Some(Errno::MFILE | Errno::NFILE) => {
+                    self.evict();
+                    open()
+                }
+                _ => Err(error),
+            })?;
+            if file_id(&file.metadata()?) == at.id {
+                self.open.insert(at.id, Open { file: Arc::new(file), last_use: 0, stream: None });
+            }
+        }
+        let open = self.open.get_mut(&at.id).ok_or(io::ErrorKind::NotFound)?;
+        self.uses += 1;
+        open.last_use = self.uses;
+        Ok(open)
+    }
+
+    /// Closes the least recently used quarter. Deleted files go last, because they can't be opened again.
+    fn evict(&mut self) {
+        let mut by_use: Vec<_> = self.open.iter().map(|(id, open)| (open.last_use, *id)).collect();
+        by_use.sort_unstable();
+        let ids = by_use.iter().map(|(_, id)| *id);
+        let named =
+            ids.clone().filter(|id| !self.open[id].file.metadata().is_ok_and(|file| file.nlink() == 0));
+        let victims: Vec<_> = named.chain(ids).take(by_use.len().div_ceil(4)).collect();
+        victims.into_iter().for_each(|id| self.close(id));
     }
 }
 
-/// Contents as the disk has them.
-pub struct OnDisk<'a> {
-    readings: &'a BTreeMap<FileKey, Reading>,
+impl Open {
+    /// Takes the decompressor, advanced to `offset` or to the end, with its position.
+    fn stream_at(&mut self, path: &str, offset: u64) -> io::Result<(Box<dyn Read + Send>, u64)> {
+        let (mut stream, position) = match self.stream.take().filter(|(_, position)| *position <= offset) {
+            Some(stream) => stream,
+            None => {
+                self.file.rewind()?;
+                let file = BufReader::new(Arc::clone(&self.file));
+                let stream: Box<dyn Read + Send> = match path.rsplit('.').next() {
+                    Some("zst") => Box::new(zstd::Decoder::with_buffer(file)?),
+                    Some("xz") => Box::new(lzma_rust2::XzReader::new(file, true)),
+                    Some("bz2") => Box::new(bzip2::bufread::MultiBzDecoder::new(file)),
+                    _ => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
+                };
+                (stream, 0)
+            }
+        };
+        let skipped =
+            io::copy(&mut stream.by_ref().take(offset - position), &mut io::sink()).map_err(damaged)?;
+        Ok((stream, position + skipped))
+    }
 }
 
-impl<'a> OnDisk<'a> {
-    /// Those of the files that are being read, and of all others.
-    pub const fn new(readings: &'a BTreeMap<FileKey, Reading>) -> Self {
-        Self { readings }
+impl Disk for OnDisk {
+    fn stat(&mut self, path: &Arc<str>) -> io::Result<Sighting> {
+        match fs::metadata(&**path)? {
+            metadata if metadata.is_file() => Ok(sighting(path, &metadata)),
+            metadata if metadata.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
+            _ => Err(io::ErrorKind::InvalidInput.into()),
+        }
     }
 
-    fn open(at: &Sighting) -> Option<File> {
-        let file = File::open(&at.path).ok()?;
-        (inode(&file.metadata().ok()?) == at.inode).then_some(file)
+    fn link_target(&mut self, path: &str) -> Option<String> {
+        let next = std::path::Path::new(or_dot(split(path).0)).join(fs::read_link(path).ok()?);
+        let dangling = || Some(fs::canonicalize(next.parent()?).ok()?.join(next.file_name()?));
+        fs::canonicalize(path).ok().or_else(dangling).unwrap_or(next).into_os_string().into_string().ok()
     }
-}
 
-impl Contents for OnDisk<'_> {
-    fn head(&mut self, at: &Sighting) -> Vec<u8> {
-        let Some(file) = Self::open(at) else { return Vec::new() };
-        let mut head = Vec::new();
-        let limit = HEAD_LIMIT as u64;
-        // What a broken archive gives before it breaks is its beginning all the same.
-        let _ = if at.packed {
-            MultiGzDecoder::new(BufReader::new(file)).take(limit).read_to_end(&mut head)
+    fn device(&mut self, directory: &str) -> Option<u64> {
+        fs::metadata(or_dot(directory)).ok().map(|metadata| metadata.dev())
+    }
+
+    fn names(&mut self, directory: &str, prefixes: &[String]) -> Vec<String> {
+        self.directories.names(directory, prefixes)
+    }
+
+    fn find(&mut self, directory: &str, id: FileId) -> Option<Sighting> {
+        if self.open.get(&id).is_some_and(|open| open.file.metadata().is_ok_and(|file| file.nlink() == 0)) {
+            return None;
+        }
+        let inodes = self.inodes.entry(directory.to_owned()).or_insert_with(|| {
+            let mut inodes = BTreeMap::new();
+            let below = list_inodes(directory, &mut inodes);
+            for subdirectory in below.iter().filter(|_| below.len() <= SUBDIRECTORY_LIMIT) {
+                list_inodes(subdirectory, &mut inodes);
+            }
+            inodes
+        });
+        let path = inodes.get(&id.ino).cloned()?;
+        self.stat(&path).ok().filter(|at| at.id.is(id))
+    }
+
+    fn restat(&mut self, file: &Sighting) -> io::Result<Sighting> {
+        Ok(sighting(&file.path, &self.open(file)?.file.metadata()?))
+    }
+
+    fn read(&mut self, file: &Sighting, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let open = self.open(file)?;
+        if !file.is_compressed() {
+            // Once the known length is reached, no further call is spent on finding the end.
+            let enough = usize::try_from(file.len.saturating_sub(offset)).unwrap_or(usize::MAX).max(1);
+            return fill(buffer, enough, |rest, done| open.file.read_at(rest, offset + done));
+        }
+        let (mut stream, position) = open.stream_at(&file.path, offset)?;
+        let count = fill(buffer, usize::MAX, |rest, _| stream.read(rest)).map_err(damaged)?;
+        open.stream = Some((stream, position + count as u64));
+        Ok(count)
+    }
+
+    fn length(&mut self, file: &Sighting) -> io::Result<u64> {
+        if file.is_compressed() {
+            Ok(self.open(file)?.stream_at(&file.path, u64::MAX)?.1)
         } else {
-            file.take(limit).read_to_end(&mut head)
-        };
-        head
-    }
-
-    fn head_of(&mut self, file: FileKey) -> (Vec<u8>, u64) {
-        let ours = match self.readings.get(&file).and_then(|reading| reading.source.as_ref()) {
-            Some(Source::Plain(ours)) => ours,
-            _ => return (Vec::new(), 0),
-        };
-        let mut head = vec![0; HEAD_LIMIT];
-        let count = ours.read_at(&mut head, 0).unwrap_or(0);
-        head.truncate(count);
-        (head, ours.metadata().map_or(0, |metadata| mtime_of(&metadata)))
-    }
-
-    fn is_whole(&mut self, at: &Sighting) -> bool {
-        let Some(file) = Self::open(at) else { return false };
-        io::copy(&mut MultiGzDecoder::new(BufReader::new(file)), &mut io::sink()).is_ok()
-    }
-
-    fn intact(&mut self, file: FileKey, progress: &Progress) -> bool {
-        let ours = match self.readings.get(&file).and_then(|reading| reading.source.as_ref()) {
-            Some(Source::Plain(ours)) => ours,
-            // What is compressed is never written to again.
-            Some(Source::Packed(_)) => return true,
-            None => return true,
-        };
-        let (mut head, mut mark) = (vec![0; progress.head.len()], vec![0; progress.mark.len()]);
-        ours.read_exact_at(&mut head, 0).is_ok()
-            && ours.read_exact_at(&mut mark, progress.position - progress.mark.len() as u64).is_ok()
-            && head == progress.head
-            && mark == progress.mark
-    }
-
-    fn has(&mut self, at: &Sighting, position: u64, mark: &[u8]) -> bool {
-        let Some(file) = Self::open(at) else { return false };
-        let from = position.saturating_sub(mark.len() as u64);
-        let mut seen = vec![0; mark.len()];
-        if at.packed {
-            let mut decoder = MultiGzDecoder::new(BufReader::new(file));
-            let skipped = io::copy(&mut decoder.by_ref().take(from), &mut io::sink());
-            return skipped.is_ok_and(|skipped| skipped == from)
-                && decoder.read_exact(&mut seen).is_ok()
-                && seen == mark;
+            Ok(file.len)
         }
-        file.read_exact_at(&mut seen, from).is_ok() && seen == mark
     }
 
-    fn end(&mut self, at: &Sighting) -> (u64, Vec<u8>) {
-        let Some(file) = Self::open(at) else { return (0, Vec::new()) };
-        let mut rest: Box<dyn Read> =
-            if at.packed { Box::new(MultiGzDecoder::new(BufReader::new(file))) } else { Box::new(file) };
-        let (mut length, mut mark, mut buffer) = (0, Vec::new(), vec![0; CHUNK]);
-        while let Ok(count) = rest.read(&mut buffer)
-            && count > 0
-        {
-            length += count as u64;
-            keep_mark(&mut mark, &buffer[..count]);
+    fn next_data(&mut self, file: &Sighting, mut offset: u64) -> io::Result<Option<u64>> {
+        let mut block = [0; SCAN_BLOCK];
+        loop {
+            let count = self.read(file, offset, &mut block)?;
+            let found = block[..count].iter().position(|byte| *byte != 0);
+            if found.is_some() || count < block.len() {
+                return Ok(found.map(|at| offset + at as u64));
+            }
+            offset += count as u64;
+            if !file.is_compressed() {
+                match rustix::fs::seek(&self.open(file)?.file, rustix::fs::SeekFrom::Data(offset)) {
+                    Err(Errno::NXIO) => return Ok(None),
+                    data => offset = data.unwrap_or(offset),
+                }
+            }
         }
-        (length, mark)
     }
 
-    fn same(&mut self, at: &Sighting, file: FileKey) -> bool {
-        let ours = match self.readings.get(&file).and_then(|reading| reading.source.as_ref()) {
-            Some(Source::Plain(ours)) => ours,
-            _ => return false,
-        };
-        let Some(theirs) = Self::open(at) else { return false };
-        if at.packed {
-            return same_stream(ours, MultiGzDecoder::new(BufReader::new(theirs)));
-        }
-        let Ok(metadata) = ours.metadata() else { return false };
-        let end = at.len.min(metadata.len());
-        let count = end.min(SAME_LIMIT);
-        let (mut a, mut b) = (vec![0; count as usize], vec![0; count as usize]);
-        ours.read_exact_at(&mut a, end - count).is_ok()
-            && theirs.read_exact_at(&mut b, end - count).is_ok()
-            && a == b
+    fn close(&mut self, id: FileId) {
+        self.open.remove(&id);
     }
 }
 
-/// Whether `theirs` gives what `ours` holds, up to the end of the shorter one.
-fn same_stream(ours: &File, mut theirs: impl Read) -> bool {
-    let (mut a, mut b) = (vec![0; CHUNK], vec![0; CHUNK]);
-    let mut at = 0;
-    loop {
-        let Ok(count) = theirs.read(&mut a) else { return false };
-        let Ok(known) = ours.read_at(&mut b[..count], at) else { return false };
-        if a[..known] != b[..known] {
-            return false;
+/// Reads until the buffer is full, `enough` bytes have come, or the source ends.
+fn fill(
+    buffer: &mut [u8],
+    enough: usize,
+    mut read: impl FnMut(&mut [u8], u64) -> io::Result<usize>,
+) -> io::Result<usize> {
+    let mut done = 0;
+    while done < buffer.len().min(enough) {
+        match read(&mut buffer[done..], done as u64) {
+            Ok(0) => break,
+            Ok(count) => done += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
         }
-        if known < count || count == 0 {
-            return true;
-        }
-        at += count as u64;
     }
+    Ok(done)
 }
 
-/// A file as a look finds it.
-pub fn sighting(path: &Path, text: &str, matched: bool, from_end: bool) -> Option<Sighting> {
-    let metadata = std::fs::metadata(path).ok().filter(Metadata::is_file)?;
-    Some(Sighting {
-        path: text.to_owned(),
-        inode: inode(&metadata),
+fn damaged(error: io::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("it can't be decompressed: {error}"))
+}
+
+/// Adds the files of a directory to `inodes`. Returns its subdirectories.
+fn list_inodes(directory: &str, inodes: &mut BTreeMap<u64, Arc<str>>) -> Vec<String> {
+    let mut below = Vec::new();
+    for entry in fs::read_dir(or_dot(directory)).into_iter().flatten().flatten() {
+        let path = join(directory, &entry.file_name().to_string_lossy());
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            below.push(path);
+        } else {
+            inodes.insert(entry.ino(), path.into());
+        }
+    }
+    below
+}
+
+fn sighting(path: &Arc<str>, metadata: &Metadata) -> Sighting {
+    Sighting {
+        path: Arc::clone(path),
+        id: file_id(metadata),
         len: metadata.len(),
-        mtime: mtime_of(&metadata),
-        packed: text.ends_with(".gz"),
-        matched,
-        from_end,
-    })
+        mtime: nanoseconds(metadata.modified()),
+    }
 }
 
-/// A file's inode.
-pub fn inode(metadata: &Metadata) -> Inode {
-    Inode { dev: metadata.dev(), ino: metadata.ino() }
+/// A file's identity. The standard library gets the birth time from `statx`.
+pub fn file_id(metadata: &Metadata) -> FileId {
+    FileId { dev: metadata.dev(), ino: metadata.ino(), birth: nanoseconds(metadata.created()) }
 }
 
-/// When it was last written, in nanoseconds.
-pub fn mtime_of(metadata: &Metadata) -> u64 {
-    let nanoseconds = metadata.mtime().saturating_mul(1_000_000_000).saturating_add(metadata.mtime_nsec());
-    u64::try_from(nanoseconds).unwrap_or(0)
+/// A time in nanoseconds since 1970; 0 if it is unknown.
+pub fn nanoseconds(time: io::Result<SystemTime>) -> u64 {
+    time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map_or(0, |since| since.as_nanos() as u64)
 }

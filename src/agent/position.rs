@@ -1,20 +1,22 @@
-//! How far each input has arrived, kept in one file that is written aside, synced and renamed. Called by `pump`.
+//! How far each input has arrived. Journals and the spool are kept in a file that is written aside, synced and renamed;
+//! followed files in `checkpoints`. Called by `pump`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::item::{FilePosition, Origin};
-use super::sighting::{FileKey, Progress, Remembered};
+use super::checkpoints::{Checkpoint, Checkpoints, Restored, State};
+use super::item::Origin;
+use super::pattern::normalize;
+use super::sighting::{FileId, Fingerprint, Sighting, Span};
 use super::spool::Cursor;
+use super::tail;
 
 const FILE: &str = "positions.json";
-/// Finished files that are remembered.
-const DONE_LIMIT: usize = 256;
 
 /// What the file holds.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -22,17 +24,30 @@ const DONE_LIMIT: usize = 256;
 struct Saved {
     /// Whether the agent that wrote it came to an orderly end: nothing was shipped that isn't counted here.
     clean: bool,
-    files: Vec<Remembered>,
+    /// Only release 0.1 has written any.
+    files: Vec<LegacyFile>,
     journals: BTreeMap<String, String>,
     spool: Cursor,
+}
+
+/// The position of a file as release 0.1 saved it.
+#[derive(Debug, Serialize, Deserialize)]
+struct LegacyFile {
+    path: String,
+    inode: FileId,
+    mtime: u64,
+    position: u64,
+    head: Vec<u8>,
+    mark: Vec<u8>,
+    done: bool,
 }
 
 /// The positions of everything that can be read twice.
 #[derive(Debug)]
 pub struct Positions {
     dir: PathBuf,
-    files: BTreeMap<FileKey, Remembered>,
-    done: Vec<Remembered>,
+    files: Checkpoints,
+    restored: Restored,
     journals: BTreeMap<String, String>,
     spool: Cursor,
     dirty: bool,
@@ -50,26 +65,15 @@ impl Positions {
             }
             Err(error) => return Err(error),
         };
-        let positions = Self {
-            dir: dir.to_owned(),
-            files: BTreeMap::new(),
-            done: saved.files,
-            journals: saved.journals,
-            spool: saved.spool,
-            dirty: true,
-        };
-        Ok((positions, saved.clean))
+        let (mut files, mut restored) = Checkpoints::open(dir)?;
+        import(saved.files, &mut files, &mut restored);
+        let Saved { clean, journals, spool, .. } = saved;
+        Ok((Self { dir: dir.to_owned(), files, restored, journals, spool, dirty: true }, clean))
     }
 
-    /// What an earlier run knew of files.
-    pub fn remembered(&self) -> Vec<Remembered> {
-        self.done.clone()
-    }
-
-    /// What the tail calls the files that it goes on with.
-    pub fn adopt(&mut self, unfinished: Vec<(FileKey, Remembered)>) {
-        self.done.retain(|file| file.done);
-        self.files.extend(unfinished);
+    /// Takes what earlier runs knew of files.
+    pub fn take_restored(&mut self) -> Restored {
+        std::mem::take(&mut self.restored)
     }
 
     /// The cursor of a journal.
@@ -83,16 +87,15 @@ impl Positions {
     }
 
     /// Whether something has changed since it was saved.
-    pub const fn is_dirty(&self) -> bool {
-        self.dirty
+    pub fn is_dirty(&self) -> bool {
+        self.dirty || self.files.is_dirty()
     }
 
     /// A record has arrived.
     pub fn arrived(&mut self, origin: Origin) {
         match origin {
             Origin::None => return,
-            Origin::File(position) => self.file_arrived(position),
-            Origin::Finished(key, file) => self.finished(key, *file),
+            Origin::File(checkpoint) => return self.files.add(*checkpoint),
             Origin::Journal { input, cursor } => {
                 self.journals.insert(input.to_string(), cursor.to_string());
             }
@@ -101,41 +104,13 @@ impl Positions {
         self.dirty = true;
     }
 
-    fn file_arrived(&mut self, position: FilePosition) {
-        let FilePosition { key, meta, head, end, mark } = position;
-        let mtime = meta.mtime.load(Ordering::Relaxed);
-        if let Some(file) = self.files.get_mut(&key) {
-            // What went to the spool arrived there before it arrives at the brokers.
-            if file.progress.position > end {
-                return;
-            }
-            file.mtime = mtime;
-            file.inode = meta.inode;
-            if file.progress.head.len() != head.len() {
-                file.progress.head = head.to_vec();
-            }
-            file.progress.position = end;
-            file.progress.mark.clear();
-            file.progress.mark.extend_from_slice(&mark);
-            return;
-        }
-        let progress = Progress { position: end, head: head.to_vec(), mark: mark.to_vec() };
-        let (path, inode) = (meta.path.clone(), meta.inode);
-        self.files.insert(key, Remembered { path, inode, mtime, progress, done: false });
-    }
-
-    fn finished(&mut self, key: FileKey, file: Remembered) {
-        self.files.remove(&key);
-        self.done.push(file);
-        if self.done.len() > DONE_LIMIT {
-            self.done.remove(0);
-        }
-    }
-
     /// Makes it durable; `clean` at an orderly end.
     pub fn save(&mut self, clean: bool) -> io::Result<()> {
-        let files = self.done.iter().chain(self.files.values()).cloned().collect();
-        let saved = Saved { clean, files, journals: self.journals.clone(), spool: self.spool };
+        self.files.save()?;
+        if !self.dirty && !clean {
+            return Ok(());
+        }
+        let saved = Saved { clean, files: Vec::new(), journals: self.journals.clone(), spool: self.spool };
         let (aside, path) = (self.dir.join("positions.json.new"), self.dir.join(FILE));
         let mut file = File::create(&aside)?;
         file.write_all(&serde_json::to_vec(&saved).map_err(io::Error::other)?)?;
@@ -144,5 +119,36 @@ impl Positions {
         File::open(&self.dir)?.sync_all()?;
         self.dirty = false;
         Ok(())
+    }
+}
+
+/// Turns the positions of release 0.1 into checkpoints. The next save makes those durable before it drops the old ones.
+fn import(mut legacy: Vec<LegacyFile>, checkpoints: &mut Checkpoints, restored: &mut Restored) {
+    legacy.sort_by_key(|file| (!file.done, file.mtime));
+    let mut logs: BTreeMap<Arc<str>, tail::Saved> = BTreeMap::new();
+    for file in legacy {
+        let mut print =
+            Fingerprint { mark: Span::before(file.position, &file.mark), ..Fingerprint::default() };
+        print.set_head(0, &file.head);
+        if print.is_blank() {
+            // The file begins with a hole.
+            print.head = print.mark;
+        }
+        let at = Sighting {
+            path: normalize(&file.path).into(),
+            id: file.inode,
+            len: file.position,
+            mtime: file.mtime,
+        };
+        logs.entry(Arc::clone(&at.path)).or_default().import(at, print, file.done);
+    }
+    for (path, log) in logs {
+        restored.version += 1;
+        for state in [State::Archive(log.archive.clone()), State::Cursor(Some(log.cursor.clone()))] {
+            checkpoints.add(Checkpoint::new(restored.version, Arc::clone(&path), &state));
+        }
+        checkpoints.add(Checkpoint::new(restored.version, Arc::default(), &State::Scanned));
+        restored.has_scanned = true;
+        restored.logs.insert(path, log);
     }
 }

@@ -327,9 +327,26 @@ impl Pump {
         if self.detour.unsaved() > 0 {
             while self.send_some().await.map_err(|error| disk("the spool", &error))? {}
         }
-        self.settle();
-        while self.flight.is_waiting() && timeout_at(deadline, self.flight.next()).await.is_ok() {
+        self.allowance = Allowance::new(0);
+        loop {
             self.settle();
+            while !self.flight.is_recovering()
+                && let Some(item) = self.detour.next_of_batch()
+            {
+                if let Some(item) = self.send(item, wall_clock()).await {
+                    self.detour.put_back(item);
+                    break;
+                }
+            }
+            if !self.flight.is_waiting() || timeout_at(deadline, self.flight.next()).await.is_err() {
+                break;
+            }
+        }
+        if self.flight.is_empty() {
+            // A file's position moves with the last record of a chunk, so the next run sends the rest from the spool.
+            self.detour
+                .append(self.waiting.drain(..).collect())
+                .map_err(|error| disk("the spool", &error))?;
         }
         if self.detour.unsaved() > 0 {
             tracing::error!(

@@ -1,136 +1,212 @@
-//! What is known of a file (P): names, inodes, lengths, first and last bytes, and how to know it again by them. Named
-//! by `tail`, which decides by it, and by whoever looks or remembers.
+//! What identifies a file (P): device, inode and birth time, confirmed by a fingerprint of its contents. Also the
+//! [`Disk`] trait, through which `tail` sees a real or a simulated file system.
 
-use std::path::Path;
+use std::io;
+use std::sync::Arc;
 
-/// First bytes of a file that tell it from others.
-pub const HEAD_LIMIT: usize = 256;
-/// Last bytes before a position that tell whether a file is still the same there.
-pub const MARK_LIMIT: usize = 32;
-/// A file as the kernel names it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
-pub struct Inode {
+use serde::{Deserialize, Serialize};
+
+/// Bytes at the start of a file's data that its fingerprint covers.
+pub const HEAD_LIMIT: usize = 4_096;
+/// Bytes before the read position that a fingerprint covers.
+pub const MARK_LIMIT: usize = 1_024;
+/// Two files that agree over this many bytes are copies. Shorter ones may only share a banner.
+pub const DISTINCTIVE: u64 = 4_096;
+/// Extensions of compressed files that the agent reads when rotation has made them.
+const COMPRESSED: [&str; 4] = [".gz", ".zst", ".xz", ".bz2"];
+/// Extensions of compressed files that it can't read.
+const UNSUPPORTED: [&str; 4] = [".Z", ".zip", ".lz4", ".7z"];
+
+/// A file as the kernel identifies it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FileId {
     /// The device.
     pub dev: u64,
-    /// The number on it, given out again after a deletion.
+    /// The inode number, which is reused after a deletion.
     pub ino: u64,
+    /// The birth time in nanoseconds; 0 if unknown.
+    #[serde(default)]
+    pub birth: u64,
 }
 
-/// A file as the tail names it: never given out again within one run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct FileKey(pub(super) u64);
+impl FileId {
+    /// Whether both name the same file, as far as is known.
+    pub const fn is(self, other: Self) -> bool {
+        self.dev == other.dev
+            && self.ino == other.ino
+            && (self.birth == other.birth || self.birth == 0 || other.birth == 0)
+    }
+}
 
-/// A file that a look at the directories found.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A regular file, where and as it was last seen.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sighting {
-    /// Its path.
-    pub path: String,
-    /// Its inode.
-    pub inode: Inode,
+    /// Where to look for it.
+    pub path: Arc<str>,
+    /// Which file it is.
+    pub id: FileId,
     /// Its length on disk.
     pub len: u64,
     /// When it was last written, in nanoseconds.
     pub mtime: u64,
-    /// Whether it is compressed with gzip.
-    pub packed: bool,
-    /// Whether a pattern asks for it; if not, it's a neighbour of one that does.
-    pub matched: bool,
-    /// Whether only what is written from now on is of interest, if it is there at the very first look.
-    pub from_end: bool,
 }
 
-/// How far a file was read, and how to know it again.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Progress {
-    /// Bytes that were read.
-    pub position: u64,
-    /// The file's first bytes, as far as they were seen.
-    pub head: Vec<u8>,
-    /// The bytes right before `position`.
-    pub mark: Vec<u8>,
+impl Sighting {
+    /// Whether its contents are read through a decompressor.
+    pub fn is_compressed(&self) -> bool {
+        uncompressed_name(&self.path).is_some()
+    }
 }
 
-/// What an earlier run left about a file.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Remembered {
-    /// The path that it was found under.
-    pub path: String,
-    /// Its inode.
-    pub inode: Inode,
-    /// When it was last seen written.
-    pub mtime: u64,
-    /// How far.
-    #[serde(flatten)]
-    pub progress: Progress,
-    /// Whether it was read to its end for good.
-    pub done: bool,
+/// The name that a compressed file had before; `None` for other files.
+pub fn uncompressed_name(name: &str) -> Option<&str> {
+    COMPRESSED.iter().find_map(|extension| name.strip_suffix(extension))
 }
 
-/// Facts that cost a read. A file that can't be read has an empty head and holds nothing.
-pub trait Contents {
-    /// The first bytes, [`HEAD_LIMIT`] at most; of a compressed file those of what it holds.
-    fn head(&mut self, at: &Sighting) -> Vec<u8>;
-    /// The first bytes of an open file, wherever it is, and when it was last written.
-    fn head_of(&mut self, file: FileKey) -> (Vec<u8>, u64);
-    /// Whether a compressed file is there to its true end: whoever makes it may not be done.
-    fn is_whole(&mut self, at: &Sighting) -> bool;
-    /// Whether the open file still holds what was read of it; one that is about to be opened does.
-    fn intact(&mut self, file: FileKey, progress: &Progress) -> bool;
-    /// Whether the bytes right before `position` are `mark`.
-    fn has(&mut self, at: &Sighting, position: u64, mark: &[u8]) -> bool;
-    /// How many bytes it holds, and the last of them, [`MARK_LIMIT`] at most; of a compressed file those of what it holds.
-    fn end(&mut self, at: &Sighting) -> (u64, Vec<u8>);
-    /// Whether it and the open file `file` hold the same where both hold something, as far as can be told.
-    fn same(&mut self, at: &Sighting, file: FileKey) -> bool;
+/// Whether a name is that of a compressed file in any format.
+pub fn has_compressed_name(name: &str) -> bool {
+    COMPRESSED.iter().chain(&UNSUPPORTED).any(|extension| name.ends_with(extension))
 }
 
-impl Progress {
-    /// Moves on over bytes that were read at the position.
-    pub fn advance(&mut self, bytes: &[u8]) {
-        if self.head.len() < HEAD_LIMIT && self.position <= self.head.len() as u64 {
-            let known = self.head.len() - self.position as usize;
-            let new = bytes.get(known..).unwrap_or_default();
-            self.head.extend_from_slice(&new[..new.len().min(HEAD_LIMIT - self.head.len())]);
+/// A file system. Methods that take a [`Sighting`] reach that very file, through a descriptor that is still open or
+/// through its path, or else fail with `NotFound`. Offsets in compressed files count uncompressed bytes.
+pub trait Disk {
+    /// The regular file at a path, following links.
+    fn stat(&mut self, path: &Arc<str>) -> io::Result<Sighting>;
+    /// Where a symbolic link leads.
+    fn link_target(&mut self, path: &str) -> Option<String>;
+    /// The device of a directory.
+    fn device(&mut self, directory: &str) -> Option<u64>;
+    /// The names in a directory that begin with one of `prefixes`.
+    fn names(&mut self, directory: &str, prefixes: &[String]) -> Vec<String>;
+    /// Searches a directory for a file under any name.
+    fn find(&mut self, directory: &str, id: FileId) -> Option<Sighting>;
+    /// The file with its present length and time.
+    fn restat(&mut self, file: &Sighting) -> io::Result<Sighting>;
+    /// Fills `buffer`, unless the file ends first.
+    fn read(&mut self, file: &Sighting, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
+    /// The length of the contents.
+    fn length(&mut self, file: &Sighting) -> io::Result<u64>;
+    /// The offset of the first byte from `offset` on that isn't zero.
+    fn next_data(&mut self, file: &Sighting, offset: u64) -> io::Result<Option<u64>>;
+    /// Closes the file if it is open.
+    fn close(&mut self, id: FileId);
+}
+
+/// The checksum of a range of a file: offset, length and CRC-32.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Span(u64, u16, u32);
+
+impl Span {
+    /// The span of bytes that stand at `start`.
+    pub fn new(start: u64, bytes: &[u8]) -> Self {
+        Self(start, bytes.len() as u16, crc32fast::hash(bytes))
+    }
+
+    /// The span of the last of `bytes`, which end at `end`.
+    pub fn before(end: u64, bytes: &[u8]) -> Self {
+        let last = &bytes[bytes.len().saturating_sub(MARK_LIMIT)..];
+        Self::new(end.saturating_sub(last.len() as u64), last)
+    }
+
+    /// Where it begins.
+    pub const fn start(self) -> u64 {
+        self.0
+    }
+
+    /// How many bytes it covers.
+    pub const fn len(self) -> usize {
+        self.1 as usize
+    }
+
+    /// Where it ends.
+    pub const fn end(self) -> u64 {
+        self.0.saturating_add(self.1 as u64)
+    }
+
+    /// Whether `bytes` begin with the bytes of the span.
+    pub fn begins(self, bytes: &[u8]) -> bool {
+        bytes.get(..self.len()).is_some_and(|bytes| crc32fast::hash(bytes) == self.2)
+    }
+
+    /// Whether a file holds the same bytes at the same place.
+    pub fn is_in(self, file: &Sighting, disk: &mut dyn Disk) -> io::Result<bool> {
+        if self.len() == 0 {
+            return Ok(self.0 == 0 || disk.read(file, self.0 - 1, &mut [0])? == 1);
         }
-        self.position += bytes.len() as u64;
-        keep_mark(&mut self.mark, bytes);
-    }
-
-    /// Whether `seen` begins as this file did and holds at the position what this file held.
-    pub fn goes_on_in(&self, seen: &Sighting, head: &[u8], contents: &mut dyn Contents) -> bool {
-        head.starts_with(&self.head)
-            && (seen.packed || seen.len >= self.position)
-            && contents.has(seen, self.position, &self.mark)
+        Ok(self.begins(&read(disk, file, self.0, self.len())?))
     }
 }
 
-/// Moves a mark on over the bytes behind it.
-pub fn keep_mark(mark: &mut Vec<u8>, bytes: &[u8]) {
-    let kept = MARK_LIMIT.saturating_sub(bytes.len()).min(mark.len());
-    mark.drain(..mark.len() - kept);
-    mark.extend_from_slice(&bytes[bytes.len().saturating_sub(MARK_LIMIT)..]);
+/// A read position, and what the file held up to there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fingerprint {
+    /// The first line, which identifies a copy that is shorter than `head`.
+    pub first: Span,
+    /// The first bytes, behind a hole if there is one.
+    pub head: Span,
+    /// The bytes before the position.
+    pub mark: Span,
 }
 
-/// Whether `other` has the name that rotation gives to a file at `path`: a number, a date or the like behind the
-/// name or before its extension, and perhaps `.gz`. The directory may be another one.
-pub fn is_rotated(path: &str, other: &str) -> bool {
-    let name = |path| Path::new(path).file_name().and_then(|name| name.to_str());
-    let (Some(name), Some(other)) = (name(path), name(other)) else { return false };
-    let other = other.strip_suffix(".gz").unwrap_or(other);
-    // So logrotate calls what a program has put at the path between the rename and the new file.
-    let other = other.strip_suffix(".backup").unwrap_or(other);
-    let is_stamp = |text: &str| {
-        text.bytes().any(|byte| byte.is_ascii_digit())
-            && text.starts_with(['.', '-', '_'])
-            && text
-                .bytes()
-                .all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b'-' | b'_' | b':' | b'T'))
-    };
-    if other.strip_prefix(name).is_some_and(is_stamp) {
-        return true;
+impl Fingerprint {
+    /// The fingerprint of a file at a position.
+    pub fn take(file: &Sighting, position: u64, disk: &mut dyn Disk) -> io::Result<Self> {
+        let mut print = Self::default();
+        if let Some(data) = disk.next_data(file, 0)? {
+            // An even offset keeps UTF-16 aligned.
+            let start = data & !1;
+            print.set_head(start, &read(disk, file, start, HEAD_LIMIT)?);
+        }
+        if position > 0 {
+            let start = position.saturating_sub(MARK_LIMIT as u64);
+            print.mark = Span::new(start, &read(disk, file, start, (position - start) as usize)?);
+        }
+        Ok(print)
     }
-    name.rsplit_once('.').is_some_and(|(stem, extension)| {
-        let middle = other.strip_prefix(stem).and_then(|rest| rest.strip_suffix(extension));
-        middle.and_then(|middle| middle.strip_suffix('.')).is_some_and(is_stamp)
-    })
+
+    /// Records the first bytes. Zeros at their end are left out: a writer may have preallocated them.
+    pub fn set_head(&mut self, start: u64, bytes: &[u8]) {
+        let bytes = trim_zeros(bytes);
+        let line = memchr::memchr(b'\n', bytes).map_or(bytes.len(), |at| at + 1);
+        (self.first, self.head) = (Span::new(start, &bytes[..line]), Span::new(start, bytes));
+    }
+
+    /// The read position.
+    pub const fn position(&self) -> u64 {
+        self.mark.end()
+    }
+
+    /// Whether the file had no data.
+    pub const fn is_blank(&self) -> bool {
+        self.head.len() == 0
+    }
+
+    /// Whether only a copy can match it; see [`DISTINCTIVE`].
+    pub const fn is_distinctive(&self) -> bool {
+        self.position().saturating_sub(self.head.start()) >= DISTINCTIVE
+    }
+
+    /// Whether a file matches, so that reading can go on in it at the position.
+    pub fn is_in(&self, file: &Sighting, disk: &mut dyn Disk) -> io::Result<bool> {
+        Ok(self.head.is_in(file, disk)? && self.mark.is_in(file, disk)?)
+    }
+
+    /// As `is_in`; a file that can't be read doesn't match.
+    pub fn matches(&self, file: &Sighting, disk: &mut dyn Disk) -> bool {
+        self.is_in(file, disk).unwrap_or(false)
+    }
+}
+
+/// Reads up to `count` bytes.
+pub fn read(disk: &mut dyn Disk, file: &Sighting, offset: u64, count: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; count];
+    let count = disk.read(file, offset, &mut bytes)?;
+    bytes.truncate(count);
+    Ok(bytes)
+}
+
+/// `bytes` without the zeros at their end.
+pub fn trim_zeros(bytes: &[u8]) -> &[u8] {
+    &bytes[..bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)]
 }

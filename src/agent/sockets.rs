@@ -18,7 +18,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::framing::{self, Frame, Framer};
 use super::item::{Item, Origin, Parcel, Stamp, wall_clock};
-use super::lines::{Cutting, Line, Lines};
+use super::lines::Lines;
 use super::listener::{Format, Socket};
 use super::status::{Status, add};
 use super::syslog;
@@ -76,16 +76,15 @@ impl Outlet {
         true
     }
 
-    fn line(&self, line: Line) -> Item {
-        let piece = line.piece.then(|| ("piece", Bytes::from_static(b"1")));
-        add(&self.status.records_read, 1);
-        add(&self.status.bytes_read, line.end() - line.start);
-        let start = line.start;
-        self.stamp.item(line.into_text(), start, wall_clock(), piece, Origin::None)
-    }
-
-    fn cutting(&self) -> Cutting {
-        Cutting { pattern: None, wait: Duration::ZERO, limit: self.limit }
+    fn lines(&self, lines: &mut Lines, bytes: &[u8]) -> Parcel {
+        let (records, time) = (lines.push(bytes), wall_clock());
+        add(&self.status.records_read, records.len() as u64);
+        add(&self.status.bytes_read, bytes.len() as u64);
+        let items = records.into_iter().map(|record| {
+            let flag = record.flag.map(|flag| (flag.header(), Bytes::from_static(b"1")));
+            self.stamp.item(record.text, record.offset, time, flag, Origin::None)
+        });
+        items.collect()
     }
 }
 
@@ -166,7 +165,7 @@ async fn read_stream(
     format: Format,
     outlet: &Outlet,
 ) {
-    let mut lines = Lines::new(outlet.cutting(), 0);
+    let mut lines = Lines::new(outlet.limit);
     let mut messages = Framer::new(outlet.limit);
     let mut chunk = vec![0; CHUNK];
     let mut offset = 0;
@@ -177,14 +176,7 @@ async fn read_stream(
         });
         let mut items = Vec::new();
         match format {
-            Format::Lines => {
-                let mut found = Vec::new();
-                lines.push(Duration::ZERO, &chunk[..count], &mut found);
-                if count == 0 {
-                    lines.finish(&mut found);
-                }
-                items.extend(found.into_iter().map(|line| outlet.line(line)));
-            }
+            Format::Lines => items = outlet.lines(&mut lines, &chunk[..count]),
             Format::Syslog => {
                 messages.push(&chunk[..count]);
                 while let Some(frame) = messages.next(count == 0) {
@@ -233,19 +225,14 @@ async fn datagrams<F: Future<Output = io::Result<()>>>(
 /// Reads stdin to its end, on a thread of its own.
 pub fn read_stdin(outlet: &Outlet) -> io::Result<()> {
     let mut stdin = io::stdin().lock();
-    let mut lines = Lines::new(outlet.cutting(), 0);
+    let mut lines = Lines::new(outlet.limit);
     let mut chunk = vec![0; CHUNK];
     loop {
         let count = match stdin.read(&mut chunk) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             other => other?,
         };
-        let mut found = Vec::new();
-        lines.push(Duration::ZERO, &chunk[..count], &mut found);
-        if count == 0 {
-            lines.finish(&mut found);
-        }
-        let items: Vec<Item> = found.into_iter().map(|line| outlet.line(line)).collect();
+        let items = outlet.lines(&mut lines, &chunk[..count]);
         if !items.is_empty() && outlet.parcels.blocking_send(items).is_err() {
             return Ok(());
         }

@@ -7,6 +7,7 @@ use metrics::{counter, gauge};
 use serde_json::{Value, json};
 
 use super::faults::Faults;
+use super::unread::Unread;
 
 macro_rules! numbers {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
@@ -16,12 +17,18 @@ macro_rules! numbers {
             $($(#[$doc])* pub $name: AtomicU64,)*
             /// What keeps the agent from shipping.
             pub faults: Faults,
+            /// The files that aren't read.
+            pub unread: Unread,
         }
 
         impl Status {
             /// As JSON.
             pub fn to_json(&self) -> Value {
-                json!({ $(stringify!($name): self.$name.load(Ordering::Relaxed),)* "faults": self.faults.current() })
+                json!({
+                    $(stringify!($name): self.$name.load(Ordering::Relaxed),)*
+                    "faults": self.faults.current(),
+                    "unread_files": self.unread.to_json(),
+                })
             }
 
             fn each(&self, mut show: impl FnMut(&'static str, u64)) {
@@ -58,6 +65,14 @@ numbers! {
     spool_bytes,
     /// Files that are open.
     open_files,
+    /// Paths that have a position.
+    files_followed,
+    /// Paths and patterns that should be read and can't be.
+    files_failing,
+    /// Files that are left out on purpose.
+    files_skipped,
+    /// Lines of files that were longer than `max-record-bytes`.
+    lines_too_long,
     /// Files whose rest was nowhere to be found.
     files_lost,
     /// Files that were cut while they were read.
@@ -69,7 +84,10 @@ numbers! {
 }
 
 /// What goes up and down, among the numbers.
-const LEVELS: [&str; 7] = [
+const LEVELS: [&str; 10] = [
+    "files_followed",
+    "files_failing",
+    "files_skipped",
     "spool_full",
     "disk_full",
     "in_flight_records",

@@ -1,527 +1,358 @@
-//! What to read next, of which file, from where (P): the tail's decisions, from facts about names, inodes, lengths and
-//! contents.
+//! Follows logs through rotation (P). A *log* is a selected path with the input that found it; its *generations* are
+//! the files that have stood at that path, which are read oldest first. Decision 0016 gives the reasons.
 //!
-//! A log file is known by what it holds and not by its name: the first bytes (*head*) and the last bytes that were
-//! read (*mark*) tell whether some file goes on where reading stopped. That covers what rotation does: a rename, a
-//! copy followed by a truncation, a compressed copy, an inode that was given out again, and all of it while nobody
-//! looked. Files of one path are read in the order in which they were written: what rotated first, then what follows.
+//! | file | what it does |
+//! |---|---|
+//! | `log` | the state of one log |
+//! | `names`, `survey` | where rotated files may be |
+//! | `locating`, `rotation` | which file is which after a change |
+//! | `ownership` | which log reads a file that has several names |
+//! | `reading` | reads in order, and retires finished files |
 //!
-//! The shell (`files`) looks at directories, opens, reads, and says what it saw; [`Tail`] says what to open and when
-//! to let go. Facts that cost a read are asked for through [`Contents`]. What a file is that wasn't known before says
-//! `identity`. Called by `files`.
+//! The caller says which paths may have changed; a log that nobody mentions costs no time. The file system is reached
+//! through [`Disk`] and the time is passed in, so the tests run all of this on a simulation. Called by `files`.
 
-mod identity;
+mod locating;
+mod log;
+mod names;
+mod ownership;
+mod reading;
+mod rotation;
+mod survey;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
-use self::identity::Identity;
-use super::sighting::{Contents, FileKey, Inode, Progress, Remembered, Sighting};
+pub use self::log::{Archived, Cursor, Saved};
+use self::log::{Log, Place};
+use self::reading::{Outcome, Turn};
+use super::input::{Input, Selection, select};
+use super::sighting::{Disk, Span, has_compressed_name};
+use super::text::Records;
+use super::unread::Reason;
 
-/// Finished files that are remembered, so that a late copy of one isn't taken for something new.
-const DONE_LIMIT: usize = 1_024;
+/// Bytes read from one log before the next has its turn.
+const CHUNK: usize = 64 * 1024;
 
-/// What happened.
+/// What the caller has to send, save or report, in this order.
 #[derive(Debug)]
-pub enum Event<'a> {
-    /// The directories were looked at.
-    Looked {
-        /// What is there.
-        sightings: Vec<Sighting>,
-        /// Whether neighbours are among it.
-        neighbours: bool,
-    },
-    /// Bytes were read, at the file's position.
-    Read {
-        /// Of which file.
-        file: FileKey,
-        /// What.
-        bytes: &'a [u8],
-        /// Whether that was the end, as of now.
-        at_end: bool,
-    },
-    /// The file is shorter than its position, or holds something else before it.
-    Changed(FileKey),
-    /// A compressed file was read to its true end.
-    Ended(FileKey),
-    /// It couldn't be opened, or broke off.
-    Unreadable(FileKey),
+pub enum Output {
+    /// Records of a log, and the bytes that were read for them.
+    Records { path: Arc<str>, input: Arc<Input>, records: Records, bytes: u64 },
+    /// A log's cursor, to be saved when the records before it have arrived; `None` if the log is forgotten.
+    Cursor(Arc<str>, Option<Cursor>),
+    /// A log's archive, likewise.
+    Archive(Arc<str>, Vec<Archived>),
+    /// A path isn't read, with the reason and details.
+    Unread(Arc<str>, Reason, String),
+    /// Whatever kept a path from being read has passed.
+    Resolved(Arc<str>),
+    /// The file at this path was truncated.
+    Truncated(Arc<str>),
+    /// A file of this log has gone, and may have had lines behind this offset.
+    Lost(Arc<str>, u64),
 }
 
-/// What is to be done, in this order.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
-    /// Open `path` and read it from `position`.
-    Open {
-        /// The file.
-        file: FileKey,
-        /// The path that it's reported under.
-        named: String,
-        /// Where it is.
-        at: Sighting,
-        /// From where.
-        position: u64,
-    },
-    /// The descriptor is of no use any more; what was read and not handed on waits for the rest.
-    Suspend(FileKey),
-    /// Nothing more will come: hand on what is left, and let go.
-    Close(FileKey),
-    /// The rest of it is nowhere to be found: as `Close`, and to be counted.
-    Lost(FileKey),
+/// How much of a log's state has to be saved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Change {
+    Cursor,
+    /// The archive and the cursor.
+    Archive,
 }
 
-/// How long the tail waits for what.
-#[derive(Clone, Copy, Debug)]
-pub struct Settings {
-    /// A file that has left its path is let go after nobody wrote to it for so long.
-    pub rotated_wait: Duration,
-    /// The rest of a file that has gone is looked for so long.
-    pub missing_wait: Duration,
+/// All logs.
+pub struct Tail<D> {
+    /// The file system.
+    pub disk: D,
+    /// Whether this is the first scan of the very first run, to which `from = "end"` applies.
+    pub is_first_scan: bool,
+    /// The rotated files of a new log are read if they were written after this time, in nanoseconds.
+    pub unseen_since: u64,
+    inputs: Vec<Arc<Input>>,
+    rotated_wait: Duration,
+    logs: BTreeMap<Arc<str>, Box<Log>>,
+    /// Logs by the inode numbers of their files.
+    owners: BTreeSet<(u64, Arc<str>)>,
+    /// Logs by the targets of their symbolic links.
+    links: BTreeSet<(Arc<str>, Arc<str>)>,
+    /// Logs without a file at their path, by their first line.
+    departed: BTreeSet<(Span, Arc<str>)>,
+    /// Logs that have more to read, each at most once.
+    queue: VecDeque<Arc<str>>,
+    /// Logs that get a turn at the next poll.
+    polled: BTreeSet<Arc<str>>,
+    /// Paths that may hold a copy of a log, and since when.
+    held: BTreeMap<Arc<str>, Duration>,
+    changes: BTreeMap<Arc<str>, Change>,
+    output: Vec<Output>,
+    buffer: Vec<u8>,
+    now: Duration,
+    time_of_day: Duration,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
-    /// At its path.
-    Live,
-    /// Open, and no longer at its path.
-    Leaving,
-    /// Not open: whoever goes on where it stopped is its continuation.
-    Missing { since: Duration },
-}
-
-#[derive(Clone, Debug)]
-struct File {
-    path: String,
-    inode: Inode,
-    /// When it was last written, as of the last reading.
-    mtime: u64,
-    /// The same as of the last look: by then it may hold something else.
-    seen_mtime: u64,
-    progress: Progress,
-    /// The same as of the look before the last reading: a copy that was made before a cut has at least this.
-    before: Progress,
-    /// The look before the last reading.
-    look: u64,
-    place: Place,
-    packed: bool,
-    /// It was empty, and isn't any more: what it held first may have been cut off already.
-    awakened: bool,
-    at_end: bool,
-    /// When `at_end` was seen.
-    looked_at: Duration,
-    quiet_since: Duration,
-}
-
-#[derive(Clone, Debug)]
-struct Done {
-    path: String,
-    mtime: u64,
-    progress: Progress,
-}
-
-/// Every file that is read.
-#[derive(Debug)]
-pub struct Tail {
-    settings: Settings,
-    files: BTreeMap<FileKey, File>,
-    /// Files by path, in the order in which they are read.
-    order: BTreeMap<String, VecDeque<FileKey>>,
-    done: VecDeque<Done>,
-    /// Files that are of no interest at this length.
-    settled: BTreeMap<Inode, u64>,
-    /// Compressed files that weren't complete at this length.
-    partial: BTreeMap<Inode, u64>,
-    next_key: u64,
-    /// Paths of files that were finished lately, and until when their neighbours stay of interest.
-    lingering: BTreeMap<String, Duration>,
-    /// Nothing was known before, and nobody has looked yet.
-    fresh: bool,
-    /// Nobody has looked yet.
-    starting: bool,
-    /// How many looks there were.
-    looks: u64,
-    /// The last one said what every file is.
-    judged: bool,
-}
-
-impl Tail {
-    /// A tail that goes on from what is remembered; also, under which key it goes on with each unfinished file.
+impl<D: Disk> Tail<D> {
+    /// A tail that goes on from saved state. Saved logs are queued, so they come before any new path.
     pub fn new(
-        settings: Settings,
-        now: Duration,
-        mut remembered: Vec<Remembered>,
-    ) -> (Self, Vec<(FileKey, Remembered)>) {
+        disk: D,
+        inputs: Vec<Arc<Input>>,
+        rotated_wait: Duration,
+        saved: BTreeMap<Arc<str>, Saved>,
+    ) -> Self {
         let mut tail = Self {
-            settings,
-            files: BTreeMap::new(),
-            order: BTreeMap::new(),
-            done: VecDeque::new(),
-            settled: BTreeMap::new(),
-            partial: BTreeMap::new(),
-            next_key: 0,
-            lingering: BTreeMap::new(),
-            fresh: remembered.is_empty(),
-            starting: true,
-            looks: 0,
-            judged: false,
+            disk,
+            is_first_scan: false,
+            unseen_since: u64::MAX,
+            inputs,
+            rotated_wait,
+            logs: BTreeMap::new(),
+            owners: BTreeSet::new(),
+            links: BTreeSet::new(),
+            departed: BTreeSet::new(),
+            queue: VecDeque::new(),
+            polled: BTreeSet::new(),
+            held: BTreeMap::new(),
+            changes: BTreeMap::new(),
+            output: Vec::new(),
+            buffer: vec![0; CHUNK],
+            now: Duration::ZERO,
+            time_of_day: Duration::ZERO,
         };
-        let mut adopted = Vec::new();
-        remembered.sort_by_key(|known| known.mtime);
-        for known in remembered {
-            if known.done {
-                tail.note_done(Done { path: known.path, mtime: known.mtime, progress: known.progress });
-                continue;
-            }
-            let file = File {
-                path: known.path.clone(),
-                inode: known.inode,
-                mtime: known.mtime,
-                seen_mtime: known.mtime,
-                progress: known.progress.clone(),
-                before: known.progress.clone(),
-                look: 0,
-                place: Place::Missing { since: now },
-                packed: false,
-                awakened: false,
-                at_end: false,
-                looked_at: now,
-                quiet_since: now,
+        for (path, saved) in saved {
+            let input = match select(&tail.inputs, &path) {
+                Selection::By(input) => Some(input),
+                _ => None,
             };
-            adopted.push((tail.add(file), known));
+            tail.logs.insert(Arc::clone(&path), Box::new(Log::new(Arc::clone(&path), input, saved)));
+            tail.index(&path, true);
+            tail.enqueue(&path);
         }
-        (tail, adopted)
+        tail
     }
 
-    /// Files that may be read now, each path's in order: nothing is read before what was written earlier has been.
-    pub fn readable(&self) -> Vec<FileKey> {
-        let mut keys = Vec::new();
-        for queue in self.order.values() {
-            for key in queue {
-                let file = &self.files[key];
-                if matches!(file.place, Place::Missing { .. }) {
-                    break;
-                }
-                // What was empty is looked at before it is read.
-                if !file.progress.head.is_empty() {
-                    keys.push(*key);
-                }
-                if !file.at_end {
-                    break;
-                }
+    /// Sets the monotonic time since the start, and the time of day. The latter only decides about ages.
+    pub const fn set_time(&mut self, now: Duration, time_of_day: Duration) {
+        (self.now, self.time_of_day) = (now, time_of_day);
+    }
+
+    /// Looks at a path that may have appeared, changed or gone.
+    pub fn notice(&mut self, path: &Arc<str>) {
+        let links = self.links.range((Arc::clone(path), Arc::default())..).take_while(|(to, _)| to == path);
+        let links: Vec<_> = links.map(|(_, link)| Arc::clone(link)).collect();
+        links.iter().for_each(|link| self.enqueue(link));
+        if let Some(log) = self.logs.get(path).filter(|log| log.input.is_some()) {
+            if !log.is_queued {
+                self.turn(&Arc::clone(&log.path));
             }
-        }
-        keys
-    }
-
-    /// Whether the neighbours of watched files are of interest: something has left its path, or is missing, or may
-    /// have while nobody looked.
-    pub fn wants_neighbours(&self) -> bool {
-        self.starting
-            || !self.lingering.is_empty()
-            || self.files.values().any(|file| file.place != Place::Live || file.awakened)
-    }
-
-    /// Whether the last look left open what some files are: neighbours are of interest now, or a file was cut while it was
-    /// looked at, and what was seen of its copy is of before.
-    pub const fn wants_another_look(&self) -> bool {
-        !self.judged
-    }
-
-    /// Whether everything that can be found has been read to its end.
-    pub fn is_caught_up(&self) -> bool {
-        self.files.values().all(|file| file.at_end && !matches!(file.place, Place::Missing { .. }))
-    }
-
-    /// How far a file was read.
-    pub fn progress(&self, file: FileKey) -> Option<&Progress> {
-        self.files.get(&file).map(|file| &file.progress)
-    }
-
-    /// Paths whose neighbours are asked for.
-    pub fn paths(&self) -> BTreeSet<&str> {
-        let done = self.done.iter().filter(|_| self.starting).map(|done| done.path.as_str());
-        let lingering = self.lingering.keys().map(String::as_str);
-        self.order.keys().map(String::as_str).chain(done).chain(lingering).collect()
-    }
-
-    /// How many files are open.
-    pub fn open_files(&self) -> usize {
-        self.files.values().filter(|file| !matches!(file.place, Place::Missing { .. })).count()
-    }
-
-    /// Takes an event in.
-    pub fn step(
-        &mut self,
-        now: Duration,
-        event: Event<'_>,
-        contents: &mut dyn Contents,
-        actions: &mut Vec<Action>,
-    ) {
-        match event {
-            Event::Looked { sightings, neighbours } => {
-                self.looks += 1;
-                let cut = self.notice(now, &sightings, actions);
-                // What has left its path just now may have been followed by more than one file.
-                let is_enough = neighbours || !self.wants_neighbours();
-                self.judged = is_enough && !cut && self.look(now, &sightings, contents, actions);
-            }
-            Event::Read { file, bytes, at_end } => self.read(now, file, bytes, at_end),
-            Event::Changed(file) => self.changed(now, file, actions),
-            Event::Ended(file) => self.finish(now, file, Action::Close(file), actions),
-            Event::Unreadable(file) => {
-                if let Some(file) = self.files.get_mut(&file) {
-                    file.place = Place::Missing { since: now };
-                    file.at_end = false;
-                }
-            }
-        }
-    }
-
-    fn add(&mut self, file: File) -> FileKey {
-        let key = FileKey(self.next_key);
-        self.next_key += 1;
-        let queue = self.order.entry(file.path.clone()).or_default();
-        // What is at the path now is the newest of all; of the others the time of the last write says.
-        let files = &self.files;
-        let later = queue.iter().position(|other| {
-            let other = &files[other];
-            file.place != Place::Live
-                && (other.place == Place::Live
-                    || (other.progress.position == 0 && other.seen_mtime > file.mtime))
-        });
-        queue.insert(later.unwrap_or(queue.len()), key);
-        let path = file.path.clone();
-        self.files.insert(key, file);
-        self.reopen_question(&path);
-        key
-    }
-
-    /// Something new may be read at `path`: whether what was there before has grown since it was read matters again.
-    fn reopen_question(&mut self, path: &str) {
-        for key in self.order.get(path).into_iter().flatten() {
-            if let Some(file) = self.files.get_mut(key).filter(|file| !file.progress.head.is_empty()) {
-                file.at_end = false;
-            }
-        }
-    }
-
-    fn read(&mut self, now: Duration, key: FileKey, bytes: &[u8], at_end: bool) {
-        let Some(file) = self.files.get_mut(&key) else { return };
-        file.at_end = at_end && !file.packed;
-        file.looked_at = now;
-        file.mtime = file.mtime.max(file.seen_mtime);
-        if bytes.is_empty() {
             return;
         }
-        file.quiet_since = now;
-        if file.look != self.looks {
-            file.look = self.looks;
-            file.before.clone_from(&file.progress);
-        }
-        file.progress.advance(bytes);
-    }
-
-    /// The file was cut: what it held is looked for in a copy, what it holds now is something new.
-    fn changed(&mut self, now: Duration, key: FileKey, actions: &mut Vec<Action>) {
-        let Some(file) = self.files.get_mut(&key) else { return };
-        if matches!(file.place, Place::Missing { .. }) {
-            return;
-        }
-        file.place = Place::Missing { since: now };
-        file.at_end = false;
-        file.seen_mtime = file.mtime;
-        actions.push(Action::Suspend(key));
-        // Copies that were of no interest while the file itself was there may be what is missing now.
-        self.settled.clear();
-    }
-
-    /// Where the open files are now; whether one was cut.
-    fn notice(&mut self, now: Duration, sightings: &[Sighting], actions: &mut Vec<Action>) -> bool {
-        let at_path: BTreeMap<&str, &Sighting> =
-            sightings.iter().filter(|seen| seen.matched).map(|seen| (seen.path.as_str(), seen)).collect();
-        let known: BTreeMap<Inode, &Sighting> = sightings.iter().map(|seen| (seen.inode, seen)).collect();
-        let mut changed = Vec::new();
-        for (key, file) in &mut self.files {
-            if matches!(file.place, Place::Missing { .. }) {
-                continue;
+        match (select(&self.inputs, path), self.disk.stat(path)) {
+            (Selection::By(_), Ok(_)) if has_compressed_name(path) => {
+                self.report(path, Reason::Compressed, String::new())
             }
-            if let Some(seen) = known.get(&file.inode) {
-                file.awakened |= file.progress.head.is_empty() && seen.len > 0;
-                file.seen_mtime = seen.mtime;
-            }
-            match at_path.get(file.path.as_str()).filter(|seen| seen.inode == file.inode) {
-                Some(seen) if seen.len < file.progress.position && !file.packed => changed.push(*key),
-                Some(_) => file.place = Place::Live,
-                None if file.place == Place::Live => {
-                    file.place = Place::Leaving;
-                    file.at_end = false;
-                    file.quiet_since = now;
-                }
-                None => {}
-            }
-        }
-        for key in &changed {
-            self.changed(now, *key, actions);
-        }
-        !changed.is_empty()
-    }
-
-    /// What all the others are; not if a file has been cut meanwhile.
-    fn look(
-        &mut self,
-        now: Duration,
-        sightings: &[Sighting],
-        contents: &mut dyn Contents,
-        actions: &mut Vec<Action>,
-    ) -> bool {
-        // What was empty when it was opened is to be known again all the same.
-        let mut filled = Vec::new();
-        for (key, file) in &mut self.files {
-            if file.progress.head.is_empty() && !matches!(file.place, Place::Missing { .. }) {
-                (file.progress.head, file.seen_mtime) = contents.head_of(*key);
-                file.at_end = file.progress.head.is_empty();
-                filled.extend((!file.at_end).then(|| file.path.clone()));
-            }
-        }
-        filled.iter().for_each(|path| self.reopen_question(path));
-        let is_settled = |tail: &Self, seen: &Sighting| tail.settled.get(&seen.inode) == Some(&seen.len);
-        let open = self.open_inodes();
-        if sightings.iter().any(|seen| !open.contains(&seen.inode) && !is_settled(self, seen)) {
-            // A copy is told from something new by what the file itself holds: that must still be what was read.
-            let open = self.files.iter().filter(|(_, file)| !matches!(file.place, Place::Missing { .. }));
-            let open: Vec<(FileKey, Progress)> =
-                open.map(|(key, file)| (*key, file.progress.clone())).collect();
-            let mut cut = false;
-            for (key, progress) in open {
-                if !contents.intact(key, &progress) {
-                    self.changed(now, key, actions);
-                    cut = true;
+            (Selection::By(input), seen) => {
+                if let Err(error) = seen.and_then(|at| self.start_log(&at, input)) {
+                    self.held.remove(path);
+                    self.report_error(path, &error);
                 }
             }
-            if cut {
-                return false;
+            (selection, Ok(at)) => {
+                if let Some((owner, _)) = self.owner(&at, path).filter(|_| links.is_empty()) {
+                    self.point_out(&owner, &at);
+                    self.output.push(Output::Resolved(Arc::clone(path)));
+                } else if matches!(selection, Selection::Excluded) {
+                    self.report(path, Reason::Excluded, String::new());
+                }
             }
+            (_, Err(error)) if error.kind() == io::ErrorKind::IsADirectory => {}
+            (_, Err(_)) => self.output.push(Output::Resolved(Arc::clone(path))),
         }
-        let open = self.open_inodes();
-        let mut unknown: Vec<&Sighting> =
-            sightings.iter().filter(|seen| !open.contains(&seen.inode)).collect();
-        unknown.sort_by_key(|seen| (seen.mtime, seen.packed));
-        let mut opened = BTreeSet::new();
-        for seen in unknown {
-            if !is_settled(self, seen) && !self.judge(now, seen, contents, &mut opened, actions) {
-                return false;
-            }
-        }
-        (self.fresh, self.starting) = (false, false);
-        self.files.values_mut().for_each(|file| file.awakened = false);
-        let present: BTreeSet<Inode> = sightings.iter().map(|seen| seen.inode).collect();
-        self.settled.retain(|inode, _| present.contains(inode));
-        self.partial.retain(|inode, _| present.contains(inode));
-        self.lingering.retain(|_, until| now < *until);
-        self.expire(now, actions);
-        true
     }
 
-    fn open_inodes(&self) -> BTreeSet<Inode> {
-        let open = self.files.values().filter(|file| !matches!(file.place, Place::Missing { .. }));
-        open.map(|file| file.inode).collect()
+    /// Queues the logs that wait for a time or follow rotated files.
+    pub fn poll(&mut self) {
+        std::mem::take(&mut self.polled).iter().for_each(|path| self.enqueue(path));
     }
 
-    /// Goes on with an unknown file, begins with it, or leaves it; not if it must be compared with one that was `opened` only
-    /// now.
-    fn judge(
-        &mut self,
-        now: Duration,
-        seen: &Sighting,
-        contents: &mut dyn Contents,
-        opened: &mut BTreeSet<FileKey>,
-        actions: &mut Vec<Action>,
-    ) -> bool {
-        match self.identify(seen, opened, contents) {
-            Identity::Later => return false,
-            Identity::Unclear => {}
-            Identity::Known => {
-                self.settled.insert(seen.inode, seen.len);
-            }
-            Identity::Rest(key, progress) => {
-                let file = self.files.get_mut(&key).expect("found just now");
-                file.progress = progress;
-                file.inode = seen.inode;
-                file.packed = seen.packed;
-                file.seen_mtime = seen.mtime;
-                file.place =
-                    if seen.matched && seen.path == file.path { Place::Live } else { Place::Leaving };
-                file.at_end = false;
-                file.quiet_since = now;
-                let (named, position) = (file.path.clone(), file.progress.position);
-                opened.insert(key);
-                actions.push(Action::Open { file: key, named, at: seen.clone(), position });
-            }
-            Identity::New { path, place, head } => {
-                let skip = self.fresh && place == Place::Live && seen.from_end;
-                let position = if skip { seen.len } else { 0 };
-                let progress = Progress { position, head, mark: Vec::new() };
-                let file = File {
-                    path: path.clone(),
-                    inode: seen.inode,
-                    mtime: seen.mtime,
-                    seen_mtime: seen.mtime,
-                    progress: progress.clone(),
-                    before: progress,
-                    look: self.looks,
-                    place,
-                    packed: seen.packed,
-                    awakened: false,
-                    at_end: seen.len == 0,
-                    looked_at: now,
-                    quiet_since: now,
-                };
-                let key = self.add(file);
-                opened.insert(key);
-                actions.push(Action::Open { file: key, named: path, at: seen.clone(), position });
-            }
+    /// The paths that may hold a copy of a log. They must be noticed again at each poll.
+    pub fn held(&mut self) -> Vec<Arc<str>> {
+        self.held.retain(|path, _| self.disk.stat(path).is_ok());
+        self.held.keys().cloned().collect()
+    }
+
+    /// Gives the next queued log its turn; false if there is none.
+    pub fn step(&mut self) -> bool {
+        let Some(path) = self.queue.pop_front() else { return false };
+        if let Some(log) = self.logs.get_mut(&path) {
+            log.is_queued = false;
+            self.turn(&path);
         }
         true
     }
 
-    fn expire(&mut self, now: Duration, actions: &mut Vec<Action>) {
-        let Settings { rotated_wait, missing_wait, .. } = self.settings;
-        let mut ended = Vec::new();
-        for (key, file) in &self.files {
-            match file.place {
-                Place::Missing { since } if now >= since + missing_wait => ended.push((*key, true)),
-                Place::Leaving if file.progress.head.is_empty() && now >= file.quiet_since + rotated_wait => {
-                    ended.push((*key, false));
-                }
-                Place::Leaving if file.at_end && file.looked_at >= file.quiet_since + rotated_wait => {
-                    ended.push((*key, false));
-                }
-                _ => {}
-            }
-        }
-        for (key, lost) in ended {
-            let action = if lost { Action::Lost(key) } else { Action::Close(key) };
-            self.finish(now, key, action, actions);
+    /// Whether a path has a log.
+    pub fn follows(&self, path: &str) -> bool {
+        self.logs.contains_key(path)
+    }
+
+    /// How many logs there are.
+    pub fn log_count(&self) -> usize {
+        self.logs.len()
+    }
+
+    /// Whether lines that exist now will only be sent after a wait. Lines that were begun after `deadline` don't count.
+    pub fn is_waiting(&self, deadline: Duration) -> bool {
+        let mut logs =
+            self.polled.iter().filter_map(|path| self.logs.get(path)).filter(|log| !log.has_failed);
+        !self.held.is_empty()
+            || logs.any(|log| {
+                let files = &log.cursor.files;
+                log.is_searching()
+                    || files.iter().any(|file| !file.at_end)
+                    || (log.awaits_newline() && files.iter().all(|file| file.grown <= deadline))
+            })
+    }
+
+    /// Sends the multi-line records that wait for another line.
+    pub fn flush_records(&mut self) {
+        for path in std::mem::take(&mut self.polled) {
+            let Some(log) = self.logs.get_mut(&path) else { continue };
+            let Some(input) = log.input.clone() else { continue };
+            let mut records = Records::default();
+            log.cursor.assembler.flush_records(&mut records);
+            self.note(&path, Change::Cursor);
+            self.output.push(Output::Records { path, input, records, bytes: 0 });
         }
     }
 
-    fn finish(&mut self, now: Duration, key: FileKey, action: Action, actions: &mut Vec<Action>) {
-        let Some(file) = self.files.remove(&key) else { return };
-        if let Some(queue) = self.order.get_mut(&file.path) {
-            queue.retain(|other| *other != key);
-            if queue.is_empty() {
-                self.order.remove(&file.path);
+    /// Takes what has come of the calls so far.
+    pub fn take_output(&mut self) -> Vec<Output> {
+        for (path, change) in std::mem::take(&mut self.changes) {
+            let log = self.logs.get(&path);
+            if change == Change::Archive {
+                let archive = log.map(|log| log.archive.clone()).unwrap_or_default();
+                self.output.push(Output::Archive(Arc::clone(&path), archive));
             }
+            self.output.push(Output::Cursor(path, log.map(|log| log.cursor.clone())));
         }
-        self.lingering.insert(file.path.clone(), now + self.settings.rotated_wait);
-        self.note_done(Done { path: file.path, mtime: file.mtime, progress: file.progress });
-        actions.push(action);
+        std::mem::take(&mut self.output)
     }
 
-    fn note_done(&mut self, done: Done) {
-        self.done.push_back(done);
-        if self.done.len() > DONE_LIMIT {
-            self.done.pop_front();
+    /// Locates a log's files if they may have moved, and reads one chunk.
+    fn turn(&mut self, path: &Arc<str>) {
+        let Some(log) = self.logs.get_mut(path) else { return };
+        let Some(input) = log.input.clone() else {
+            self.polled.remove(path);
+            return;
+        };
+        let is_in_place = match (self.disk.stat(path), log.cursor.files.last_mut()) {
+            (Ok(at), Some(file)) if file.place == Place::Live && file.at.id == at.id => {
+                // A short file can be truncated and written again without a trace in its fingerprint.
+                let is_sure = file.at == at || (file.print.is_distinctive() && at.len >= file.at.len);
+                if is_sure {
+                    file.move_to(&at, Place::Live, self.now);
+                } else {
+                    file.grown = self.now;
+                }
+                is_sure
+            }
+            _ => false,
+        };
+        if !is_in_place || log.is_searching() || log.has_failed {
+            self.locate(path);
+        }
+        if self.logs.get(path).is_some_and(|log| !log.is_stale && !log.has_failed) {
+            self.read(path, input);
+        }
+        if self.logs.get(path).is_some_and(|log| log.needs_polling()) {
+            self.polled.insert(Arc::clone(path));
+        }
+    }
+
+    fn read(&mut self, path: &Arc<str>, input: Arc<Input>) {
+        let Some(log) = self.logs.get_mut(path) else { return };
+        let (cursor, disk, records) = (&mut log.cursor, &mut self.disk, Records::default());
+        let mut turn = Turn { cursor, input: &input, disk, now: self.now, records, bytes: 0 };
+        let outcome = turn.read(&mut self.buffer);
+        let may_retire = matches!(outcome, Ok(Outcome::CaughtUp | Outcome::Blocked | Outcome::More));
+        let retired: Vec<_> =
+            std::iter::from_fn(|| may_retire.then(|| turn.retire(self.rotated_wait))?).collect();
+        let Turn { records, bytes, .. } = turn;
+        let has_retired = !retired.is_empty();
+        for (old, is_lost) in retired {
+            if is_lost {
+                self.output.push(Output::Lost(Arc::clone(path), old.print.position()));
+            }
+            if !log.reads(old.at.id) {
+                self.disk.close(old.at.id);
+            }
+            log.archive.push(old);
+        }
+        if bytes > 0 {
+            (log.cursor.too_old, log.cursor.gone_since) = (false, None);
+        }
+        match outcome {
+            Ok(Outcome::Changed) => log.is_stale = true,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => log.is_stale = true,
+            Err(error) => {
+                log.has_failed = true;
+                self.report_error(path, &error);
+            }
+            Ok(_) if log.cursor.too_old && log.cursor.live().is_some() => {
+                self.report(path, Reason::TooOld, String::new())
+            }
+            Ok(outcome) => {
+                self.output.extend(log.cursor.live().map(|_| Output::Resolved(Arc::clone(path))));
+                if outcome == Outcome::More || has_retired {
+                    self.enqueue(path);
+                }
+            }
+        }
+        if has_retired {
+            self.note(path, Change::Archive);
+        }
+        if bytes > 0 || !records.list.is_empty() || records.too_long > 0 {
+            self.note(path, Change::Cursor);
+            self.output.push(Output::Records { path: Arc::clone(path), input, records, bytes });
+        }
+    }
+
+    fn enqueue(&mut self, path: &str) {
+        let Some(log) = self.logs.get_mut(path).filter(|log| !log.is_queued) else { return };
+        log.is_queued = true;
+        // A decompressor takes memory and can't be reopened cheaply, so its file is read without giving way.
+        let next = log.cursor.files.iter().find(|file| !file.at_end);
+        if next.is_some_and(|file| file.at.is_compressed()) {
+            self.queue.push_front(Arc::clone(&log.path));
+        } else {
+            self.queue.push_back(Arc::clone(&log.path));
+        }
+    }
+
+    fn note(&mut self, path: &Arc<str>, change: Change) {
+        let noted = self.changes.entry(Arc::clone(path)).or_insert(change);
+        *noted = change.max(*noted);
+    }
+
+    fn report(&mut self, path: &Arc<str>, reason: Reason, detail: String) {
+        self.output.push(Output::Unread(Arc::clone(path), reason, detail));
+    }
+
+    fn report_error(&mut self, path: &Arc<str>, error: &io::Error) {
+        use io::ErrorKind::{InvalidInput, IsADirectory, NotADirectory, NotFound};
+        match (error.kind(), self.disk.link_target(path)) {
+            (NotFound, Some(target)) => {
+                self.report(path, Reason::Absent, format!("it is a link to {target}"))
+            }
+            (NotFound | NotADirectory, _) => self.output.push(Output::Resolved(Arc::clone(path))),
+            // `directories` reports a directory that can't be listed.
+            (IsADirectory, _) => {}
+            (InvalidInput, _) => {
+                self.report(path, Reason::NotAFile, "it is a pipe, socket or device".to_owned())
+            }
+            _ => self.report(path, Reason::Unreadable, error.to_string()),
         }
     }
 }

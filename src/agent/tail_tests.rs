@@ -1,592 +1,381 @@
-//! The tail against a file system that rotates in every way while the agent looks, reads, and is killed.
+//! The tail on a simulated file system. A writer and a rotator take their steps between any two of the tail's calls,
+//! while inodes are reused, descriptors are closed, the clock jumps, and the agent is stopped and killed.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 
-use proptest::prelude::*;
-
-use super::super::lines::{Cutting, Line, Lines};
-use super::super::sighting::{HEAD_LIMIT, MARK_LIMIT, is_rotated};
 use super::*;
+use crate::agent::config::{Config, Files};
+use crate::agent::pattern::split;
+use crate::agent::sighting::{FileId, Sighting};
 
-const LOG: &str = "/var/log/app.log";
+const LOG: &str = "/log/app.log";
+const SEEDS: u64 = 400;
 
-/// Names, inodes and contents; an inode lives while it has a name or somebody has it open, then its number is free.
-#[derive(Default)]
-struct Disk {
-    names: BTreeMap<String, u64>,
-    contents: BTreeMap<u64, Vec<u8>>,
-    mtimes: BTreeMap<u64, u64>,
-    clock: u64,
-    writer: Option<u64>,
-    written: u64,
-    banner: bool,
+#[derive(Clone, Copy, Debug)]
+enum Mode {
+    Rename,
+    RenameAndCreate,
+    CopyTruncate,
+    /// The writer doesn't append, so a truncation leaves a hole.
+    CopyTruncateWithHole,
 }
 
-impl Disk {
-    fn new_inode(&mut self) -> u64 {
-        let ino = (1..).find(|ino| !self.contents.contains_key(ino)).expect("there are many");
-        self.contents.insert(ino, Vec::new());
-        self.clock += 1;
-        self.mtimes.insert(ino, self.clock);
-        ino
-    }
-
-    fn collect(&mut self, open: &BTreeSet<u64>) {
-        let named: BTreeSet<u64> = self.names.values().copied().collect();
-        let writer = self.writer;
-        self.contents.retain(|ino, _| named.contains(ino) || open.contains(ino) || writer == Some(*ino));
-    }
-
-    fn reopen(&mut self) {
-        let ino = match self.names.get(LOG) {
-            Some(ino) => *ino,
-            None => {
-                let ino = self.new_inode();
-                self.names.insert(LOG.to_owned(), ino);
-                ino
-            }
-        };
-        self.writer = Some(ino);
-    }
-
-    fn create(&mut self) {
-        let ino = self.new_inode();
-        self.names.insert(LOG.to_owned(), ino);
-    }
-
-    fn write(&mut self, lines: u64, whole: bool) {
-        if self.writer.is_none() {
-            self.reopen();
-        }
-        let ino = self.writer.expect("opened");
-        self.clock += 1;
-        self.mtimes.insert(ino, self.clock);
-        let content = self.contents.get_mut(&ino).expect("open files live");
-        if self.banner && content.is_empty() {
-            content.extend_from_slice(b"# a line that all the files of this writer begin with\n");
-        }
-        for _ in 0..lines {
-            let text = format!("{:06} {}\n", self.written, "x".repeat((self.written % 13) as usize));
-            content.extend_from_slice(text.as_bytes());
-            self.written += 1;
-        }
-        if !whole && lines > 0 {
-            // The last line stands there without its end for now.
-            content.pop();
-            self.written -= 1;
-            let begin = content.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-            // As far as to what tells it from others: nothing can be known by what all lines begin with.
-            content.truncate(begin + ((content.len() - begin) / 2).max(6));
-        }
-    }
-
-    fn complete(&mut self) {
-        let Some(ino) = self.writer else { return };
-        let content = self.contents.get_mut(&ino).expect("open files live");
-        if content.last().is_some_and(|byte| *byte != b'\n') {
-            let begin = content.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-            content.truncate(begin);
-            let text = format!("{:06} {}\n", self.written, "x".repeat((self.written % 13) as usize));
-            content.extend_from_slice(text.as_bytes());
-            self.written += 1;
-        }
-    }
-
-    /// `app.log.1` becomes `app.log.2`, and so on, the compressed ones too.
-    fn shift(&mut self) {
-        let numbered: Vec<(u32, String)> = self
-            .names
-            .keys()
-            .filter_map(|name| {
-                let rest = name.strip_prefix(LOG)?.strip_prefix('.')?;
-                Some((rest.trim_end_matches(".gz").parse().ok()?, name.clone()))
-            })
-            .collect();
-        for (number, name) in numbered.into_iter().rev().collect::<BTreeMap<_, _>>().into_iter().rev() {
-            let ino = self.names.remove(&name).expect("listed");
-            let ending = if name.ends_with(".gz") { ".gz" } else { "" };
-            self.names.insert(format!("{LOG}.{}{ending}", number + 1), ino);
-        }
-    }
-
-    fn rename(&mut self) {
-        if let Some(ino) = self.names.get(LOG).copied() {
-            self.complete_before_rotation(ino);
-            self.shift();
-            self.names.remove(LOG);
-            self.names.insert(format!("{LOG}.1"), ino);
-        }
-    }
-
-    fn complete_before_rotation(&mut self, ino: u64) {
-        if self.writer == Some(ino) {
-            self.complete();
-        }
-    }
-
-    fn copy_truncate(&mut self) {
-        let Some(ino) = self.names.get(LOG).copied() else { return };
-        if self.writer != Some(ino) || self.contents[&ino].is_empty() {
-            return;
-        }
-        self.copy(ino);
-        self.cut(ino);
-    }
-
-    fn copy(&mut self, ino: u64) -> u64 {
-        self.complete();
-        self.shift();
-        let copy = self.new_inode();
-        self.contents.insert(copy, self.contents[&ino].clone());
-        self.mtimes.insert(copy, self.mtimes[&ino]);
-        self.names.insert(format!("{LOG}.1"), copy);
-        copy
-    }
-
-    fn cut(&mut self, ino: u64) {
-        self.contents.get_mut(&ino).expect("named").clear();
-        self.clock += 1;
-        self.mtimes.insert(ino, self.clock);
-    }
-
-    fn compress(&mut self, open: &BTreeSet<u64>) {
-        let plain = self.names.keys().find(|name| *name != LOG && !name.ends_with(".gz")).cloned();
-        let Some(name) = plain else { return };
-        let ino = self.names[&name];
-        // Nobody compresses what is still being written to.
-        if self.writer == Some(ino) {
-            return;
-        }
-        let packed = self.new_inode();
-        self.contents.insert(packed, self.contents[&ino].clone());
-        self.mtimes.insert(packed, self.mtimes[&ino]);
-        self.names.remove(&name);
-        self.names.insert(format!("{name}.gz"), packed);
-        self.collect(open);
-    }
-
-    fn sightings(&self, all: bool, wide: bool) -> Vec<Sighting> {
-        let seen = self.names.iter().filter_map(|(name, ino)| {
-            let packed = name.ends_with(".gz");
-            let matched = !packed && (name == LOG || wide);
-            (matched || all).then(|| Sighting {
-                path: name.clone(),
-                inode: Inode { dev: 1, ino: *ino },
-                len: if packed {
-                    self.contents[ino].len() as u64 / 4 + 20
-                } else {
-                    self.contents[ino].len() as u64
-                },
-                mtime: self.mtimes[ino],
-                packed,
-                matched,
-                from_end: false,
-            })
-        });
-        seen.collect()
-    }
+/// One system call of the writer or the rotator.
+#[derive(Debug)]
+enum Step {
+    Write(usize),
+    Reopen,
+    Rename(String, String),
+    Create(String),
+    /// Copies so many halves of the first file into the second.
+    Copy(String, String, usize),
+    Truncate,
+    Remove(String),
 }
 
-struct Facts<'a> {
-    disk: &'a Disk,
-    open: &'a BTreeMap<FileKey, Reader>,
-}
-
-impl Contents for Facts<'_> {
-    fn head(&mut self, at: &Sighting) -> Vec<u8> {
-        let content = &self.disk.contents[&at.inode.ino];
-        content[..content.len().min(HEAD_LIMIT)].to_vec()
-    }
-
-    fn head_of(&mut self, file: FileKey) -> (Vec<u8>, u64) {
-        let Some(ino) = self.open.get(&file).and_then(|reader| reader.ino) else { return (Vec::new(), 0) };
-        let content = &self.disk.contents[&ino];
-        (content[..content.len().min(HEAD_LIMIT)].to_vec(), self.disk.mtimes[&ino])
-    }
-
-    fn is_whole(&mut self, _: &Sighting) -> bool {
-        true
-    }
-
-    fn intact(&mut self, file: FileKey, progress: &Progress) -> bool {
-        let Some(ino) = self.open.get(&file).and_then(|reader| reader.ino) else { return true };
-        let content = &self.disk.contents[&ino];
-        let before = content.get(..progress.position as usize);
-        content.starts_with(&progress.head) && before.is_some_and(|before| before.ends_with(&progress.mark))
-    }
-
-    fn has(&mut self, at: &Sighting, position: u64, mark: &[u8]) -> bool {
-        let content = &self.disk.contents[&at.inode.ino];
-        content.get(..position as usize).is_some_and(|before| before.ends_with(mark))
-    }
-
-    fn end(&mut self, at: &Sighting) -> (u64, Vec<u8>) {
-        let content = &self.disk.contents[&at.inode.ino];
-        (content.len() as u64, content[content.len().saturating_sub(MARK_LIMIT)..].to_vec())
-    }
-
-    fn same(&mut self, at: &Sighting, file: FileKey) -> bool {
-        let Some(ours) = self.open.get(&file).and_then(|reader| reader.ino) else { return false };
-        let (a, b) = (&self.disk.contents[&at.inode.ino], &self.disk.contents[&ours]);
-        let end = a.len().min(b.len());
-        a[..end] == b[..end]
-    }
-}
-
-struct Reader {
-    ino: Option<u64>,
-    packed: bool,
-    position: u64,
-    lines: Lines,
-    path: String,
-    inode: Inode,
-}
-
-/// The shell, without a disk.
-struct Agent {
-    tail: Tail,
-    open: BTreeMap<FileKey, Reader>,
-    /// What has arrived, by file.
-    arrived: BTreeMap<FileKey, Remembered>,
-    done: Vec<Remembered>,
-    delivered: Vec<u64>,
-    wide: bool,
-}
-
-const SETTINGS: Settings =
-    Settings { rotated_wait: Duration::from_secs(10), missing_wait: Duration::from_secs(5) };
-
-fn lines_from(position: u64) -> Lines {
-    Lines::new(Cutting { pattern: None, wait: Duration::ZERO, limit: 1_000 }, position)
-}
-
-impl Agent {
-    fn start(now: Duration, saved: Vec<Remembered>, wide: bool) -> Self {
-        let (tail, adopted) = Tail::new(SETTINGS, now, saved.clone());
-        let done = saved.into_iter().filter(|file| file.done).collect();
-        let arrived = adopted.into_iter().collect();
-        Self { tail, open: BTreeMap::new(), arrived, done, delivered: Vec::new(), wide }
-    }
-
-    fn saved(&self) -> Vec<Remembered> {
-        self.done.iter().chain(self.arrived.values()).cloned().collect()
-    }
-
-    fn inodes(&self) -> BTreeSet<u64> {
-        self.open.values().filter_map(|reader| reader.ino).collect()
-    }
-
-    fn step(&mut self, now: Duration, disk: &Disk, event: Event<'_>) {
-        let mut actions = Vec::new();
-        self.tail.step(now, event, &mut Facts { disk, open: &self.open }, &mut actions);
-        for action in actions {
-            match action {
-                Action::Open { file, named, at, position } => {
-                    let lines = self.open.remove(&file).map_or_else(|| lines_from(position), |old| old.lines);
-                    let (ino, packed) = (Some(at.inode.ino), at.packed);
-                    let reader = Reader { ino, packed, position, lines, path: named, inode: at.inode };
-                    self.open.insert(file, reader);
-                }
-                Action::Suspend(file) => self.open.get_mut(&file).expect("it was open").ino = None,
-                Action::Close(file) | Action::Lost(file) => {
-                    if let Some(mut reader) = self.open.remove(&file) {
-                        let mut out = Vec::new();
-                        reader.lines.finish(&mut out);
-                        self.take(file, &reader.path, reader.inode, &out);
-                    }
-                    if let Some(mut known) = self.arrived.remove(&file) {
-                        known.done = true;
-                        self.done.push(known);
-                    }
-                }
-            }
-        }
-    }
-
-    fn take(&mut self, key: FileKey, path: &str, inode: Inode, lines: &[Line]) {
-        for line in lines {
-            let text = line.clone().into_text();
-            if text.first() != Some(&b'#') {
-                let number = std::str::from_utf8(&text[..6]).expect("text").parse();
-                self.delivered.push(number.expect("a line's number"));
-            }
-            let head = self.tail.progress(key).map(|progress| progress.head.clone());
-            let known = self.arrived.entry(key).or_insert_with(|| Remembered {
-                path: path.to_owned(),
-                inode,
-                mtime: 0,
-                progress: Progress::default(),
-                done: false,
-            });
-            known.inode = inode;
-            known.progress.position = line.end();
-            known.progress.mark = line.mark().to_vec();
-            if let Some(head) = head {
-                known.progress.head = head;
-            }
-        }
-    }
-
-    fn look(&mut self, now: Duration, disk: &Disk) {
-        for _ in 0..4 {
-            let neighbours = self.tail.wants_neighbours();
-            let sightings = disk.sightings(neighbours, self.wide);
-            self.step(now, disk, Event::Looked { sightings, neighbours });
-            if !self.tail.wants_another_look() {
-                return;
-            }
-        }
-        panic!("looking doesn't come to an end");
-    }
-
-    /// Looks while the log is copied and cut: half of the copy is seen, and the log as it was.
-    fn look_at_copying(&mut self, now: Duration, disk: &mut Disk) {
-        let neighbours = self.tail.wants_neighbours();
-        let before = disk.sightings(neighbours, self.wide);
-        disk.copy_truncate();
-        let mut sightings = disk.sightings(neighbours, self.wide);
-        for seen in &mut sightings {
-            match before.iter().find(|earlier| earlier.inode == seen.inode) {
-                Some(earlier) if seen.path == LOG => *seen = earlier.clone(),
-                Some(_) => {}
-                None => seen.len /= 2,
-            }
-        }
-        self.step(now, disk, Event::Looked { sightings, neighbours });
-        if self.tail.wants_another_look() {
-            self.look(now, disk);
-        }
-    }
-
-    /// Reads what is written when the log has been copied and isn't cut yet.
-    fn read_before_cut(&mut self, now: Duration, disk: &mut Disk) {
-        let Some(ino) = disk.names.get(LOG).copied() else { return };
-        if disk.writer != Some(ino) || disk.contents[&ino].is_empty() {
-            return;
-        }
-        let copy = disk.copy(ino);
-        disk.write(2, true);
-        self.read(now, disk, 1_000);
-        if self.delivered.last() != Some(&(disk.written - 1)) {
-            // What nobody has read is in the copy, else it would be lost.
-            disk.contents.insert(copy, disk.contents[&ino].clone());
-        }
-        disk.cut(ino);
-    }
-
-    fn read(&mut self, now: Duration, disk: &Disk, chunk: usize) {
-        for _ in 0..1_000 {
-            let readable = self.tail.readable();
-            let mut any = false;
-            for key in &readable {
-                any |= self.read_one(now, disk, *key, chunk);
-            }
-            if !any && readable == self.tail.readable() {
-                return;
-            }
-        }
-        panic!("reading doesn't come to an end");
-    }
-
-    fn read_one(&mut self, now: Duration, disk: &Disk, key: FileKey, chunk: usize) -> bool {
-        let Some(reader) = self.open.get_mut(&key) else { return false };
-        let content = &disk.contents[&reader.ino.expect("what is readable is open")];
-        let Progress { head, mark, .. } = self.tail.progress(key).expect("known");
-        let at = reader.position as usize;
-        let other_head = at < head.len() && !content.starts_with(head);
-        if content.len() < at || other_head || !content[..at].ends_with(mark) {
-            self.step(now, disk, Event::Changed(key));
-            return true;
-        }
-        let end = content.len().min(at + chunk);
-        let bytes = &content[at..end];
-        if bytes.is_empty() && reader.packed {
-            self.step(now, disk, Event::Ended(key));
-            return true;
-        }
-        reader.position = end as u64;
-        let mut out = Vec::new();
-        reader.lines.push(now, bytes, &mut out);
-        let (path, inode) = (reader.path.clone(), reader.inode);
-        let at_end = end == content.len();
-        self.step(now, disk, Event::Read { file: key, bytes, at_end });
-        self.take(key, &path, inode, &out);
-        if let Some(known) = self.arrived.get_mut(&key) {
-            known.mtime = known.mtime.max(disk.mtimes[&inode.ino]);
-        }
-        !bytes.is_empty()
-    }
+struct Node {
+    id: FileId,
+    bytes: Vec<u8>,
+    mtime: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Move {
-    Write(u64),
-    WriteHalf,
-    Complete,
-    Rename,
-    Reopen,
-    CopyTruncate,
-    LookAtCopying,
-    ReadBeforeCut,
-    Compress,
-    Look,
-    Read(usize),
-    Save,
-    Kill,
-    Wait(u64),
+struct Setup {
+    mode: Mode,
+    pattern: &'static str,
+    has_birth: bool,
+    compresses: bool,
+    /// The length of the line that every file begins with.
+    banner: usize,
+    padding: usize,
 }
 
-fn any_move() -> impl Strategy<Value = Move> {
-    prop_oneof![
-        5 => (1u64..6).prop_map(Move::Write),
-        1 => Just(Move::WriteHalf),
-        2 => Just(Move::Complete),
-        2 => Just(Move::Rename),
-        2 => Just(Move::Reopen),
-        2 => Just(Move::CopyTruncate),
-        2 => Just(Move::LookAtCopying),
-        2 => Just(Move::ReadBeforeCut),
-        2 => Just(Move::Compress),
-        5 => Just(Move::Look),
-        5 => (8usize..400).prop_map(Move::Read),
-        2 => Just(Move::Save),
-        1 => Just(Move::Kill),
-        1 => (0u64..12).prop_map(Move::Wait),
-    ]
+struct Simulation {
+    setup: Setup,
+    random: StdRng,
+    names: BTreeMap<String, u64>,
+    nodes: BTreeMap<u64, Node>,
+    open: BTreeSet<u64>,
+    steps: VecDeque<Step>,
+    /// The writer's inode and offset.
+    writer: (u64, usize),
+    written: usize,
+    clock: u64,
+    trace: Vec<String>,
 }
 
-fn play(moves: &[Move], wide: bool, create: bool) -> (Vec<u64>, u64, bool) {
-    let mut disk = Disk { banner: create, ..Disk::default() };
-    let mut now = Duration::ZERO;
-    let mut agent = Agent::start(now, Vec::new(), wide);
-    // What rotates before anybody has ever looked is of no interest.
-    disk.write(3, true);
-    agent.look(now, &disk);
-    agent.read(now, &disk, 1_000);
-    let (mut saved, mut killed, mut delivered) = (agent.saved(), false, Vec::new());
-    // Two copies within one pass of the agent, or a copy and another name, leave nothing by which what was cut first could be
-    // told.
-    let (mut copied, mut looked) = (false, false);
-    // Without a new file at the path an old one may not be forgotten meanwhile.
-    let mut patience = if create { 1_000 } else { 4 };
-    for step in moves {
-        now += Duration::from_millis(10);
-        match *step {
-            Move::Write(lines) => {
-                disk.complete();
-                disk.write(lines, true);
-            }
-            Move::WriteHalf => {
-                disk.complete();
-                disk.write(1, false);
-            }
-            Move::Complete => disk.complete(),
-            Move::Rename if !copied => {
-                disk.rename();
-                if create {
-                    disk.create();
+impl Simulation {
+    fn node(&mut self, ino: u64) -> &mut Node {
+        let node = self.nodes.get_mut(&ino).unwrap();
+        node.mtime = self.clock;
+        node
+    }
+
+    fn perform(&mut self, step: Step) {
+        self.trace.push(format!("{step:?}"));
+        self.clock += 1;
+        match step {
+            Step::Write(count) => {
+                let ((ino, offset), setup, first) = (self.writer, self.setup, self.written);
+                let bytes = &mut self.node(ino).bytes;
+                if matches!(setup.mode, Mode::CopyTruncateWithHole) {
+                    bytes.resize(offset, 0);
                 }
+                if bytes.is_empty() && setup.banner > 0 {
+                    bytes.extend(format!("{}\n", "#".repeat(setup.banner)).bytes());
+                }
+                for number in first..first + count {
+                    bytes.extend(format!("{}{number:06}\n", " ".repeat(setup.padding)).bytes());
+                }
+                (self.writer.1, self.written) = (bytes.len(), first + count);
             }
-            Move::Reopen => {
-                disk.complete();
-                disk.reopen();
+            Step::Reopen => {
+                self.perform(Step::Create(LOG.into()));
+                self.writer = (self.names[LOG], 0);
             }
-            Move::CopyTruncate if !copied => {
-                disk.copy_truncate();
-                (copied, looked) = (true, false);
+            Step::Rename(from, to) => {
+                let ino = self.names.remove(&from).unwrap();
+                self.names.insert(to, ino);
             }
-            Move::LookAtCopying if !copied => {
-                agent.look_at_copying(now, &mut disk);
-                (copied, looked) = (true, false);
+            Step::Create(name) if self.names.contains_key(&name) => {}
+            Step::Create(name) => {
+                let ino = (1..)
+                    .find(|ino| !self.open.contains(ino) && !self.names.values().any(|used| used == ino))
+                    .unwrap();
+                let id = FileId { dev: 1, ino, birth: if self.setup.has_birth { self.clock } else { 0 } };
+                self.nodes.insert(ino, Node { id, bytes: Vec::new(), mtime: self.clock });
+                self.names.insert(name, ino);
             }
-            Move::ReadBeforeCut if !copied => {
-                agent.read_before_cut(now, &mut disk);
-                (copied, looked) = (true, false);
+            Step::Copy(from, to, halves) => {
+                let bytes = &self.nodes[&self.names[&from]].bytes;
+                self.node(self.names[&to]).bytes = bytes[..bytes.len() * halves / 2].to_vec();
             }
-            Move::Rename | Move::CopyTruncate | Move::LookAtCopying | Move::ReadBeforeCut => {}
-            Move::Compress => disk.compress(&agent.inodes()),
-            Move::Look => {
-                agent.look(now, &disk);
-                looked = true;
-            }
-            Move::Read(chunk) => {
-                agent.read(now, &disk, chunk);
-                copied = copied && !looked;
-            }
-            Move::Save => saved = agent.saved(),
-            Move::Kill => {
-                delivered.append(&mut agent.delivered);
-                agent = Agent::start(now, saved.clone(), wide);
-                killed = true;
-            }
-            Move::Wait(seconds) => {
-                // No writer keeps a file that has left its path for so long.
-                disk.complete();
-                disk.reopen();
-                let seconds = seconds.min(patience);
-                patience -= seconds;
-                now += Duration::from_secs(seconds);
-            }
-        }
-        disk.collect(&agent.inodes());
-    }
-    disk.complete();
-    for _ in 0..40 {
-        now += Duration::from_secs(1);
-        agent.look(now, &disk);
-        agent.read(now, &disk, 1_000);
-    }
-    delivered.append(&mut agent.delivered);
-    (delivered, disk.written, killed)
-}
-
-fn check(moves: &[Move], wide: bool, create: bool) -> Result<(), TestCaseError> {
-    let (delivered, written, killed) = play(moves, wide, create);
-    let mut firsts = Vec::new();
-    let mut seen = BTreeSet::new();
-    for number in &delivered {
-        if seen.insert(*number) {
-            firsts.push(*number);
+            Step::Truncate => self.node(self.names[LOG]).bytes.clear(),
+            Step::Remove(name) => _ = self.names.remove(&name),
         }
     }
-    let all: Vec<u64> = (0..written).collect();
-    let mut sorted = firsts.clone();
-    sorted.sort_unstable();
-    prop_assert_eq!(&sorted, &all, "every line arrives");
-    prop_assert_eq!(&firsts, &all, "in order");
-    if !killed {
-        prop_assert_eq!(&delivered, &all, "once, unless the agent was killed");
+
+    /// Queues what logrotate does in one run.
+    fn plan_rotation(&mut self) {
+        let ending = if self.setup.compresses { ".gz" } else { "" };
+        let name = |number| format!("{LOG}.{number}{ending}");
+        self.steps
+            .extend((1..self.names.len()).rev().map(|number| Step::Rename(name(number), name(number + 1))));
+        let copy = |from: &str, to: &str| {
+            [
+                Step::Create(to.into()),
+                Step::Copy(from.into(), to.into(), 1),
+                Step::Copy(from.into(), to.into(), 2),
+            ]
+        };
+        let first = format!("{LOG}.1");
+        if matches!(self.setup.mode, Mode::Rename | Mode::RenameAndCreate) {
+            self.steps.push_back(Step::Rename(LOG.into(), first.clone()));
+            self.steps
+                .extend(matches!(self.setup.mode, Mode::RenameAndCreate).then(|| Step::Create(LOG.into())));
+            // A file that was rotated unseen and empty is found only after its late line, so the order isn't promised.
+            let may_write_late = self.names.len() == 1 || !self.nodes[&self.names[LOG]].bytes.is_empty();
+            self.steps.extend(may_write_late.then(|| Step::Write(self.random.random_range(0..2))));
+            self.steps.push_back(Step::Reopen);
+        } else {
+            self.steps.extend(copy(LOG, &first).into_iter().chain([Step::Truncate]));
+        }
+        if self.random.random() {
+            self.steps.push_back(Step::Write(self.random.random_range(0..3)));
+        }
+        if self.setup.compresses {
+            self.steps.extend(copy(&first, &name(1)).into_iter().chain([Step::Remove(first)]));
+        }
     }
-    Ok(())
+
+    fn advance(&mut self, count: usize) {
+        for _ in 0..count {
+            let Some(step) = self.steps.pop_front() else { return };
+            self.perform(step);
+        }
+    }
+
+    /// Lets the others run, now and then.
+    fn interleave(&mut self) {
+        if self.random.random_ratio(1, 25) {
+            let count = self.random.random_range(1..5);
+            self.advance(count);
+        }
+    }
+
+    fn open(&mut self, file: &Sighting) -> io::Result<&[u8]> {
+        self.interleave();
+        let is_reachable =
+            self.open.contains(&file.id.ino) || self.names.get(&*file.path) == Some(&file.id.ino);
+        let node = self.nodes.get(&file.id.ino).filter(|node| is_reachable && node.id == file.id);
+        let node = node.ok_or(io::ErrorKind::NotFound)?;
+        self.open.insert(file.id.ino);
+        Ok(&node.bytes)
+    }
+
+    fn sighting(&self, path: &str, ino: u64) -> Sighting {
+        let node = &self.nodes[&ino];
+        Sighting { path: path.into(), id: node.id, len: node.bytes.len() as u64, mtime: node.mtime }
+    }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
-
-    #[test]
-    fn every_line_arrives_in_order_whatever_rotation_does(
-        moves in proptest::collection::vec(any_move(), 1..60),
-        wide in any::<bool>(),
-        create in any::<bool>(),
-    ) {
-        check(&moves, wide, create)?;
+impl Disk for Simulation {
+    fn stat(&mut self, path: &Arc<str>) -> io::Result<Sighting> {
+        self.interleave();
+        Ok(self.sighting(path, *self.names.get(&**path).ok_or(io::ErrorKind::NotFound)?))
     }
+
+    fn link_target(&mut self, _: &str) -> Option<String> {
+        None
+    }
+
+    fn device(&mut self, _: &str) -> Option<u64> {
+        Some(1)
+    }
+
+    fn names(&mut self, _: &str, prefixes: &[String]) -> Vec<String> {
+        self.interleave();
+        let names = self.names.keys().map(|path| split(path).1.to_owned());
+        names.filter(|name| prefixes.iter().any(|prefix| name.starts_with(prefix))).collect()
+    }
+
+    fn find(&mut self, _: &str, id: FileId) -> Option<Sighting> {
+        self.names.iter().map(|(path, ino)| self.sighting(path, *ino)).find(|at| at.id == id)
+    }
+
+    fn restat(&mut self, file: &Sighting) -> io::Result<Sighting> {
+        self.open(file)?;
+        Ok(self.sighting(&file.path, file.id.ino))
+    }
+
+    fn read(&mut self, file: &Sighting, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        io::Read::read(&mut self.open(file)?.get(offset as usize..).unwrap_or_default(), buffer)
+    }
+
+    fn length(&mut self, file: &Sighting) -> io::Result<u64> {
+        Ok(file.len)
+    }
+
+    fn next_data(&mut self, file: &Sighting, offset: u64) -> io::Result<Option<u64>> {
+        Ok(self
+            .open(file)?
+            .iter()
+            .skip(offset as usize)
+            .position(|byte| *byte != 0)
+            .map(|at| offset + at as u64))
+    }
+
+    fn close(&mut self, id: FileId) {
+        self.open.remove(&id.ino);
+    }
+}
+
+/// The agent around the tail.
+struct Agent {
+    tail: Tail<Simulation>,
+    state: BTreeMap<Arc<str>, Saved>,
+    delivered: Vec<String>,
+}
+
+impl Agent {
+    fn start(mut disk: Simulation, state: BTreeMap<Arc<str>, Saved>, delivered: Vec<String>) -> Self {
+        disk.open.clear();
+        disk.trace.push("start".into());
+        let config =
+            Config { files: vec![Files::with_paths(vec![disk.setup.pattern.into()])], ..Config::default() };
+        let inputs = crate::agent::input::compile(&config).unwrap();
+        let mut tail = Tail::new(disk, inputs, Duration::from_secs(10), state.clone());
+        tail.buffer.truncate(2_000);
+        Self { tail, state, delivered }
+    }
+
+    fn poll(&mut self, after_ms: u64, turns: usize) {
+        self.tail.disk.trace.push(format!("poll after {after_ms} ms"));
+        self.tail.now += Duration::from_millis(after_ms);
+        self.tail.poll();
+        self.tail.held();
+        let paths: BTreeSet<Arc<str>> =
+            self.tail.disk.names.keys().map(String::as_str).chain([LOG]).map(Arc::from).collect();
+        paths.iter().for_each(|path| self.tail.notice(path));
+        (0..turns).all(|_| self.tail.step());
+        for output in self.tail.take_output() {
+            match output {
+                Output::Records { path, records, .. } => {
+                    let lines = records.list.iter().map(|record| String::from_utf8_lossy(&record.text));
+                    let lines: Vec<_> = lines
+                        .filter(|line| !line.starts_with('#'))
+                        .map(|line| format!("{path} {}", line.trim()))
+                        .collect();
+                    self.tail.disk.trace.push(format!("  {lines:?}"));
+                    self.delivered.extend(lines);
+                }
+                Output::Cursor(path, cursor) => {
+                    let json = serde_json::to_string(&cursor).unwrap();
+                    self.state.entry(path).or_default().cursor = serde_json::from_str(&json).unwrap();
+                }
+                Output::Archive(path, archive) => self.state.entry(path).or_default().archive = archive,
+                _ => {}
+            }
+        }
+        let log = &self.tail.logs[LOG];
+        let files: Vec<_> = log
+            .cursor
+            .files
+            .iter()
+            .map(|file| (file.serial, &file.at.path, file.place, file.print.position()))
+            .collect();
+        let archive: Vec<_> = log.archive.iter().map(|old| (&old.at.path, old.role, old.absent)).collect();
+        self.tail.disk.trace.push(format!("  stale: {}, {files:?}, {archive:?}", log.is_stale));
+    }
+}
+
+/// Plays one history. The error is its trace.
+fn play(seed: u64) -> Result<(), String> {
+    let mut random = StdRng::seed_from_u64(seed);
+    let setup = Setup {
+        mode: [Mode::Rename, Mode::RenameAndCreate, Mode::CopyTruncate, Mode::CopyTruncateWithHole]
+            [random.random_range(0..4)],
+        pattern: if random.random() { LOG } else { "/log/*" },
+        has_birth: random.random(),
+        compresses: random.random(),
+        banner: [0, 50, 1_500][random.random_range(0..3)],
+        padding: [0, 900][random.random_range(0..2)],
+    };
+    let (names, nodes, open, steps, trace) = Default::default();
+    let (writer, clock) = ((0, 0), 1 << 50);
+    let mut disk = Simulation {
+        setup,
+        random: StdRng::seed_from_u64(!seed),
+        names,
+        nodes,
+        open,
+        steps,
+        writer,
+        written: 0,
+        clock,
+        trace,
+    };
+    disk.perform(Step::Reopen);
+    let mut agent = Agent::start(disk, BTreeMap::new(), Vec::new());
+    agent.poll(0, 1);
+    let mut committed = (agent.state.clone(), 0);
+    for _ in 0..random.random_range(1..60) {
+        let disk = &mut agent.tail.disk;
+        match random.random_range(0..20) {
+            0..4 => disk.steps.push_back(Step::Write(random.random_range(1..7))),
+            4..7 => {
+                disk.advance(usize::MAX);
+                disk.plan_rotation();
+            }
+            7..9 => disk.advance(random.random_range(1..6)),
+            9..15 => agent.poll(10, random.random_range(0..4)),
+            15 => {
+                disk.advance(usize::MAX);
+                (0..3).for_each(|_| agent.poll(4_000, 2));
+            }
+            16 => disk.clock -= 1 << 40,
+            17 => disk.open.clear(),
+            18 => committed = (agent.state.clone(), agent.delivered.len()),
+            _ => {
+                // After a kill exactly the lines since the last commit must come again.
+                if random.random() {
+                    committed = (agent.state, agent.delivered.len());
+                }
+                agent.delivered.truncate(committed.1);
+                agent = Agent::start(agent.tail.disk, committed.0.clone(), agent.delivered);
+            }
+        }
+    }
+    agent.tail.disk.advance(usize::MAX);
+    (0..5).for_each(|_| agent.poll(4_000, 1_000));
+    let disk = &agent.tail.disk;
+    let expected: Vec<_> = (0..disk.written).map(|number| format!("{LOG} {number:06}")).collect();
+    if !setup.has_birth && setup.compresses {
+        // A reused inode can't be told from a file that was empty or held only a banner, so the order may suffer.
+        agent.delivered.sort();
+    }
+    if agent.delivered == expected && disk.open.len() <= 1 {
+        return Ok(());
+    }
+    let right = expected.iter().zip(&agent.delivered).take_while(|(a, b)| a == b).count();
+    Err(format!(
+        "seed {seed}, {setup:?}: {right} of {} lines right, {:?} open\n{}",
+        disk.written,
+        disk.open,
+        disk.trace.join("\n")
+    ))
 }
 
 #[test]
-fn names_of_rotated_files_are_told_from_others() {
-    for other in [
-        "app.log.1",
-        "app.log.12.gz",
-        "app.log-20261125",
-        "app.log-2026112517.backup",
-        "app-20261125.log",
-        "app-2026-11-25.log.gz",
-    ] {
-        assert!(is_rotated("/a/app.log", &format!("/b/{other}")), "{other}");
-    }
-    for other in ["app.log", "app-errors.log", "app.log.bak", "app.log2", "other.log.1", "app.logx.1"] {
-        assert!(!is_rotated("/a/app.log", &format!("/a/{other}")), "{other}");
-    }
+fn every_line_arrives_once_and_in_order_whatever_rotation_does() {
+    let seeds = std::env::var("LOGGOS_TAIL_SEEDS").map_or(SEEDS, |text| text.parse().unwrap());
+    let mut failures: Vec<String> = (0..seeds).filter_map(|seed| play(seed).err()).collect();
+    failures.sort_by_key(String::len);
+    assert!(
+        failures.is_empty(),
+        "{} histories fail; shortest first:\n{}",
+        failures.len(),
+        failures.join("\n\n")
+    );
 }

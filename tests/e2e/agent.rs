@@ -15,23 +15,31 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use tempfile::TempDir;
 
-use crate::process::{DEADLINE, Server, binary, child_log, eventually, have, http_get, loggos_ok};
+use crate::process::{DEADLINE, Server, child_log, eventually, have, http_get, loggos_ok, wrapped};
 
 /// A running agent.
 pub struct Agent {
     child: Option<Child>,
     config: PathBuf,
     state: PathBuf,
+    wrapper: Vec<String>,
 }
 
 #[derive(serde::Deserialize)]
 pub struct Addresses {
-    http: SocketAddr,
+    pub http: SocketAddr,
     pub listeners: Vec<String>,
 }
 
 impl Agent {
     pub fn start(dir: &Path, bootstrap: &str, more: &str) -> Self {
+        let mut agent = Self::configure(dir, bootstrap, more, &[]);
+        agent.launch();
+        agent
+    }
+
+    /// An agent that isn't running yet, and that `wrapper` will start.
+    pub fn configure(dir: &Path, bootstrap: &str, more: &str, wrapper: &[&str]) -> Self {
         let (config, state) = (dir.join("agent.toml"), dir.join("state"));
         let text = format!(
             "bootstrap = '{bootstrap}'\ntopic = 'logs'\nstate-dir = '{}'\nhttp-listen = '127.0.0.1:0'\nhost = 'here'\n\
@@ -39,15 +47,18 @@ impl Agent {
             state.display()
         );
         fs::write(&config, text).expect("a writable file");
-        let mut agent = Self { child: None, config, state };
-        agent.launch();
-        agent
+        Self { child: None, config, state, wrapper: wrapper.iter().map(ToString::to_string).collect() }
+    }
+
+    pub fn command(&self) -> Command {
+        let mut command = wrapped(&self.wrapper);
+        command.arg("agent").arg("--config").arg(&self.config).stdin(Stdio::null());
+        command
     }
 
     pub fn launch(&mut self) {
         let _ = fs::remove_file(self.state.join("addresses.json"));
-        let mut command = Command::new(binary());
-        command.arg("agent").arg("--config").arg(&self.config).stdin(Stdio::null());
+        let mut command = self.command();
         command.stderr(child_log());
         self.child = Some(command.spawn().expect("the agent starts"));
         eventually("the agent is up", || self.state.join("addresses.json").exists());

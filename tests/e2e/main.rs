@@ -5,7 +5,9 @@
 
 mod agent;
 mod agent_faults;
+mod agent_files;
 mod agent_inputs;
+mod agent_soak;
 mod apache_kafka;
 mod awakening;
 mod bad_batches;

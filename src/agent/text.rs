@@ -1,0 +1,134 @@
+//! Bytes into records (P), in two stages. A [`Framer`] belongs to one file: it finds line ends and converts to UTF-8.
+//! An [`Assembler`] belongs to one log and so spans rotations: it unwraps container formats, joins partial lines and
+//! multi-line records, and applies the size limit.
+//!
+//! Both are saved with the read position, including the text they hold, so a restart neither splits nor repeats a
+//! record. Called by `tail`.
+
+mod assembler;
+mod container;
+mod framer;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use regex::bytes::Regex;
+use serde::{Deserialize, Serialize};
+
+pub use self::assembler::Assembler;
+pub use self::container::Envelope;
+pub use self::framer::{Encoding, Framer};
+
+/// What surrounds the text of each line.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Format {
+    /// The first line decides.
+    #[default]
+    Auto,
+    /// Nothing.
+    Plain,
+    /// The format of containerd and CRI-O.
+    Cri,
+    /// Docker's `json-file`.
+    Docker,
+}
+
+/// What happens to a line that is longer than a record may be.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LongLines {
+    /// It is sent in pieces.
+    #[default]
+    Split,
+    /// Its beginning is sent.
+    Truncate,
+    /// It is only counted.
+    Skip,
+}
+
+/// How lines become records.
+#[derive(Clone, Debug)]
+pub struct Rules {
+    /// What surrounds each line.
+    pub format: Format,
+    /// Matches the first line of a record; without it each line is a record.
+    pub multiline: Option<Regex>,
+    /// How long a record waits for another line.
+    pub multiline_wait: Duration,
+    /// How long a line waits for its end; without it, until its file is finished.
+    pub newline_wait: Option<Duration>,
+    /// The longest text of a record.
+    pub limit: usize,
+    /// What happens to longer lines.
+    pub long_lines: LongLines,
+}
+
+/// Why a record isn't simply one or more whole lines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Flag {
+    /// It is a part of something longer.
+    Piece,
+    /// The rest of the line was dropped.
+    Truncated,
+    /// Its newline didn't come in time.
+    Unterminated,
+}
+
+impl Flag {
+    /// The name of the header that says so.
+    pub const fn header(self) -> &'static str {
+        match self {
+            Self::Piece => "piece",
+            Self::Truncated => "truncated",
+            Self::Unterminated => "unterminated",
+        }
+    }
+}
+
+/// The text of one record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// The text, without its last line end.
+    pub text: Bytes,
+    /// Where it begins in its file.
+    pub offset: u64,
+    /// Set unless it consists of whole lines.
+    pub flag: Option<Flag>,
+    /// What a container runtime wrote around its first line.
+    pub envelope: Option<Box<Envelope>>,
+}
+
+/// What an assembler has produced.
+#[derive(Debug, Default)]
+pub struct Records {
+    /// The records, in order.
+    pub list: Vec<Record>,
+    /// How many lines were longer than the limit.
+    pub too_long: u64,
+}
+
+/// A line or a part of one, between the two stages.
+#[derive(Debug)]
+pub struct Fragment {
+    text: Bytes,
+    offset: u64,
+    ends_line: bool,
+}
+
+/// Saves bytes as Base64.
+mod base64_text {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&BASE64_STANDARD.encode(bytes))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+        BASE64_STANDARD.decode(String::deserialize(from)?).map_err(serde::de::Error::custom)
+    }
+}

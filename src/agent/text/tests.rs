@@ -1,0 +1,124 @@
+//! Both stages together, with the bytes cut anywhere and the state saved and restored in between.
+
+use proptest::prelude::*;
+
+use super::*;
+
+const TIME: &str = "2025-06-01T10:00:00.000000001Z";
+
+fn rules(multiline: Option<&str>, limit: usize, long_lines: LongLines) -> Rules {
+    let (multiline, wait) = (multiline.map(|text| Regex::new(text).unwrap()), Duration::from_secs(1));
+    Rules {
+        format: Format::Auto,
+        multiline,
+        multiline_wait: wait,
+        newline_wait: Some(wait),
+        limit,
+        long_lines,
+    }
+}
+
+fn decode(rules: &Rules, bytes: &[u8], chunk: usize) -> Records {
+    let (mut framer, mut assembler, mut out) = (Framer::default(), Assembler::default(), Records::default());
+    framer.prepare(Encoding::Auto, bytes);
+    for (number, part) in bytes.chunks(chunk).enumerate() {
+        framer.push((number * chunk) as u64, part, |line| {
+            assembler.push(rules, Duration::ZERO, line, &mut out)
+        });
+        (framer, assembler) =
+            serde_json::from_str(&serde_json::to_string(&(framer, assembler)).unwrap()).unwrap();
+    }
+    if let Some(last) = framer.flush(bytes.len() as u64) {
+        assembler.push(rules, Duration::ZERO, last, &mut out);
+    }
+    assembler.expire(rules, Duration::MAX, &mut out);
+    out
+}
+
+#[track_caller]
+fn expect(rules: &Rules, bytes: impl AsRef<[u8]>, expected: &[&str]) {
+    for chunk in [1, 2, 3, 7, 1_000] {
+        let show = |record: &Record| {
+            let flag = record.flag.map(|flag| format!(" <{}>", flag.header())).unwrap_or_default();
+            format!("{}{flag}", str::from_utf8(&record.text).unwrap())
+        };
+        assert_eq!(
+            decode(rules, bytes.as_ref(), chunk).list.iter().map(show).collect::<Vec<_>>(),
+            expected,
+            "{chunk}"
+        );
+    }
+}
+
+#[test]
+fn every_encoding_and_line_end_gives_the_same_records() {
+    let lines = ["first", "", "Ċ \u{a0d} 📣"];
+    for (bom, end) in ["", "\u{feff}"].into_iter().flat_map(|bom| ["\n", "\r\n", "\r"].map(|end| (bom, end)))
+    {
+        let text = lines.map(|line| format!("{bom}{line}{end}")).concat();
+        let mut forms = vec![
+            text.clone().into_bytes(),
+            text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        ];
+        if !bom.is_empty() {
+            forms.push(text.chars().flat_map(|char| u32::from(char).to_le_bytes()).collect());
+            forms.push(text.chars().flat_map(|char| u32::from(char).to_be_bytes()).collect());
+        }
+        forms.iter().for_each(|bytes| expect(&rules(None, 99, LongLines::Split), bytes, &lines));
+    }
+}
+
+#[test]
+fn a_lone_cr_is_text_in_a_file_with_line_feeds() {
+    expect(&rules(None, 99, LongLines::Split), "a\nb\rc\n\0\0d", &["a", "b\rc", "d <unterminated>"]);
+}
+
+#[test]
+fn long_lines_are_split_truncated_or_skipped_between_characters() {
+    let text = "abcäefghi\nfour\n";
+    expect(&rules(None, 4, LongLines::Split), text, &["abc <piece>", "äef <piece>", "ghi <piece>", "four"]);
+    expect(&rules(None, 4, LongLines::Truncate), text, &["abc <truncated>", "four"]);
+    expect(&rules(None, 4, LongLines::Skip), text, &["four"]);
+    expect(&rules(Some("^1"), 4, LongLines::Skip), "1\na\nb\n1\n", &["1\na <piece>", "b <piece>", "1"]);
+    let huge = format!("{TIME} stdout F {}\n{TIME} stdout F next\n", "x".repeat(400_000));
+    let records = decode(&rules(None, 150_000, LongLines::Split), huge.as_bytes(), 65_536);
+    let lengths: Vec<_> = records.list.iter().map(|record| record.text.len()).collect();
+    assert_eq!((lengths, records.too_long), (vec![150_000, 150_000, 100_000, 4], 1));
+}
+
+#[test]
+fn the_streams_of_a_container_are_joined_separately() {
+    let parts = [
+        ("stdout", "1 {", false),
+        ("stderr", "2 boom", true),
+        ("stdout", "}", true),
+        ("stderr", " at a", true),
+    ];
+    let cri = parts
+        .map(|(stream, text, ends)| format!("{TIME} {stream} {} {text}\n", if ends { "F" } else { "P" }));
+    let docker = parts.map(|(stream, text, ends)| {
+        let log = format!("{text}{}", if ends { "\r\n" } else { "" });
+        format!("{}\n", serde_json::json!({ "log": log, "stream": stream, "time": TIME }))
+    });
+    for file in [cri.concat(), docker.concat()] {
+        expect(&rules(None, 99, LongLines::Split), &file, &["2 boom", "1 {}", " at a"]);
+        expect(&rules(Some(r"^\d"), 99, LongLines::Split), &file, &["1 {}", "2 boom\n at a"]);
+        let plain = Rules { format: Format::Plain, ..rules(None, 999, LongLines::Split) };
+        expect(&plain, &file, &file.lines().collect::<Vec<_>>());
+    }
+    let own = r#"{"log":"x\n","stream":"stdout","time":"now","level":"info"}"#;
+    expect(&rules(None, 99, LongLines::Split), format!("{own}\n"), &[own]);
+}
+
+proptest! {
+    #[test]
+    fn no_bytes_cause_a_panic_or_a_record_beyond_the_limit(
+        bytes in proptest::collection::vec(proptest::sample::select(&b"\0\n\r1a\xff\xfe\xd8\x80"[..]), 0..80),
+        chunk in 1usize..20,
+        multiline in any::<bool>(),
+    ) {
+        let records = decode(&rules(multiline.then_some("^1"), 5, LongLines::Split), &bytes, chunk);
+        prop_assert!(records.list.iter().all(|record| record.text.len() <= 5));
+    }
+}

@@ -1,0 +1,157 @@
+//! The files that aren't read, and why: logged once, listed in `/status`, and the cause of a failed `--once`. Written
+//! by `files` and `directories`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+/// Paths that are remembered for each reason.
+const ENTRY_LIMIT: usize = 100_000;
+/// Paths that `/status` lists for each reason.
+const LIST_LIMIT: usize = 100;
+/// Log lines for each reason within `LOG_PERIOD`.
+const LOG_LIMIT: usize = 10;
+const LOG_PERIOD: Duration = Duration::from_secs(60);
+
+/// Why something isn't read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Reason {
+    /// A link leads nowhere.
+    Absent,
+    /// A pattern matches no file.
+    #[serde(rename = "absent")]
+    NoMatch,
+    /// A file or directory can't be opened or read.
+    Unreadable,
+    /// It is a pipe, socket or device.
+    NotAFile,
+    /// `exclude` matches it.
+    Excluded,
+    /// `ignore-older-ms` applies.
+    TooOld,
+    /// It is compressed, and no rotated file with unread lines.
+    Compressed,
+    /// It is read under another path.
+    Duplicate,
+    /// It went away before the agent had seen its end.
+    Lost,
+}
+
+impl Reason {
+    const fn sentence(self) -> &'static str {
+        match self {
+            Self::Absent => "the file is absent; it will be read when it appears",
+            Self::NoMatch => "no file matches the pattern; absent files will be read when they appear",
+            Self::Unreadable => "the path is unreadable; the agent will try again",
+            Self::NotAFile => "the path is not read because it is not a regular file",
+            Self::Excluded => "the file is not read because it is excluded",
+            Self::TooOld => "the file is too old; only new lines will be read",
+            Self::Compressed => "the file is not followed because it is compressed",
+            Self::Duplicate => "the file is not read a second time",
+            Self::Lost => "a file of this log has gone; any lines behind the last position are lost",
+        }
+    }
+
+    /// Whether the user asked for something that didn't happen.
+    const fn is_failure(self) -> bool {
+        matches!(self, Self::Absent | Self::NoMatch | Self::Unreadable | Self::NotAFile)
+    }
+}
+
+/// Everything that isn't read.
+#[derive(Debug, Default)]
+pub struct Unread(Mutex<BTreeMap<Reason, Group>>);
+
+#[derive(Debug, Default)]
+struct Group {
+    details: BTreeMap<Arc<str>, Box<str>>,
+    /// When the last lines were logged.
+    logged: VecDeque<Instant>,
+}
+
+impl Unread {
+    /// Records that a path isn't read, and logs it if that is news.
+    pub fn report(&self, path: &Arc<str>, reason: Reason, detail: &str) {
+        let mut groups = self.0.lock();
+        let group = groups.entry(reason).or_default();
+        if reason == Reason::Lost && group.details.remove(path).is_none() && group.details.len() >= LIST_LIMIT
+        {
+            group.details.pop_first();
+        }
+        if group.details.len() >= ENTRY_LIMIT
+            || group.details.insert(Arc::clone(path), detail.into()).is_some()
+        {
+            return;
+        }
+        group.logged.retain(|at| at.elapsed() < LOG_PERIOD);
+        if group.logged.len() == LOG_LIMIT {
+            return;
+        }
+        group.logged.push_back(Instant::now());
+        let more = if group.logged.len() == LOG_LIMIT { " (see /status for further ones)" } else { "" };
+        drop(groups);
+        let (path, detail) = (&**path, Some(detail).filter(|detail| !detail.is_empty()));
+        if reason.is_failure() || reason == Reason::Lost {
+            tracing::warn!(path, detail, "{}{more}", reason.sentence());
+        } else {
+            tracing::info!(path, detail, "{}{more}", reason.sentence());
+        }
+    }
+
+    /// Removes what was reported about the present state of a path, except for one reason.
+    pub fn resolve(&self, path: &str, except: Option<Reason>) {
+        for (reason, group) in self.0.lock().iter_mut() {
+            if !matches!(reason, Reason::Lost | Reason::NoMatch) && Some(*reason) != except {
+                group.details.remove(path);
+            }
+        }
+    }
+
+    /// Removes the report that a pattern matches nothing.
+    pub fn resolve_pattern(&self, pattern: &str) {
+        self.0.lock().entry(Reason::NoMatch).or_default().details.remove(pattern);
+    }
+
+    /// How many paths aren't read because of a failure, and how many on purpose.
+    pub fn counts(&self) -> (u64, u64) {
+        let groups = self.0.lock();
+        let count = |is_failure| {
+            let chosen = groups
+                .iter()
+                .filter(|(reason, _)| **reason != Reason::Lost && reason.is_failure() == is_failure);
+            chosen.map(|(_, group)| group.details.len() as u64).sum()
+        };
+        (count(true), count(false))
+    }
+
+    /// The list for `/status`.
+    pub fn to_json(&self) -> Value {
+        let groups = self.0.lock();
+        let entries = groups.iter().flat_map(|(reason, group)| {
+            let listed = group.details.iter().take(LIST_LIMIT);
+            listed.map(move |(path, detail)| json!({ "path": path, "reason": reason, "detail": detail }))
+        });
+        entries.collect()
+    }
+
+    /// The outcome of `--once`; the error is a sentence.
+    pub fn check(&self) -> Result<(), String> {
+        let (count, _) = self.counts();
+        let groups = self.0.lock();
+        let mut failures =
+            groups.iter().filter(|(reason, _)| reason.is_failure()).flat_map(|(_, group)| &group.details);
+        failures.next().map_or(Ok(()), |(path, detail)| {
+            let others = if count > 1 {
+                format!("; {} more paths were not read either", count - 1)
+            } else {
+                String::new()
+            };
+            Err(format!("{path} was not read: {detail}{others}"))
+        })
+    }
+}
