@@ -24,13 +24,13 @@ const FILE: &str = "positions.json";
 struct Saved {
     /// Whether the agent that wrote it came to an orderly end: nothing was shipped that isn't counted here.
     clean: bool,
-    /// Only release 0.1 has written any.
+    /// Only the first release has written any.
     files: Vec<LegacyFile>,
     journals: BTreeMap<String, String>,
     spool: Cursor,
 }
 
-/// The position of a file as release 0.1 saved it.
+/// The position of a file as the first release saved it.
 #[derive(Debug, Serialize, Deserialize)]
 struct LegacyFile {
     path: String,
@@ -122,7 +122,7 @@ impl Positions {
     }
 }
 
-/// Turns the positions of release 0.1 into checkpoints. The next save makes those durable before it drops the old ones.
+/// Turns the positions of the first release into checkpoints. The next save makes those durable before it drops the old ones.
 fn import(mut legacy: Vec<LegacyFile>, checkpoints: &mut Checkpoints, restored: &mut Restored) {
     legacy.sort_by_key(|file| (!file.done, file.mtime));
     let mut logs: BTreeMap<Arc<str>, tail::Saved> = BTreeMap::new();

@@ -122,7 +122,7 @@ pub struct Saved {
 }
 
 impl Saved {
-    /// Adds a file from the positions of release 0.1, which kept no list of rotated files. Call it oldest first.
+    /// Adds a file from the positions of the first release, which kept no list of rotated files. Call it oldest first.
     pub fn import(&mut self, at: Sighting, print: Fingerprint, is_done: bool) {
         if self.cursor.files.is_empty() {
             self.cursor.cutoff = Some(at.mtime);
