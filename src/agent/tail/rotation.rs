@@ -245,14 +245,18 @@ impl Search<'_> {
         if self.log.cursor.live().is_some_and(|file| !file.print.is_blank()) {
             return;
         }
-        // A file that a copy was renamed over is still open, but has no name of its own.
-        let replaced = self.log.cursor.files.last().cloned().filter(|file| {
+        // A file that a copy was renamed over is still open, but has no name of its own. An editor keeps it as `NAME~`.
+        let previous = self.log.cursor.files.iter().rfind(|file| file.place != Place::Live).cloned();
+        let replaced = previous.filter(|file| {
             file.place == Place::Rotated
-                && file.at.path == self.log.path
+                && *file.at.path.trim_end_matches('~') == *self.log.path
                 && self.replacement(&file.at, &file.print, has_rotated || file.moved < self.now).is_some()
                 && Fingerprint::take(&file.at, file.at.len, self.disk)
                     .is_ok_and(|all| all.matches(live, self.disk))
         });
+        if replaced.is_some() {
+            self.log.cursor.files.retain(|file| file.place != Place::Live);
+        }
         let returned = vanished.iter().rposition(|old| {
             old.role == Role::Read
                 && self.replacement(&old.at, &old.print, has_rotated || !old.at.id.is(live.id)).is_some()

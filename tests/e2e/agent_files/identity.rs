@@ -128,6 +128,7 @@ fn restored_moved_and_replaced_files_go_on_where_they_were() {
         .gets("a/x.log", [2_001]);
     site.sh("mv a b").until("files_followed", 2).sh("echo 2002 >>b/x.log").gets("b/x.log", [2_002]).stop();
     site.sh("cp -r b c; rm -r b; echo 2003 >>c/x.log").once().gets("c/x.log", [2_003]);
+    site.sh("mv c/x.log c/x.log~; seq 2004 >c/x.log").once().once().gets("c/x.log", [2_004]);
 }
 
 #[test]
