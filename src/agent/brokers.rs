@@ -1,5 +1,5 @@
-//! Watches whether brokers can be reached and topics exist, in the background, so that the pump never waits for
-//! the network. Reports why records are not delivered. Called by `pump`.
+//! Watches whether brokers can be reached and topics exist, in the background, so that the sender never waits for
+//! the network. Reports why records are not delivered. Called by `sender`.
 
 use std::sync::Arc;
 use std::time::Duration;

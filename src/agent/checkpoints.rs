@@ -24,7 +24,7 @@ const MODE: u32 = 0o600;
 /// Characters of the checksum and the space that begin each line.
 const PREFIX: usize = 9;
 
-/// What one line saves.
+/// The state that one line saves.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State<C = Cursor, A = Archived> {
@@ -74,7 +74,7 @@ impl Checkpoint {
     }
 }
 
-/// What earlier runs have saved.
+/// The state saved by earlier runs.
 #[derive(Debug, Default)]
 pub struct Restored {
     /// The logs by path.

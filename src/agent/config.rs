@@ -14,7 +14,7 @@ use crate::config_file;
 
 use super::text::{self, Encoding, LongLines};
 
-/// The agent never gives a record up: whoever is away for longer than this won't come back.
+/// The delivery time-out: in effect, the agent never gives a record up.
 const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// How long one attempt to hand a record to the producer may take before the agent looks after everything else.
 const MAX_BLOCK: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ pub struct Config {
     /// Where /status, /metrics and /healthz are served; port 0 takes a free one.
     #[serde(deserialize_with = "config_file::listen_address")]
     pub http_listen: SocketAddr,
-    /// What the `host` header says; the machine's name when empty.
+    /// The value of the `host` header; the machine's name when empty.
     pub host: String,
     /// none, gzip, snappy, lz4 or zstd.
     pub compression: String,
@@ -57,7 +57,7 @@ pub struct Config {
     pub commit_ms: u64,
     /// How long a rotated file is still watched after its last line, in milliseconds.
     pub rotated_wait_ms: u64,
-    /// What is kept on disk while brokers are away.
+    /// The buffer on disk for broker outages.
     pub spool: Spool,
     /// Files to follow.
     pub files: Vec<Files>,
@@ -69,7 +69,7 @@ pub struct Config {
     pub syslog: Vec<Listener>,
     /// systemd's journal.
     pub journal: Vec<Journal>,
-    /// This machine's own numbers.
+    /// This machine's metrics.
     pub metrics: Option<Metrics>,
 }
 
@@ -102,13 +102,13 @@ impl Default for Config {
     }
 }
 
-/// What is kept on disk while brokers are away.
+/// The buffer on disk for broker outages.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Spool {
     /// Bytes at most.
     pub max_bytes: u64,
-    /// What happens then.
+    /// The policy at that limit.
     pub when_full: WhenFull,
     /// Brokers that take nothing for so long are away, in milliseconds.
     pub after_ms: u64,
@@ -120,7 +120,7 @@ impl Default for Spool {
     }
 }
 
-/// What happens when the spool is full.
+/// The policy for a full spool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WhenFull {
@@ -130,7 +130,7 @@ pub enum WhenFull {
     DropOldest,
 }
 
-/// What decides a record's partition.
+/// The key that decides a record's partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Key {
@@ -138,7 +138,7 @@ pub enum Key {
     Path,
     /// The machine.
     Host,
-    /// The turn.
+    /// No key: round robin.
     None,
 }
 
@@ -156,7 +156,7 @@ pub struct Files {
     pub rotated_to: Vec<PathBuf>,
     /// Where records go.
     pub topic: Option<String>,
-    /// What decides the partition.
+    /// The partitioning key.
     #[serde(default = "by_path")]
     pub key: Key,
     /// A regular expression that matches the first line of each record.
@@ -173,10 +173,10 @@ pub struct Files {
     /// How the files are encoded.
     #[serde(default)]
     pub encoding: Encoding,
-    /// What surrounds the text of each line.
+    /// The container format around each line.
     #[serde(default)]
     pub format: text::Format,
-    /// What happens to a line longer than `max-record-bytes`.
+    /// The policy for a line longer than `max-record-bytes`.
     #[serde(default)]
     pub long_lines: LongLines,
     /// How long a last line waits for its newline, in milliseconds; 0 waits until the file is finished.
@@ -208,7 +208,7 @@ pub enum From {
 pub struct Stdin {
     /// Where records go.
     pub topic: Option<String>,
-    /// What decides the partition.
+    /// The partitioning key.
     #[serde(default = "by_path")]
     pub key: Key,
 }
@@ -224,7 +224,7 @@ pub struct Listener {
     pub mode: u32,
     /// Where records go.
     pub topic: Option<String>,
-    /// What decides the partition.
+    /// The partitioning key.
     #[serde(default = "by_path")]
     pub key: Key,
 }
@@ -240,12 +240,12 @@ pub struct Journal {
     pub directory: Option<PathBuf>,
     /// Where records go.
     pub topic: Option<String>,
-    /// What decides the partition; `path` is the unit.
+    /// The partitioning key; `path` is the unit.
     #[serde(default = "by_path")]
     pub key: Key,
 }
 
-/// This machine's own numbers.
+/// This machine's metrics.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Metrics {
@@ -254,7 +254,7 @@ pub struct Metrics {
     pub interval_ms: u64,
     /// Where records go.
     pub topic: Option<String>,
-    /// What decides the partition.
+    /// The partitioning key.
     #[serde(default = "by_host")]
     pub key: Key,
 }

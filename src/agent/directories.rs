@@ -1,6 +1,6 @@
 //! Listings of directories, and which of their entries may have changed. inotify keeps them current where it works.
 //! A sweep at a fixed rate finds the rest: changes on network file systems, through hard links, or through `mmap`.
-//! Used by `files` and `on_disk`.
+//! Used by `files` and `file_system`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::MaybeUninit;
@@ -8,14 +8,13 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
-use super::on_disk::file_id;
+use super::file_identity::FileId;
 use super::pattern::{join, split};
-use super::sighting::FileId;
 
 /// A directory can change again within this time and keep its timestamps.
 const TIME_GRANULARITY: Duration = Duration::from_secs(2);
@@ -259,6 +258,16 @@ impl Directories {
             let _ = self.add(&path);
         }
     }
+}
+
+/// A file's identity. The standard library gets the birth time from `statx`.
+pub fn file_id(metadata: &fs::Metadata) -> FileId {
+    FileId { dev: metadata.dev(), ino: metadata.ino(), birth: nanoseconds(metadata.created()) }
+}
+
+/// A time in nanoseconds since 1970; 0 if it is unknown.
+pub fn nanoseconds(time: io::Result<SystemTime>) -> u64 {
+    time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map_or(0, |since| since.as_nanos() as u64)
 }
 
 /// A directory's path as the system wants it.

@@ -6,11 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
-use super::directories::{Directories, or_dot};
+use super::directories::{Directories, file_id, or_dot};
+use super::file_identity::FileId;
 use super::input::Input;
-use super::on_disk::file_id;
 use super::pattern::{Pattern, split};
-use super::sighting::FileId;
 use super::status::Status;
 use super::unread::Reason;
 

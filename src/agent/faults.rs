@@ -1,7 +1,7 @@
-//! What keeps the agent from shipping, apart from single files: brokers, topics, sockets, the journal, the disk.
+//! Faults that keep the agent from shipping, apart from single files: brokers, topics, sockets, the journal, the disk.
 //!
 //! A fault is logged when it begins and when it ends, is listed in `/status` in between, and makes `--once` fail.
-//! Subjects come from the configuration, so their number is bounded. Written by `pump` and the inputs.
+//! Subjects come from the configuration, so their number is bounded. Written by `sender` and the inputs.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -1,4 +1,4 @@
-//! The thread that follows files. It tells the [`Tail`] which paths have changed, and turns its output into parcels for
+//! The thread that follows files. It tells the [`Tail`] which paths have changed, and turns its output into batches for
 //! a bounded channel; when that is full, reading waits. Called by `mod`.
 
 use std::collections::VecDeque;
@@ -11,10 +11,11 @@ use tokio::sync::mpsc;
 
 use super::checkpoints::{Checkpoint, Restored, State};
 use super::config::Config;
+use super::directories::nanoseconds;
 use super::discovery::Discovery;
+use super::file_system::FileSystem;
 use super::input::{self, Input};
-use super::item::{Item, Origin, Parcel, Stamp, wall_clock};
-use super::on_disk::{OnDisk, nanoseconds};
+use super::item::{Item, ItemBatch, Origin, Stamp, wall_clock};
 use super::status::{Status, add, set};
 use super::tail::{Output, Tail};
 use super::text::{Record, Records};
@@ -26,11 +27,11 @@ const WATCHED_SWEEP_RATE: usize = 500;
 const UNWATCHED_SWEEP_RATE: u64 = 10_000;
 /// How often the positions of deleted files are looked through.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
-/// A parcel is sent when it has this many items, or this many bytes were read for it.
-const PARCEL_ITEMS: usize = 512;
-const PARCEL_BYTES: u64 = 32 * 1024;
+/// A batch is sent when it has this many items, or this many bytes were read for it.
+const BATCH_ITEMS: usize = 512;
+const BATCH_BYTES: u64 = 32 * 1024;
 /// `--once` waits at most so long for files that keep moving or lines without an end.
-const ONCE_PATIENCE: Duration = Duration::from_secs(60);
+const ONCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Truncations and long lines are each logged at most once in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -45,18 +46,18 @@ pub struct Run {
     pub descriptors: usize,
 }
 
-/// Nobody takes parcels any more.
+/// Nobody takes batches any more.
 struct Stopped;
 
 /// Follows files.
 pub struct Follower {
-    tail: Tail<OnDisk>,
+    tail: Tail<FileSystem>,
     discovery: Discovery,
     /// Paths that the tail is yet to be told about.
     changed: VecDeque<Arc<str>>,
-    parcel: Parcel,
+    batch: ItemBatch,
     parcel_bytes: u64,
-    parcels: mpsc::Sender<Parcel>,
+    batches: mpsc::Sender<ItemBatch>,
     /// The version of the last checkpoint.
     version: u64,
     host: String,
@@ -98,23 +99,23 @@ impl Follower {
         config: &Config,
         host: &str,
         restored: Restored,
-        parcels: mpsc::Sender<Parcel>,
+        batches: mpsc::Sender<ItemBatch>,
         status: Arc<Status>,
         run: Run,
     ) -> Result<Self, String> {
         let inputs = input::compile(config)?;
         let discovery = Discovery::new(&inputs, &config.state_dir, Arc::clone(&status));
         let rotated_wait = Duration::from_millis(config.rotated_wait_ms);
-        let mut tail = Tail::new(OnDisk::new(run.descriptors), inputs, rotated_wait, restored.logs);
+        let mut tail = Tail::new(FileSystem::new(run.descriptors), inputs, rotated_wait, restored.logs);
         tail.is_first_scan = !restored.has_scanned;
         tail.unseen_since = nanoseconds(Ok(restored.saved_at.unwrap_or_else(SystemTime::now)));
         Ok(Self {
             tail,
             discovery,
             changed: VecDeque::new(),
-            parcel: Parcel::new(),
+            batch: ItemBatch::new(),
             parcel_bytes: 0,
-            parcels,
+            batches,
             version: restored.version,
             host: host.to_owned(),
             status,
@@ -155,7 +156,7 @@ impl Follower {
             }
             if !is_busy && self.run.once {
                 let since = *caught_up_at.get_or_insert(self.started.elapsed());
-                if !self.tail.is_waiting(since) || self.started.elapsed() > since + ONCE_PATIENCE {
+                if !self.tail.is_waiting(since) || self.started.elapsed() > since + ONCE_TIMEOUT {
                     self.tail.forget_deleted();
                     self.tail.flush_records();
                     self.collect_output()?;
@@ -203,7 +204,7 @@ impl Follower {
         self.changed.extend(new);
     }
 
-    /// Takes the tail's output, sends the parcel if it is full, and tells the tail the time.
+    /// Takes the tail's output, sends the batch if it is full, and tells the tail the time.
     fn collect_output(&mut self) -> Result<(), Stopped> {
         for output in self.tail.take_output() {
             match output {
@@ -236,7 +237,7 @@ impl Follower {
                 }
             }
         }
-        if self.parcel.len() >= PARCEL_ITEMS || self.parcel_bytes >= PARCEL_BYTES {
+        if self.batch.len() >= BATCH_ITEMS || self.parcel_bytes >= BATCH_BYTES {
             self.send()?;
         }
         self.tail.set_time(self.started.elapsed(), UNIX_EPOCH.elapsed().unwrap_or_default());
@@ -257,8 +258,8 @@ impl Follower {
         }
         let (stamp, time) = (Stamp::new(input.topic.clone(), &self.host, path, input.key), wall_clock());
         self.parcel_bytes += bytes;
-        self.parcel.reserve(records.list.len() + 1);
-        self.parcel.extend(records.list.into_iter().map(|Record { text, offset, flag, envelope }| {
+        self.batch.reserve(records.list.len() + 1);
+        self.batch.extend(records.list.into_iter().map(|Record { text, offset, flag, envelope }| {
             let flag = flag.map(|flag| (flag.header(), Bytes::from_static(b"1")));
             match envelope {
                 None => stamp.item(text, offset, time, flag, Origin::None),
@@ -272,9 +273,9 @@ impl Follower {
     fn checkpoint(&mut self, path: Arc<str>, state: &State) {
         self.version += 1;
         let origin = Origin::File(Box::new(Checkpoint::new(self.version, path, state)));
-        match self.parcel.last_mut() {
+        match self.batch.last_mut() {
             Some(last) if matches!(last.origin, Origin::None) => last.origin = origin,
-            _ => self.parcel.push(Item { record: None, origin, in_spool: false }),
+            _ => self.batch.push(Item { record: None, origin, in_spool: false }),
         }
     }
 
@@ -285,9 +286,9 @@ impl Follower {
         set(&self.status.files_followed, self.tail.log_count() as u64);
         set(&self.status.open_files, self.tail.disk.open_count() as u64);
         self.parcel_bytes = 0;
-        if self.parcel.is_empty() {
+        if self.batch.is_empty() {
             return Ok(());
         }
-        self.parcels.blocking_send(std::mem::take(&mut self.parcel)).map_err(|_| Stopped)
+        self.batches.blocking_send(std::mem::take(&mut self.batch)).map_err(|_| Stopped)
     }
 }

@@ -21,7 +21,7 @@ pub struct Input {
     pub rotated_to: Vec<String>,
     /// Where its records go.
     pub topic: TopicName,
-    /// What decides their partition.
+    /// Their partitioning key.
     pub key: Key,
     /// Whether files that exist at the very first start are read from their end.
     pub from_end: bool,
@@ -33,7 +33,7 @@ pub struct Input {
     pub rules: Rules,
 }
 
-/// What the inputs say about a path.
+/// The result of matching a path against the inputs.
 #[derive(Debug)]
 pub enum Selection {
     /// This is the first input that matches it and doesn't exclude it.

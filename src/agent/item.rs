@@ -16,19 +16,19 @@ use super::spool::Cursor;
 pub struct Item {
     /// A record and its topic; absent where there is only something to be moved in its turn.
     pub record: Option<(TopicName, Message)>,
-    /// What its arrival moves.
+    /// The position that its delivery advances.
     pub origin: Origin,
     /// Whether the spool holds it.
     pub in_spool: bool,
 }
 
-/// What inputs hand over: items in order.
-pub type Parcel = Vec<Item>;
+/// A batch of an input's items, in order.
+pub type ItemBatch = Vec<Item>;
 
-/// What an arrival moves.
+/// The position that a delivery advances.
 #[derive(Clone, Debug, Default)]
 pub enum Origin {
-    /// Nothing: it can't be read twice, or what comes behind it in the same parcel moves it too.
+    /// Nothing: it can't be read twice, or what comes behind it in the same batch moves it too.
     #[default]
     None,
     /// A file's position.
@@ -44,7 +44,7 @@ pub enum Origin {
     Spool(Cursor),
 }
 
-/// What all records of one source share.
+/// The topic, key and headers that all records of one source share.
 #[derive(Clone, Debug)]
 pub struct Stamp {
     topic: TopicName,
@@ -94,7 +94,7 @@ pub fn weight(message: &Message) -> usize {
     text + message.headers.iter().map(header).sum::<usize>() + ITEM_ROOM
 }
 
-/// What a record takes beside its bytes.
+/// A record's memory overhead.
 const ITEM_ROOM: usize = 256;
 
 /// The time of day.

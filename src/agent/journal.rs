@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use super::config::{Journal, Key};
 use super::framing;
-use super::item::{Item, Origin, Parcel, Stamp, wall_clock};
+use super::item::{Item, ItemBatch, Origin, Stamp, wall_clock};
 use super::status::{Status, add};
 use loggos_protocol::ids::{Timestamp, TopicName};
 
@@ -36,14 +36,14 @@ const STDERR_QUIET: Duration = Duration::from_millis(500);
 pub struct Follower {
     /// Its options.
     pub options: Journal,
-    /// What its position is kept under.
+    /// The key of its saved position.
     pub input: Arc<str>,
     /// The topic.
     pub topic: TopicName,
     /// This machine.
     pub host: String,
     /// Where records go: a journal can be read again, as files can.
-    pub parcels: mpsc::Sender<Parcel>,
+    pub batches: mpsc::Sender<ItemBatch>,
     /// Where they are counted.
     pub status: Arc<Status>,
     /// The longest text of a record.
@@ -58,7 +58,7 @@ impl Follower {
                 let next = if once { "" } else { "; it will be started again" };
                 self.status.faults.report(&self.input, format!("journalctl failed: {error}{next}"));
             }
-            if once || self.parcels.is_closed() {
+            if once || self.batches.is_closed() {
                 return;
             }
             tokio::time::sleep(PAUSE).await;
@@ -84,13 +84,13 @@ impl Follower {
         command
     }
 
-    /// Runs `journalctl` until it ends or the pump stops.
+    /// Runs `journalctl` until it ends or the sender stops.
     async fn read(&self, cursor: &mut Option<String>, once: bool) -> io::Result<()> {
         let mut child = self.command(cursor.as_deref(), once).spawn()?;
         let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
         let said = tokio::select! {
             outcome = async { tokio::try_join!(self.entries(stdout, cursor), self.warnings(stderr)) } => outcome?.1,
-            () = self.parcels.closed() => return Ok(()),
+            () = self.batches.closed() => return Ok(()),
         };
         let exit = child.wait().await?;
         if exit.success() {
@@ -126,7 +126,7 @@ impl Follower {
             self.take(line, cursor, &mut items);
             if !items.is_empty() && !stdout.buffer().contains(&b'\n') {
                 self.status.faults.clear(&self.input);
-                if self.parcels.send(std::mem::take(&mut items)).await.is_err() {
+                if self.batches.send(std::mem::take(&mut items)).await.is_err() {
                     return Ok(());
                 }
             }

@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, UdpSocket, UnixDatagram, UnixListener};
 /// The receive buffer that a UDP socket asks for, to outlast bursts. The kernel grants up to `net.core.rmem_max`.
 const UDP_BUFFER: usize = 8 * 1024 * 1024;
 
-/// What a listener's records are.
+/// The format of a listener's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// One line each.

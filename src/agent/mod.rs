@@ -1,4 +1,4 @@
-//! `loggos agent`: ships what a machine writes down to the brokers: log files, sockets, syslog, the journal, numbers.
+//! `loggos agent`: ships log files, sockets, syslog, the journal and host metrics to the brokers.
 //!
 //! | file | what it does |
 //! |---|---|
@@ -7,46 +7,46 @@
 //! | `discovery`, `directories` | which paths exist and have changed |
 //! | `text` (P) | the bytes of files into records: encodings, container formats, multi-line records |
 //! | `tail` (P) | which file to read next, from where: rotation, truncation, copies, inodes given out again |
-//! | `sighting` (P) | what is known of a file, and how to know it again |
+//! | `file_identity` (P) | what is known of a file, and how to know it again |
 //! | `lines` (P) | the bytes of streams into records |
 //! | `framing`, `syslog` (P) | messages on a stream, and what their headers say |
-//! | `files`, `on_disk`, `sockets`, `journal`, `host` | the inputs |
+//! | `files`, `file_system`, `sockets`, `journal`, `host_metrics` | the inputs |
 //! | `item` | a record on its way, and what its arrival moves |
-//! | `pump` | what is sent when |
-//! | `flight`, `detour` | what is on its way to the brokers, what goes by the spool |
+//! | `sender` | the send loop |
+//! | `in_flight`, `spooler` | unacknowledged records; records that go through the spool |
 //! | `listener` | binds sockets |
 //! | `brokers`, `faults` | whether brokers and topics are there; what keeps the agent from shipping |
 //! | `timestamps` (P) | what replaces a timestamp that brokers refuse |
-//! | `allowance` (P) | the user's limit |
+//! | `rate_limit` (P) | the user's limit |
 //! | `spool`, `position`, `checkpoints` | what is kept on disk |
-//! | `status`, `unread` | the numbers; the files that aren't read |
+//! | `status`, `unread` | the metrics; the files that aren't read |
 //!
 //! Of our crates it names the client's producer alone. Called by `main`.
 
-mod allowance;
 mod brokers;
 mod checkpoints;
 mod config;
-mod detour;
 mod directories;
 mod discovery;
 mod faults;
+mod file_identity;
+mod file_system;
 mod files;
-mod flight;
 mod framing;
-mod host;
+mod host_metrics;
+mod in_flight;
 mod input;
 mod item;
 mod journal;
 mod lines;
 mod listener;
-mod on_disk;
 mod pattern;
 mod position;
-mod pump;
-mod sighting;
+mod rate_limit;
+mod sender;
 mod sockets;
 mod spool;
+mod spooler;
 mod status;
 mod syslog;
 mod tail;
@@ -69,21 +69,21 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use self::config::{Config, Files, Key, Stdin};
-use self::item::{Origin, Parcel, Stamp, wall_clock};
+use self::item::{ItemBatch, Origin, Stamp, wall_clock};
 use self::listener::Format;
 use self::position::Positions;
-use self::pump::{Inputs, Pump};
+use self::sender::{Inputs, Sender};
 use self::sockets::Outlet;
 use self::spool::Spool;
 use self::status::Status;
 use crate::{exit, http, signals, telemetry};
 
-/// Parcels between an input and the pump.
-const PARCELS: usize = 4;
+/// Batches between an input and the sender.
+const QUEUED_BATCHES: usize = 4;
 /// After the end, what serves HTTP may take so long to finish its last answers.
 const HTTP_STOP_DEADLINE: Duration = Duration::from_millis(200);
 
-/// What the command line says; the file says the rest.
+/// The command-line options; the file has the rest.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     /// Files to follow, as shell patterns (quote them: the agent looks for new ones itself)
@@ -101,7 +101,7 @@ pub struct Options {
     #[arg(long)]
     stdin: bool,
 
-    /// Brokers to begin with
+    /// Bootstrap brokers
     #[arg(long, env = "LOGGOS_BOOTSTRAP", value_name = "HOST:PORT,...")]
     bootstrap: Option<String>,
 
@@ -117,7 +117,7 @@ pub struct Options {
     #[arg(long, value_name = "ADDR:PORT")]
     http_listen: Option<SocketAddr>,
 
-    /// What to log on stderr
+    /// The log level or filter on stderr
     #[arg(long, env = "LOGGOS_LOG", value_name = "FILTER", default_value = telemetry::DEFAULT_FILTER)]
     log: String,
 }
@@ -185,13 +185,13 @@ async fn ship(config: Arc<Config>, once: bool) -> Result<(), String> {
     let spool =
         Spool::open(&config.state_dir.join("spool"), spool.max_bytes, spool.when_full, positions.spool())
             .map_err(|error| kept("the spool", error))?;
-    let (files_to, files) = mpsc::channel(PARCELS);
-    let (live_to, live) = mpsc::channel(PARCELS);
+    let (files_to, files) = mpsc::channel(QUEUED_BATCHES);
+    let (live_to, live) = mpsc::channel(QUEUED_BATCHES);
     let (stop, stopped) = watch::channel(false);
     let halt = Arc::new(AtomicBool::new(false));
     let host = if config.host.is_empty() { machine_name() } else { config.host.clone() };
     let mut inputs = Starting { config: &config, host: &host, once, status: &status, tasks: JoinSet::new() };
-    let descriptors = on_disk::descriptor_budget();
+    let descriptors = file_system::descriptor_budget();
     if !config.files.is_empty() {
         let follower = files::Follower::new(
             &config,
@@ -215,14 +215,14 @@ async fn ship(config: Arc<Config>, once: bool) -> Result<(), String> {
         signals::wait().await;
         stop.send_replace(true);
     });
-    let pump = Pump::new(Arc::clone(&config), producer, spool, positions, Arc::clone(&status), once);
-    let outcome = pump.run(Inputs { files, live }, stopped).await;
+    let sender = Sender::new(Arc::clone(&config), producer, spool, positions, Arc::clone(&status), once);
+    let outcome = sender.run(Inputs { files, live }, stopped).await;
     halt.store(true, Ordering::Release);
     let _ = tokio::time::timeout(HTTP_STOP_DEADLINE, http).await;
     outcome.and_then(|()| if once { status.unread.check() } else { Ok(()) })
 }
 
-/// What starting an input needs.
+/// The context for starting inputs.
 struct Starting<'a> {
     config: &'a Arc<Config>,
     host: &'a str,
@@ -232,16 +232,16 @@ struct Starting<'a> {
 }
 
 impl Starting<'_> {
-    fn outlet(&self, topic: Option<&String>, path: &str, key: Key, to: &mpsc::Sender<Parcel>) -> Outlet {
+    fn outlet(&self, topic: Option<&String>, path: &str, key: Key, to: &mpsc::Sender<ItemBatch>) -> Outlet {
         Outlet {
             stamp: Arc::new(Stamp::new(self.config.topic_of(topic), self.host, path, key)),
-            parcels: to.clone(),
+            batches: to.clone(),
             status: Arc::clone(self.status),
             limit: self.config.max_record_bytes,
         }
     }
 
-    fn journals(&mut self, positions: &Positions, to: &mpsc::Sender<Parcel>) {
+    fn journals(&mut self, positions: &Positions, to: &mpsc::Sender<ItemBatch>) {
         for (place, options) in self.config.journal.iter().enumerate() {
             let input = format!("journal-{place}");
             let cursor = positions.journal(&input).map(str::to_owned);
@@ -250,7 +250,7 @@ impl Starting<'_> {
                 input: input.into(),
                 topic: self.config.topic_of(options.topic.as_ref()),
                 host: self.host.to_owned(),
-                parcels: to.clone(),
+                batches: to.clone(),
                 status: Arc::clone(self.status),
                 limit: self.config.max_record_bytes,
             };
@@ -259,7 +259,7 @@ impl Starting<'_> {
     }
 
     /// Starts what can't be read twice; the addresses that listen.
-    async fn live(&mut self, to: &mpsc::Sender<Parcel>) -> Result<Vec<String>, String> {
+    async fn live(&mut self, to: &mpsc::Sender<ItemBatch>) -> Result<Vec<String>, String> {
         let mut addresses = Vec::new();
         if let Some(stdin) = &self.config.stdin {
             let outlet = self.outlet(stdin.topic.as_ref(), "stdin", stdin.key, to);
@@ -296,9 +296,9 @@ async fn ship_numbers(outlet: Outlet, interval: Duration, once: bool) {
     loop {
         ticks.tick().await;
         status::add(&outlet.status.records_read, 1);
-        let item = outlet.stamp.item(host::sample().into(), number, wall_clock(), None, Origin::None);
+        let item = outlet.stamp.item(host_metrics::sample().into(), number, wall_clock(), None, Origin::None);
         number += 1;
-        if outlet.parcels.send(vec![item]).await.is_err() || once {
+        if outlet.batches.send(vec![item]).await.is_err() || once {
             return;
         }
     }
@@ -318,10 +318,10 @@ async fn serve_http(
         (config.state_dir.join("addresses.json.new"), config.state_dir.join("addresses.json"));
     std::fs::write(&aside, text)
         .and_then(|()| std::fs::rename(&aside, &path))
-        // The pump reports a full disk.
-        .or_else(|error| if detour::is_exhaustion(&error) { Ok(()) } else { Err(error) })
+        // The sender reports a full disk.
+        .or_else(|error| if spooler::is_exhaustion(&error) { Ok(()) } else { Err(error) })
         .map_err(|error| format!("state-dir: {}: {error}", path.display()))?;
-    tracing::info!(%http, listeners = listeners.join(" "), "agent");
+    tracing::info!(%http, listeners = listeners.join(" "), "agent started");
     let shown = Arc::clone(status);
     http::serve_status(listener, move || shown.to_json(), stopped)
 }

@@ -1,5 +1,5 @@
 //! How far each input has arrived. Journals and the spool are kept in a file that is written aside, synced and renamed;
-//! followed files in `checkpoints`. Called by `pump`.
+//! followed files in `checkpoints`. Called by `sender`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -10,15 +10,15 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoints::{Checkpoint, Checkpoints, Restored, State};
+use super::file_identity::{FileId, FileStat, Fingerprint, Span};
 use super::item::Origin;
 use super::pattern::normalize;
-use super::sighting::{FileId, Fingerprint, Sighting, Span};
 use super::spool::Cursor;
 use super::tail;
 
 const FILE: &str = "positions.json";
 
-/// What the file holds.
+/// The file's content.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct Saved {
@@ -134,7 +134,7 @@ fn import(mut legacy: Vec<LegacyFile>, checkpoints: &mut Checkpoints, restored: 
             // The file begins with a hole.
             print.head = print.mark;
         }
-        let at = Sighting {
+        let at = FileStat {
             path: normalize(&file.path).into(),
             id: file.inode,
             len: file.position,

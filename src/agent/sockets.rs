@@ -17,7 +17,7 @@ use tokio::net::UnixDatagram;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::framing::{self, Frame, Framer};
-use super::item::{Item, Origin, Parcel, Stamp, wall_clock};
+use super::item::{Item, ItemBatch, Origin, Stamp, wall_clock};
 use super::lines::Lines;
 use super::listener::{Format, Socket};
 use super::status::{Status, add};
@@ -29,7 +29,7 @@ const CONNECTIONS: (u64, u64) = (256, 4_096);
 const DESCRIPTOR_SHARE: u64 = 4;
 /// An idle connection is probed after this time, so that a sender that vanished frees its place.
 const KEEPALIVE: Duration = Duration::from_secs(300);
-/// How often datagrams that wait for the pump check whether the spool is full.
+/// How often datagrams that wait for the sender check whether the spool is full.
 const FULL_CHECK: Duration = Duration::from_millis(50);
 /// Bytes read at a time.
 const CHUNK: usize = 16 * 1024;
@@ -40,13 +40,13 @@ const TOGETHER: usize = 128;
 /// After an accept that failed, as when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What every listener needs.
+/// The context that every listener needs.
 #[derive(Clone, Debug)]
 pub struct Outlet {
-    /// Who the records are from.
+    /// The source of the records.
     pub stamp: Arc<Stamp>,
     /// Where they go.
-    pub parcels: mpsc::Sender<Parcel>,
+    pub batches: mpsc::Sender<ItemBatch>,
     /// Where they are counted.
     pub status: Arc<Status>,
     /// The longest text.
@@ -63,20 +63,20 @@ impl Outlet {
         self.stamp.item(frame.text, offset, wall_clock(), headers, Origin::None)
     }
 
-    /// Hands datagrams to the pump, or drops them if the spool is full. Returns whether the pump still runs.
-    async fn send_or_drop(&self, items: Parcel) -> bool {
-        while self.parcels.capacity() > 0 || self.status.spool_full.load(Ordering::Relaxed) == 0 {
-            if let Ok(permit) = tokio::time::timeout(FULL_CHECK, self.parcels.reserve()).await {
+    /// Hands datagrams to the sender, or drops them if the spool is full. Returns whether the sender still runs.
+    async fn send_or_drop(&self, items: ItemBatch) -> bool {
+        while self.batches.capacity() > 0 || self.status.spool_full.load(Ordering::Relaxed) == 0 {
+            if let Ok(permit) = tokio::time::timeout(FULL_CHECK, self.batches.reserve()).await {
                 return permit.map(|permit| permit.send(items)).is_ok();
             }
         }
         add(&self.status.records_dropped, items.len() as u64);
-        // A flood must not keep the pump, which shares this thread, from running.
+        // A flood must not keep the sender, which shares this thread, from running.
         tokio::task::yield_now().await;
         true
     }
 
-    fn lines(&self, lines: &mut Lines, bytes: &[u8]) -> Parcel {
+    fn lines(&self, lines: &mut Lines, bytes: &[u8]) -> ItemBatch {
         let (records, time) = (lines.push(bytes), wall_clock());
         add(&self.status.records_read, records.len() as u64);
         add(&self.status.bytes_read, bytes.len() as u64);
@@ -88,7 +88,7 @@ impl Outlet {
     }
 }
 
-/// Serves until nobody takes parcels any more, or the task is ended.
+/// Serves until nobody takes batches any more, or the task is ended.
 pub async fn serve(socket: Socket, format: Format, outlet: Outlet) {
     let name = socket.address();
     match socket {
@@ -186,7 +186,7 @@ async fn read_stream(
                 }
             }
         }
-        if (!items.is_empty() && outlet.parcels.send(items).await.is_err()) || count == 0 {
+        if (!items.is_empty() && outlet.batches.send(items).await.is_err()) || count == 0 {
             return;
         }
     }
@@ -233,7 +233,7 @@ pub fn read_stdin(outlet: &Outlet) -> io::Result<()> {
             other => other?,
         };
         let items = outlet.lines(&mut lines, &chunk[..count]);
-        if !items.is_empty() && outlet.parcels.blocking_send(items).is_err() {
+        if !items.is_empty() && outlet.batches.blocking_send(items).is_err() {
             return Ok(());
         }
         if count == 0 {

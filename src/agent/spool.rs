@@ -2,7 +2,7 @@
 //!
 //! A file holds frames: length (4 bytes, big-endian), length of the topic's name (2), the name, and a record batch of
 //! format 2, whose CRC says whether it is whole. A frame that isn't ends its file: at the end of the newest one that
-//! is a write that a crash cut off. Called by `pump`.
+//! is a write that a crash cut off. Called by `sender`.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -163,7 +163,7 @@ impl Spool {
     }
 
     fn begin_file(&mut self) -> io::Result<()> {
-        // What is written before it must not be younger on the disk.
+        // Earlier files must be durable before a new one begins.
         self.sync()?;
         let number = self.next_number;
         let file = OpenOptions::new().read(true).append(true).create_new(true).open(self.path(number))?;
@@ -211,7 +211,7 @@ impl Spool {
                 tracing::error!(
                     file = piece.number,
                     at = self.read.at,
-                    "the spool is damaged here; the rest of the file is left out"
+                    "a spool file is corrupt; skipping the rest of it"
                 );
                 self.read.at = piece.len;
             }

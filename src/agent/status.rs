@@ -1,5 +1,5 @@
-//! What the agent has done, as numbers: JSON at `/status`, Prometheus at `/metrics`. Written by the inputs and by
-//! `pump`, read by the HTTP port.
+//! The agent's metrics: JSON at `/status`, Prometheus at `/metrics`. Written by the inputs and by `sender`,
+//! read by the HTTP port.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,7 +15,7 @@ macro_rules! numbers {
         #[derive(Debug, Default)]
         pub struct Status {
             $($(#[$doc])* pub $name: AtomicU64,)*
-            /// What keeps the agent from shipping.
+            /// The faults that keep the agent from shipping.
             pub faults: Faults,
             /// The files that aren't read.
             pub unread: Unread,
@@ -83,8 +83,8 @@ numbers! {
     unclean_start,
 }
 
-/// What goes up and down, among the numbers.
-const LEVELS: [&str; 10] = [
+/// The metrics that are gauges.
+const GAUGES: [&str; 10] = [
     "files_followed",
     "files_failing",
     "files_skipped",
@@ -102,7 +102,7 @@ impl Status {
     pub fn record(&self) {
         gauge!("loggos_agent_faults").set(self.faults.current().len() as f64);
         self.each(|name, value| {
-            if LEVELS.iter().any(|level| name.ends_with(level)) {
+            if GAUGES.iter().any(|level| name.ends_with(level)) {
                 gauge!(name).set(value as f64);
             } else {
                 counter!(name).absolute(value);

@@ -28,15 +28,15 @@ use std::time::Duration;
 pub use self::log::{Archived, Cursor, Saved};
 use self::log::{Log, Place};
 use self::reading::{Outcome, Turn};
+use super::file_identity::{Disk, Span, has_compressed_name};
 use super::input::{Input, Selection, select};
-use super::sighting::{Disk, Span, has_compressed_name};
 use super::text::Records;
 use super::unread::Reason;
 
 /// Bytes read from one log before the next has its turn.
 const CHUNK: usize = 64 * 1024;
 
-/// What the caller has to send, save or report, in this order.
+/// Results for the caller to send, save or report, in this order.
 #[derive(Debug)]
 pub enum Output {
     /// Records of a log, and the bytes that were read for them.
@@ -47,7 +47,7 @@ pub enum Output {
     Archive(Arc<str>, Vec<Archived>),
     /// A path isn't read, with the reason and details.
     Unread(Arc<str>, Reason, String),
-    /// Whatever kept a path from being read has passed.
+    /// A path that couldn't be read is readable again.
     Resolved(Arc<str>),
     /// The file at this path was truncated.
     Truncated(Arc<str>),

@@ -6,8 +6,8 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::agent::config::{Config, Files};
+use crate::agent::file_identity::{FileId, FileStat};
 use crate::agent::pattern::split;
-use crate::agent::sighting::{FileId, Sighting};
 
 const LOG: &str = "/log/app.log";
 const SEEDS: u64 = 400;
@@ -164,7 +164,7 @@ impl Simulation {
         }
     }
 
-    fn open(&mut self, file: &Sighting) -> io::Result<&[u8]> {
+    fn open(&mut self, file: &FileStat) -> io::Result<&[u8]> {
         self.interleave();
         let is_reachable =
             self.open.contains(&file.id.ino) || self.names.get(&*file.path) == Some(&file.id.ino);
@@ -174,14 +174,14 @@ impl Simulation {
         Ok(&node.bytes)
     }
 
-    fn sighting(&self, path: &str, ino: u64) -> Sighting {
+    fn sighting(&self, path: &str, ino: u64) -> FileStat {
         let node = &self.nodes[&ino];
-        Sighting { path: path.into(), id: node.id, len: node.bytes.len() as u64, mtime: node.mtime }
+        FileStat { path: path.into(), id: node.id, len: node.bytes.len() as u64, mtime: node.mtime }
     }
 }
 
 impl Disk for Simulation {
-    fn stat(&mut self, path: &Arc<str>) -> io::Result<Sighting> {
+    fn stat(&mut self, path: &Arc<str>) -> io::Result<FileStat> {
         self.interleave();
         Ok(self.sighting(path, *self.names.get(&**path).ok_or(io::ErrorKind::NotFound)?))
     }
@@ -200,24 +200,24 @@ impl Disk for Simulation {
         names.filter(|name| prefixes.iter().any(|prefix| name.starts_with(prefix))).collect()
     }
 
-    fn find(&mut self, _: &str, id: FileId) -> Option<Sighting> {
+    fn find(&mut self, _: &str, id: FileId) -> Option<FileStat> {
         self.names.iter().map(|(path, ino)| self.sighting(path, *ino)).find(|at| at.id == id)
     }
 
-    fn restat(&mut self, file: &Sighting) -> io::Result<Sighting> {
+    fn restat(&mut self, file: &FileStat) -> io::Result<FileStat> {
         self.open(file)?;
         Ok(self.sighting(&file.path, file.id.ino))
     }
 
-    fn read(&mut self, file: &Sighting, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, file: &FileStat, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         io::Read::read(&mut self.open(file)?.get(offset as usize..).unwrap_or_default(), buffer)
     }
 
-    fn length(&mut self, file: &Sighting) -> io::Result<u64> {
+    fn length(&mut self, file: &FileStat) -> io::Result<u64> {
         Ok(file.len)
     }
 
-    fn next_data(&mut self, file: &Sighting, offset: u64) -> io::Result<Option<u64>> {
+    fn next_data(&mut self, file: &FileStat, offset: u64) -> io::Result<Option<u64>> {
         Ok(self
             .open(file)?
             .iter()

@@ -21,7 +21,7 @@ pub use self::assembler::Assembler;
 pub use self::container::Envelope;
 pub use self::framer::{Encoding, Framer};
 
-/// What surrounds the text of each line.
+/// The container format around each line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Format {
@@ -36,7 +36,7 @@ pub enum Format {
     Docker,
 }
 
-/// What happens to a line that is longer than a record may be.
+/// The policy for a line that is longer than a record may be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LongLines {
@@ -52,7 +52,7 @@ pub enum LongLines {
 /// How lines become records.
 #[derive(Clone, Debug)]
 pub struct Rules {
-    /// What surrounds each line.
+    /// The container format.
     pub format: Format,
     /// Matches the first line of a record; without it each line is a record.
     pub multiline: Option<Regex>,
@@ -62,7 +62,7 @@ pub struct Rules {
     pub newline_wait: Option<Duration>,
     /// The longest text of a record.
     pub limit: usize,
-    /// What happens to longer lines.
+    /// The policy for longer lines.
     pub long_lines: LongLines,
 }
 
@@ -98,11 +98,11 @@ pub struct Record {
     pub offset: u64,
     /// Set unless it consists of whole lines.
     pub flag: Option<Flag>,
-    /// What a container runtime wrote around its first line.
+    /// The container runtime's metadata of its first line.
     pub envelope: Option<Box<Envelope>>,
 }
 
-/// What an assembler has produced.
+/// An assembler's output.
 #[derive(Debug, Default)]
 pub struct Records {
     /// The records, in order.

@@ -2,7 +2,7 @@
 //!
 //! Brokers refuse a timestamp that is too far from their clock, and would refuse it again. The agent then falls back
 //! to the current time and, if its own clock is wrong too, to no timestamp. The header `time` keeps the original.
-//! Called by `flight`.
+//! Called by `in_flight`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -9,9 +9,9 @@ use super::names::Stamp;
 use super::ownership::Claim;
 use super::rotation::{Findings, Search};
 use super::{Change, Output, Tail, survey};
+use crate::agent::file_identity::{Disk, FileId, FileStat, Fingerprint, uncompressed_name};
 use crate::agent::input::Input;
 use crate::agent::pattern::split;
-use crate::agent::sighting::{Disk, FileId, Fingerprint, Sighting, uncompressed_name};
 use crate::agent::unread::Reason;
 
 /// A log whose files were deleted is forgotten after this time.
@@ -22,7 +22,7 @@ const GZIP_MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
 
 impl<D: Disk> Tail<D> {
     /// Starts a log for the file at a selected path, unless the file is another log's.
-    pub(super) fn start_log(&mut self, at: &Sighting, input: Arc<Input>) -> io::Result<()> {
+    pub(super) fn start_log(&mut self, at: &FileStat, input: Arc<Input>) -> io::Result<()> {
         let mut cursor = Cursor { cutoff: Some(u64::MAX), ..Cursor::default() };
         match self.claim(at, &input) {
             Claim::Taken => return Ok(()),
@@ -103,9 +103,9 @@ impl<D: Disk> Tail<D> {
     /// The file at a log's path with its fingerprint at its end, unless it is another log's.
     fn claim_live(
         &mut self,
-        at: Sighting,
+        at: FileStat,
         input: &Arc<Input>,
-    ) -> io::Result<Option<(Sighting, Fingerprint)>> {
+    ) -> io::Result<Option<(FileStat, Fingerprint)>> {
         if self.logs.get(&at.path).is_some_and(|log| !log.reads(at.id)) {
             match (self.claim(&at, input), self.logs.get_mut(&at.path)) {
                 (Claim::Taken, _) => return Ok(None),
@@ -123,7 +123,7 @@ impl<D: Disk> Tail<D> {
     fn search(
         &mut self,
         log: &mut Log,
-        live: Option<&(Sighting, Fingerprint)>,
+        live: Option<&(FileStat, Fingerprint)>,
         seen: Option<FileId>,
         touched: &mut Vec<FileId>,
     ) -> Option<Findings> {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::names::Scheme;
+use crate::agent::file_identity::{FileId, FileStat, Fingerprint};
 use crate::agent::input::Input;
-use crate::agent::sighting::{FileId, Fingerprint, Sighting};
 use crate::agent::text::{Assembler, Framer};
 
 /// An inode number that no file has.
@@ -70,11 +70,11 @@ pub enum Place {
     Missing,
 }
 
-/// What a log's path held between two rotations.
+/// The content of a log's path between two rotations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
     pub serial: u32,
-    pub at: Sighting,
+    pub at: FileStat,
     pub print: Fingerprint,
     pub place: Place,
     pub framer: Framer,
@@ -92,7 +92,7 @@ pub struct Generation {
 /// A file beside the log that needs no reading. A rotated file that isn't among these is new, whatever the clock says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archived {
-    pub(super) at: Sighting,
+    pub(super) at: FileStat,
     /// At its end; at its start for a compressed file that was never read.
     pub(super) print: Fingerprint,
     pub(super) role: Role,
@@ -123,7 +123,7 @@ pub struct Saved {
 
 impl Saved {
     /// Adds a file from the positions of the first release, which kept no list of rotated files. Call it oldest first.
-    pub fn import(&mut self, at: Sighting, print: Fingerprint, is_done: bool) {
+    pub fn import(&mut self, at: FileStat, print: Fingerprint, is_done: bool) {
         if self.cursor.files.is_empty() {
             self.cursor.cutoff = Some(at.mtime);
         }
@@ -144,7 +144,7 @@ impl Cursor {
     /// Adds a file behind all rotated ones.
     pub(super) fn add(
         &mut self,
-        at: Sighting,
+        at: FileStat,
         print: Fingerprint,
         place: Place,
         now: Duration,
@@ -173,7 +173,7 @@ impl Generation {
     }
 
     /// Records where the file is now.
-    pub fn move_to(&mut self, at: &Sighting, place: Place, now: Duration) {
+    pub fn move_to(&mut self, at: &FileStat, place: Place, now: Duration) {
         self.at_end &= self.at.id == at.id && self.at.len == at.len && self.at.mtime == at.mtime;
         self.at.clone_from(at);
         if std::mem::replace(&mut self.place, place) != place {
@@ -189,7 +189,7 @@ impl Log {
     }
 
     /// The files that this log reads or has read, newest first.
-    pub fn owned(&self) -> impl Iterator<Item = (&Sighting, &Fingerprint)> {
+    pub fn owned(&self) -> impl Iterator<Item = (&FileStat, &Fingerprint)> {
         let read = self.archive.iter().filter(|old| old.role == Role::Read).map(|old| (&old.at, &old.print));
         read.chain(self.cursor.files.iter().map(|file| (&file.at, &file.print))).rev()
     }

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::sighting::{has_compressed_name, uncompressed_name};
+use crate::agent::file_identity::{has_compressed_name, uncompressed_name};
 
 const SEPARATORS: [char; 4] = ['.', '-', '_', '~'];
 const BACKUP_WORDS: [&str; 8] = ["", "old", "bak", "backup", "prev", "previous", "last", "save"];
@@ -16,7 +16,7 @@ const DATE_DIGITS: usize = 6;
 /// The most letters of an extension.
 const EXTENSION_LIMIT: usize = 5;
 
-/// What rotation has added to a name.
+/// The part that rotation has added to a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stamp {
@@ -111,7 +111,7 @@ impl RotatedName {
     }
 }
 
-/// What all names that are derived from `log` begin with.
+/// The prefixes of all names that are derived from `log`.
 pub fn prefixes(log: &str) -> impl Iterator<Item = String> {
     let stem = split_extension(log).0;
     SEPARATORS.into_iter().map(move |separator| format!("{stem}{separator}"))

@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::log::{Log, Role};
 use super::names::{RotatedName, Stamp, origins};
 use super::{Change, Tail};
+use crate::agent::file_identity::{Disk, FileId, FileStat, Fingerprint};
 use crate::agent::input::Input;
 use crate::agent::pattern::{join, split};
-use crate::agent::sighting::{Disk, FileId, Fingerprint, Sighting};
 use crate::agent::text::Framer;
 use crate::agent::unread::Reason;
 
@@ -20,7 +20,7 @@ const COPY_RATE: u64 = 4 << 20;
 /// Departed logs with the same first line that a new file is compared with.
 const COMPARISON_LIMIT: usize = 16;
 
-/// Whose a file is that has appeared at a selected path.
+/// The ownership of a file that has appeared at a selected path.
 pub enum Claim {
     /// No log knows it.
     Free,
@@ -32,7 +32,7 @@ pub enum Claim {
 
 impl<D: Disk> Tail<D> {
     /// Settles whose the file `at` is, which `input` has found.
-    pub(super) fn claim(&mut self, at: &Sighting, input: &Arc<Input>) -> Claim {
+    pub(super) fn claim(&mut self, at: &FileStat, input: &Arc<Input>) -> Claim {
         let held_since = self.held.remove(&at.path);
         let owner = self.owner(at, &at.path);
         if owner.is_none() && self.is_rotated_copy(at, held_since) {
@@ -72,7 +72,7 @@ impl<D: Disk> Tail<D> {
     }
 
     /// The log, other than `except`, that reads or has read this very file, and the identity it has recorded.
-    pub(super) fn owner(&mut self, at: &Sighting, except: &str) -> Option<(Arc<str>, FileId)> {
+    pub(super) fn owner(&mut self, at: &FileStat, except: &str) -> Option<(Arc<str>, FileId)> {
         let entries =
             self.owners.range((at.id.ino, Arc::default())..).take_while(|(ino, _)| *ino == at.id.ino);
         let mut logs =
@@ -92,7 +92,7 @@ impl<D: Disk> Tail<D> {
     }
 
     /// Tells a log where one of its rotated files is, and wakes it if that is news.
-    pub(super) fn point_out(&mut self, path: &Arc<str>, at: &Sighting) {
+    pub(super) fn point_out(&mut self, path: &Arc<str>, at: &FileStat) {
         let Some(log) = self.logs.get_mut(path).filter(|log| log.input.is_some()) else { return };
         let mut is_news = false;
         for file in log.cursor.files.iter_mut().filter(|file| file.at.id.is(at.id)) {
@@ -114,7 +114,7 @@ impl<D: Disk> Tail<D> {
     }
 
     /// Asks the logs from whose names this name is derived whether the file is theirs.
-    fn is_rotated_copy(&mut self, at: &Sighting, held_since: Option<Duration>) -> bool {
+    fn is_rotated_copy(&mut self, at: &FileStat, held_since: Option<Duration>) -> bool {
         for (path, name) in self.origins_of(&at.path) {
             let is_blank = matches!(self.disk.next_data(at, 0), Ok(None));
             self.disk.close(at.id);
@@ -168,7 +168,7 @@ impl<D: Disk> Tail<D> {
     }
 
     /// The log that has left its path and whose file `at` is a copy of, as after a move to another device.
-    fn departed_original(&mut self, at: &Sighting) -> Option<(Arc<str>, FileId)> {
+    fn departed_original(&mut self, at: &FileStat) -> Option<(Arc<str>, FileId)> {
         if self.departed.is_empty() {
             return None;
         }

@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use super::log::{Archived, Cursor, Generation, Place, Role};
+use crate::agent::file_identity::{self, Disk, HEAD_LIMIT, Span, trim_zeros};
 use crate::agent::input::Input;
-use crate::agent::sighting::{self, Disk, HEAD_LIMIT, Span, trim_zeros};
 use crate::agent::text::Records;
 
 /// How long a missing file is searched for.
@@ -182,7 +182,7 @@ impl Turn<'_> {
 /// Checks the file's first bytes, extends the fingerprint over new ones, and takes the encoding from them.
 fn check_head(file: &mut Generation, input: &Input, disk: &mut dyn Disk) -> io::Result<bool> {
     let start = file.print.head.start();
-    let head = sighting::read(disk, &file.at, start, HEAD_LIMIT)?;
+    let head = file_identity::read(disk, &file.at, start, HEAD_LIMIT)?;
     let is_intact = file.print.head.begins(&head);
     if is_intact {
         file.print.set_head(start, &head);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::log::{Archived, Generation, Log, Place, Role};
 use super::names::{RotatedName, Stamp};
 use super::survey::{Sibling, sort_oldest_first};
-use crate::agent::sighting::{Disk, Fingerprint, Sighting, Span};
+use crate::agent::file_identity::{Disk, FileStat, Fingerprint, Span};
 
 /// Archive entries that are kept although their files weren't found, in case they come back.
 const ABSENT_LIMIT: usize = 8;
@@ -25,7 +25,7 @@ struct Candidate {
     copy_of: Option<u32>,
 }
 
-/// What a search has to report.
+/// The results that a search reports.
 #[derive(Default)]
 pub struct Findings {
     /// The live file was truncated.
@@ -43,7 +43,7 @@ pub struct Search<'a> {
     pub now: Duration,
     pub locations: &'a BTreeSet<(String, String)>,
     /// The file at the log's path, with its fingerprint at its end.
-    pub live: Option<&'a (Sighting, Fingerprint)>,
+    pub live: Option<&'a (FileStat, Fingerprint)>,
     pub findings: Findings,
 }
 
@@ -81,7 +81,7 @@ impl Search<'_> {
         Ok(self.findings)
     }
 
-    fn is_at_path(&self, file: &Sighting) -> bool {
+    fn is_at_path(&self, file: &FileStat) -> bool {
         self.live.is_some_and(|(live, _)| live.id.is(file.id))
     }
 
@@ -120,7 +120,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    fn find_renamed(&mut self, file: &Generation, siblings: &[Sibling]) -> Option<Sighting> {
+    fn find_renamed(&mut self, file: &Generation, siblings: &[Sibling]) -> Option<FileStat> {
         let id = file.at.id;
         let named = siblings.iter().find(|sibling| sibling.at.id.is(id)).map(|sibling| sibling.at.clone());
         // Without a birth time the inode may have been reused, and a short fingerprint can't tell. The order of names can.
@@ -218,7 +218,7 @@ impl Search<'_> {
 
     /// The file at the path, if it is a copy of `old` and nothing has been read from it. A short file that was deleted
     /// and then written again is new, even with the same lines.
-    fn replacement(&mut self, old: &Sighting, print: &Fingerprint, was_gone: bool) -> Option<Sighting> {
+    fn replacement(&mut self, old: &FileStat, print: &Fingerprint, was_gone: bool) -> Option<FileStat> {
         let (live, _) = self.live?;
         let is_unread = self.log.cursor.live().is_none_or(|file| file.print.position() == 0);
         let is_reborn = live.id.ino == old.id.ino
@@ -368,7 +368,7 @@ impl Search<'_> {
             || (file.print.is_distinctive() && file.print.matches(&sibling.at, self.disk))
     }
 
-    fn archive(&mut self, at: Sighting, print: Fingerprint, role: Role) {
+    fn archive(&mut self, at: FileStat, print: Fingerprint, role: Role) {
         self.log.archive.push(Archived { at, print, role, absent: false });
     }
 }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use super::log::Log;
 use super::names::{RotatedName, Scheme, Stamp, prefixes};
+use crate::agent::file_identity::{Disk, FileStat, uncompressed_name};
 use crate::agent::input::{Input, Selection, select};
 use crate::agent::pattern::{join, split};
-use crate::agent::sighting::{Disk, Sighting, uncompressed_name};
 
 /// A file whose name is derived from the log's.
 #[derive(Clone, Debug)]
 pub struct Sibling {
-    pub at: Sighting,
+    pub at: FileStat,
     pub name: RotatedName,
     /// An input selects its path, so it becomes a log of its own unless this log claims it.
     pub is_selected: bool,

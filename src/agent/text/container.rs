@@ -13,7 +13,7 @@ pub enum Stream {
     Stderr,
 }
 
-/// What a runtime says about a line.
+/// A container runtime's metadata of a line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
     pub(super) stream: Stream,

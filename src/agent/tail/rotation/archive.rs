@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use super::{Candidate, Search};
-use crate::agent::sighting::{Fingerprint, Sighting};
+use crate::agent::file_identity::{FileStat, Fingerprint};
 use crate::agent::tail::log::{Archived, Place, Role};
 use crate::agent::tail::survey::Sibling;
 
@@ -15,7 +15,7 @@ const NANOS_PER_SECOND: u64 = 1_000_000_000;
 impl Search<'_> {
     /// Removes the siblings that the archive knows by identity. Returns the entries that weren't found.
     pub(super) fn match_archive(&mut self, siblings: &mut Vec<Sibling>) -> Vec<Archived> {
-        let key = |at: &Sighting| (at.id.dev, at.id.ino);
+        let key = |at: &FileStat| (at.id.dev, at.id.ino);
         let mut unknown: BTreeMap<_, _> =
             siblings.drain(..).map(|sibling| (key(&sibling.at), sibling)).collect();
         let mut vanished = Vec::new();
@@ -25,7 +25,7 @@ impl Search<'_> {
                 None if old.role == Role::Read => self.disk.stat(&old.at.path).ok(),
                 None => None,
             };
-            let is_unchanged = |at: &Sighting| at.len == old.at.len && at.mtime == old.at.mtime;
+            let is_unchanged = |at: &FileStat| at.len == old.at.len && at.mtime == old.at.mtime;
             let at = at.filter(|at| at.id.is(old.at.id) && !self.is_at_path(at) && !self.log.reads(at.id));
             let at = at.filter(|at| match old.role {
                 Role::CopyOf(serial) => is_unchanged(at) && !self.may_need_copy(serial),
@@ -59,7 +59,7 @@ impl Search<'_> {
     }
 
     /// Keeps an archive entry whose file is now `at`, or reads on if it has grown.
-    fn keep(&mut self, mut old: Archived, at: Sighting) {
+    fn keep(&mut self, mut old: Archived, at: FileStat) {
         let has_grown =
             !at.is_compressed() && at.len > old.print.position() && (old.absent || at.len != old.at.len);
         if has_grown && old.role == Role::Read {
@@ -133,7 +133,7 @@ impl Search<'_> {
     }
 
     /// Whether `new` is `old` compressed, decompressed or restored, where comparing their ends is impossible or slow.
-    fn is_repacked(&mut self, old: &Sighting, print: &Fingerprint, new: &Sighting) -> bool {
+    fn is_repacked(&mut self, old: &FileStat, print: &Fingerprint, new: &FileStat) -> bool {
         let is_plausible = if old.is_compressed() && print.position() == 0 {
             old.mtime == new.mtime || old.len == new.len
         } else {

@@ -1,4 +1,4 @@
-//! What identifies a file (P): device, inode and birth time, confirmed by a fingerprint of its contents. Also the
+//! A file's identity (P): device, inode and birth time, confirmed by a fingerprint of its contents. Also the
 //! [`Disk`] trait, through which `tail` sees a real or a simulated file system.
 
 use std::io;
@@ -40,7 +40,7 @@ impl FileId {
 
 /// A regular file, where and as it was last seen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sighting {
+pub struct FileStat {
     /// Where to look for it.
     pub path: Arc<str>,
     /// Which file it is.
@@ -51,7 +51,7 @@ pub struct Sighting {
     pub mtime: u64,
 }
 
-impl Sighting {
+impl FileStat {
     /// Whether its contents are read through a decompressor.
     pub fn is_compressed(&self) -> bool {
         uncompressed_name(&self.path).is_some()
@@ -68,11 +68,11 @@ pub fn has_compressed_name(name: &str) -> bool {
     COMPRESSED.iter().chain(&UNSUPPORTED).any(|extension| name.ends_with(extension))
 }
 
-/// A file system. Methods that take a [`Sighting`] reach that very file, through a descriptor that is still open or
+/// A file system. Methods that take a [`FileStat`] reach that very file, through a descriptor that is still open or
 /// through its path, or else fail with `NotFound`. Offsets in compressed files count uncompressed bytes.
 pub trait Disk {
     /// The regular file at a path, following links.
-    fn stat(&mut self, path: &Arc<str>) -> io::Result<Sighting>;
+    fn stat(&mut self, path: &Arc<str>) -> io::Result<FileStat>;
     /// Where a symbolic link leads.
     fn link_target(&mut self, path: &str) -> Option<String>;
     /// The device of a directory.
@@ -80,15 +80,15 @@ pub trait Disk {
     /// The names in a directory that begin with one of `prefixes`.
     fn names(&mut self, directory: &str, prefixes: &[String]) -> Vec<String>;
     /// Searches a directory for a file under any name.
-    fn find(&mut self, directory: &str, id: FileId) -> Option<Sighting>;
+    fn find(&mut self, directory: &str, id: FileId) -> Option<FileStat>;
     /// The file with its present length and time.
-    fn restat(&mut self, file: &Sighting) -> io::Result<Sighting>;
+    fn restat(&mut self, file: &FileStat) -> io::Result<FileStat>;
     /// Fills `buffer`, unless the file ends first.
-    fn read(&mut self, file: &Sighting, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
+    fn read(&mut self, file: &FileStat, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
     /// The length of the contents.
-    fn length(&mut self, file: &Sighting) -> io::Result<u64>;
+    fn length(&mut self, file: &FileStat) -> io::Result<u64>;
     /// The offset of the first byte from `offset` on that isn't zero.
-    fn next_data(&mut self, file: &Sighting, offset: u64) -> io::Result<Option<u64>>;
+    fn next_data(&mut self, file: &FileStat, offset: u64) -> io::Result<Option<u64>>;
     /// Closes the file if it is open.
     fn close(&mut self, id: FileId);
 }
@@ -130,7 +130,7 @@ impl Span {
     }
 
     /// Whether a file holds the same bytes at the same place.
-    pub fn is_in(self, file: &Sighting, disk: &mut dyn Disk) -> io::Result<bool> {
+    pub fn is_in(self, file: &FileStat, disk: &mut dyn Disk) -> io::Result<bool> {
         if self.len() == 0 {
             return Ok(self.0 == 0 || disk.read(file, self.0 - 1, &mut [0])? == 1);
         }
@@ -151,7 +151,7 @@ pub struct Fingerprint {
 
 impl Fingerprint {
     /// The fingerprint of a file at a position.
-    pub fn take(file: &Sighting, position: u64, disk: &mut dyn Disk) -> io::Result<Self> {
+    pub fn take(file: &FileStat, position: u64, disk: &mut dyn Disk) -> io::Result<Self> {
         let mut print = Self::default();
         if let Some(data) = disk.next_data(file, 0)? {
             // An even offset keeps UTF-16 aligned.
@@ -188,18 +188,18 @@ impl Fingerprint {
     }
 
     /// Whether a file matches, so that reading can go on in it at the position.
-    pub fn is_in(&self, file: &Sighting, disk: &mut dyn Disk) -> io::Result<bool> {
+    pub fn is_in(&self, file: &FileStat, disk: &mut dyn Disk) -> io::Result<bool> {
         Ok(self.head.is_in(file, disk)? && self.mark.is_in(file, disk)?)
     }
 
     /// As `is_in`; a file that can't be read doesn't match.
-    pub fn matches(&self, file: &Sighting, disk: &mut dyn Disk) -> bool {
+    pub fn matches(&self, file: &FileStat, disk: &mut dyn Disk) -> bool {
         self.is_in(file, disk).unwrap_or(false)
     }
 }
 
 /// Reads up to `count` bytes.
-pub fn read(disk: &mut dyn Disk, file: &Sighting, offset: u64, count: usize) -> io::Result<Vec<u8>> {
+pub fn read(disk: &mut dyn Disk, file: &FileStat, offset: u64, count: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; count];
     let count = disk.read(file, offset, &mut bytes)?;
     bytes.truncate(count);

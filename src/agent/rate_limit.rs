@@ -1,16 +1,16 @@
-//! How many records may be sent (P): a bucket that fills at the user's limit. Called by `pump`.
+//! The rate limit (P): a token bucket that fills at the user's limit. Called by `sender`.
 
 use std::time::Duration;
 
 /// A bucket of records that may be sent; times are since any fixed moment.
 #[derive(Debug)]
-pub struct Allowance {
+pub struct RateLimit {
     per_second: f64,
     left: f64,
     at: Duration,
 }
 
-impl Allowance {
+impl RateLimit {
     /// So many a second; 0 is no limit.
     pub const fn new(per_second: u64) -> Self {
         Self { per_second: per_second as f64, left: 0.0, at: Duration::ZERO }
@@ -39,16 +39,16 @@ mod tests {
 
     #[test]
     fn a_limit_is_kept_whatever_is_asked_and_no_limit_is_none() {
-        let mut allowance = Allowance::new(1_000);
+        let mut rate_limit = RateLimit::new(1_000);
         let (mut now, mut taken) = (Duration::ZERO, 0);
         while now < Duration::from_secs(10) {
-            match allowance.take(now) {
+            match rate_limit.take(now) {
                 Ok(()) => taken += 1,
                 Err(later) => now = later.max(now + Duration::from_nanos(1)),
             }
         }
         assert!((9_990..=10_010).contains(&taken), "{taken} in ten seconds");
-        let mut free = Allowance::new(0);
+        let mut free = RateLimit::new(0);
         assert!((0..100_000).all(|_| free.take(Duration::ZERO).is_ok()));
     }
 }

@@ -1,6 +1,6 @@
-//! The way round by the disk: what can't be read twice goes into the spool at once, what files gave goes there while
-//! brokers are away; both are sent from there, in order. While the disk is full, live records bypass the spool.
-//! Called by `pump`, which decides when.
+//! Routes records through the spool: those of live inputs at once, those of files while brokers are away;
+//! both are sent from there, in order. While the disk is full, live records bypass the spool. Called by
+//! `sender`, which decides when.
 
 use std::collections::VecDeque;
 use std::io;
@@ -9,24 +9,24 @@ use std::sync::Arc;
 use loggos_client::Message;
 use rustix::io::Errno;
 
-use super::flight::Flight;
-use super::item::{Item, Origin, Parcel};
+use super::in_flight::InFlight;
+use super::item::{Item, ItemBatch, Origin};
 use super::spool::{Cursor, Spool};
 use super::status::{Status, add, set};
 
 /// The subject of the fault when the spool is full.
 const SPOOL: &str = "spool";
 
-/// The spool, and what is between it and everything else.
+/// The spool, and the queues into and out of it.
 #[derive(Debug)]
-pub struct Detour {
+pub struct Spooler {
     spool: Spool,
     status: Arc<Status>,
     /// Read from the spool and not sent.
     read: VecDeque<Item>,
     /// Taken from live inputs; the spool had no room.
-    stalled: Parcel,
-    /// What counts as arrived when the spool is synced.
+    stalled: ItemBatch,
+    /// The positions that advance when the spool is synced.
     written: Vec<Origin>,
     /// Stretches that hold copies of what is on its way: read only by a later run.
     copies: VecDeque<(Cursor, Cursor)>,
@@ -44,7 +44,7 @@ pub fn is_exhaustion(error: &io::Error) -> bool {
         || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-impl Detour {
+impl Spooler {
     /// The way through `spool`.
     pub const fn new(spool: Spool, status: Arc<Status>) -> Self {
         Self {
@@ -76,8 +76,8 @@ impl Detour {
     }
 
     /// Appends what a live input gave; what has no room waits for it, and nothing more must come meanwhile.
-    pub fn take(&mut self, parcel: Parcel) -> io::Result<()> {
-        self.stalled.extend(parcel);
+    pub fn take(&mut self, batch: ItemBatch) -> io::Result<()> {
+        self.stalled.extend(batch);
         let stalled = std::mem::take(&mut self.stalled);
         self.stalled = self.append(stalled)?;
         Ok(())
@@ -148,18 +148,18 @@ impl Detour {
     }
 
     /// Copies what is on its way, so that a run after a crash finds all of it in order; whether all of it had room.
-    pub fn copy(&mut self, flight: &mut Flight) -> io::Result<bool> {
-        let items: Vec<Item> = flight.unspooled().map(|item| item.clone()).collect();
+    pub fn copy(&mut self, in_flight: &mut InFlight) -> io::Result<bool> {
+        let items: Vec<Item> = in_flight.unspooled().map(|item| item.clone()).collect();
         if items.is_empty() {
             return Ok(true);
         }
         let (count, from) = (items.len(), self.spool.end());
         let left = self.append(items)?.len();
         let to = self.spool.end();
-        flight.unspooled().take(count - left).for_each(|item| item.in_spool = true);
+        in_flight.unspooled().take(count - left).for_each(|item| item.in_spool = true);
         if left < count {
             self.copies.push_back((from, to));
-            flight.pass(Origin::Spool(to));
+            in_flight.pass(Origin::Spool(to));
         }
         Ok(left == 0)
     }

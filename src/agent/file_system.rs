@@ -6,14 +6,13 @@ use std::fs::{self, File, Metadata};
 use std::io::{self, BufReader, Read, Seek};
 use std::os::unix::fs::{DirEntryExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::directories::{Directories, or_dot};
+use super::directories::{Directories, file_id, nanoseconds, or_dot};
+use super::file_identity::{Disk, FileId, FileStat};
 use super::pattern::{join, split};
-use super::sighting::{Disk, FileId, Sighting};
 
 /// The most files that are kept open, however high the system's limit is.
 const OPEN_LIMIT: u64 = 4_096;
@@ -23,7 +22,7 @@ const SUBDIRECTORY_LIMIT: usize = 16;
 const SCAN_BLOCK: usize = 4_096;
 
 /// The file system.
-pub struct OnDisk {
+pub struct FileSystem {
     /// The listings of its directories.
     pub directories: Directories,
     open: BTreeMap<FileId, Open>,
@@ -44,12 +43,12 @@ struct Open {
 pub fn descriptor_budget() -> usize {
     let maximum = getrlimit(Resource::Nofile).maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        tracing::warn!(%error, "the limit of open files stays as it is");
+        tracing::warn!(%error, "can't raise the limit of open files (ulimit -n); continuing with the current one");
     }
     getrlimit(Resource::Nofile).current.map_or(OPEN_LIMIT, |limit| (limit / 2).clamp(1, OPEN_LIMIT)) as usize
 }
 
-impl OnDisk {
+impl FileSystem {
     /// Keeps at most `limit` files open.
     pub fn new(limit: usize) -> Self {
         Self {
@@ -71,7 +70,7 @@ impl OnDisk {
         self.inodes.clear();
     }
 
-    fn open(&mut self, at: &Sighting) -> io::Result<&mut Open> {
+    fn open(&mut self, at: &FileStat) -> io::Result<&mut Open> {
         if !self.open.contains_key(&at.id) {
             if self.open.len() >= self.limit {
                 self.evict();
@@ -135,8 +134,8 @@ impl Open {
     }
 }
 
-impl Disk for OnDisk {
-    fn stat(&mut self, path: &Arc<str>) -> io::Result<Sighting> {
+impl Disk for FileSystem {
+    fn stat(&mut self, path: &Arc<str>) -> io::Result<FileStat> {
         match fs::metadata(&**path)? {
             metadata if metadata.is_file() => Ok(sighting(path, &metadata)),
             metadata if metadata.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
@@ -158,7 +157,7 @@ impl Disk for OnDisk {
         self.directories.names(directory, prefixes)
     }
 
-    fn find(&mut self, directory: &str, id: FileId) -> Option<Sighting> {
+    fn find(&mut self, directory: &str, id: FileId) -> Option<FileStat> {
         if self.open.get(&id).is_some_and(|open| open.file.metadata().is_ok_and(|file| file.nlink() == 0)) {
             return None;
         }
@@ -174,11 +173,11 @@ impl Disk for OnDisk {
         self.stat(&path).ok().filter(|at| at.id.is(id))
     }
 
-    fn restat(&mut self, file: &Sighting) -> io::Result<Sighting> {
+    fn restat(&mut self, file: &FileStat) -> io::Result<FileStat> {
         Ok(sighting(&file.path, &self.open(file)?.file.metadata()?))
     }
 
-    fn read(&mut self, file: &Sighting, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, file: &FileStat, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let open = self.open(file)?;
         if !file.is_compressed() {
             // Once the known length is reached, no further call is spent on finding the end.
@@ -191,7 +190,7 @@ impl Disk for OnDisk {
         Ok(count)
     }
 
-    fn length(&mut self, file: &Sighting) -> io::Result<u64> {
+    fn length(&mut self, file: &FileStat) -> io::Result<u64> {
         if file.is_compressed() {
             Ok(self.open(file)?.stream_at(&file.path, u64::MAX)?.1)
         } else {
@@ -199,7 +198,7 @@ impl Disk for OnDisk {
         }
     }
 
-    fn next_data(&mut self, file: &Sighting, mut offset: u64) -> io::Result<Option<u64>> {
+    fn next_data(&mut self, file: &FileStat, mut offset: u64) -> io::Result<Option<u64>> {
         let mut block = [0; SCAN_BLOCK];
         loop {
             let count = self.read(file, offset, &mut block)?;
@@ -258,21 +257,11 @@ fn list_inodes(directory: &str, inodes: &mut BTreeMap<u64, Arc<str>>) -> Vec<Str
     below
 }
 
-fn sighting(path: &Arc<str>, metadata: &Metadata) -> Sighting {
-    Sighting {
+fn sighting(path: &Arc<str>, metadata: &Metadata) -> FileStat {
+    FileStat {
         path: Arc::clone(path),
         id: file_id(metadata),
         len: metadata.len(),
         mtime: nanoseconds(metadata.modified()),
     }
-}
-
-/// A file's identity. The standard library gets the birth time from `statx`.
-pub fn file_id(metadata: &Metadata) -> FileId {
-    FileId { dev: metadata.dev(), ino: metadata.ino(), birth: nanoseconds(metadata.created()) }
-}
-
-/// A time in nanoseconds since 1970; 0 if it is unknown.
-pub fn nanoseconds(time: io::Result<SystemTime>) -> u64 {
-    time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map_or(0, |since| since.as_nanos() as u64)
 }

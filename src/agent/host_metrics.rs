@@ -1,5 +1,5 @@
-//! This machine's own numbers, from `/proc`: processors, memory, load, network, disks. One JSON record an interval;
-//! counters are the kernel's own, since the machine's start. Called by `mod`.
+//! This machine's metrics, from `/proc`: processors, memory, load, network, disks. One JSON record an
+//! interval; counters are the kernel's own, since the machine's start. Called by `mod`.
 
 use std::fs;
 
@@ -79,7 +79,7 @@ fn network(dev: &str) -> Value {
     Value::Object(found.collect())
 }
 
-/// What whole disks have read and written; partitions and devices that were never used are left out.
+/// The I/O counters of whole disks; partitions and devices that were never used are left out.
 fn disks(diskstats: &str) -> Value {
     let found = diskstats.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();

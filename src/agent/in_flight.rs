@@ -1,5 +1,5 @@
-//! What is on its way to the brokers, in order, and what its outcomes mean: an arrival counts when everything sent before
-//! it has arrived too, and what failed is sent again before anything else. Called by `pump`.
+//! The records in flight, in order, and their outcomes: an acknowledgement counts when all earlier records
+//! have theirs, and failed records are retried before anything else. Called by `sender`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,15 +25,15 @@ struct Sent {
 
 /// Everything that was sent and hasn't arrived.
 #[derive(Debug)]
-pub struct Flight {
+pub struct InFlight {
     status: Arc<Status>,
     sent: VecDeque<Sent>,
     bytes: usize,
     /// To be sent again, once all that is on its way is settled.
     failed: VecDeque<Item>,
-    /// What was to be sent again before those, and wasn't.
+    /// Earlier retries that could not be sent yet.
     unsent: VecDeque<Item>,
-    /// What arrived behind something that failed: it counts when that has arrived too.
+    /// Positions acknowledged behind a failed record: they count once it has arrived too.
     held: Vec<Origin>,
     arrived: Vec<Origin>,
     last_progress: Instant,
@@ -43,7 +43,7 @@ pub struct Flight {
     started: Instant,
 }
 
-impl Flight {
+impl InFlight {
     /// Nothing yet.
     pub fn new(status: Arc<Status>) -> Self {
         Self {
@@ -92,8 +92,8 @@ impl Flight {
         self.last_progress.elapsed()
     }
 
-    /// That nothing was taken is nobody's fault.
-    pub fn excuse(&mut self) {
+    /// Restarts the silence timer: the wait wasn't the brokers' fault.
+    pub fn reset_silence(&mut self) {
         self.last_progress = Instant::now();
     }
 
@@ -109,7 +109,7 @@ impl Flight {
 
     /// Counts and reports a record that is left out.
     pub fn give_up(&mut self, topic: &TopicName, error: &ClientError) {
-        self.excuse();
+        self.reset_silence();
         add(&self.status.records_refused, 1);
         let reason = format!("some were refused for good and left out (see records_refused): {error}");
         self.status.faults.report(&format!("records for {topic}"), reason);
@@ -127,12 +127,12 @@ impl Flight {
         self.sent.push_back(Sent { delivery: None, item, bytes: 0, timestamp: Choice::Original });
     }
 
-    /// What is on its way and in no spool, in order; from now on it is.
+    /// The records in flight that aren't spooled, in order, for the caller to spool.
     pub fn unspooled(&mut self) -> impl Iterator<Item = &mut Item> {
         self.sent.iter_mut().map(|sent| &mut sent.item).filter(|item| !item.in_spool)
     }
 
-    /// What has to be sent again, in order; nothing while anything else is on its way.
+    /// The records to retry, in order; none while others are in flight.
     pub fn take_failed(&mut self) -> VecDeque<Item> {
         if !self.sent.is_empty() {
             return VecDeque::new();

@@ -1,10 +1,10 @@
 //! From the inputs to the brokers: what is sent when, what goes to the spool instead, what counts as arrived.
 //!
-//! Files are their own store: while brokers take nothing, reading waits, and after `spool.after-ms` what was read goes
-//! to the spool so that rotation can't take it away. What can't be read twice (sockets, stdin) goes through the spool
-//! at once, so that killing the agent doesn't lose it. An input's records stay in order: what is in the spool is sent
-//! before what came later. A position moves when the brokers have acknowledged its record, or when the spool has it
-//! on the disk. Called by `mod`.
+//! Files are their own store: while brokers take nothing, reading waits, and after `spool.after-ms` what was
+//! read goes to the spool so that rotation can't take it away. Input that can't be read twice (sockets,
+//! stdin) goes through the spool at once, so that killing the agent doesn't lose it. An input's records stay
+//! in order: what is in the spool is sent before what came later. A position moves when the brokers have
+//! acknowledged its record, or when the spool has it on the disk. Called by `mod`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,14 +16,14 @@ use loggos_protocol::ids::Timestamp;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::allowance::Allowance;
 use super::brokers::Brokers;
 use super::config::Config;
-use super::detour::{Detour, is_exhaustion};
-use super::flight::{Flight, is_hopeless};
-use super::item::{Item, Parcel, wall_clock, weight};
+use super::in_flight::{InFlight, is_hopeless};
+use super::item::{Item, ItemBatch, wall_clock, weight};
 use super::position::Positions;
+use super::rate_limit::RateLimit;
 use super::spool::Spool;
+use super::spooler::{Spooler, is_exhaustion};
 use super::status::{Status, add, set};
 
 /// Records that are handed to the producer before anything else is looked at.
@@ -31,45 +31,45 @@ const SEND_AT_ONCE: usize = 512;
 /// Between an attempt that failed and the next.
 const BACKOFF: Duration = Duration::from_millis(500);
 /// At the end, what is on its way is waited for so long.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// With `--once`, brokers that neither take records nor report an error for so long end the run.
-const ONCE_PATIENCE: Duration = Duration::from_secs(120);
+const ONCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Records that wait this long beyond `linger-ms` are reported as a fault.
 const STALL_AFTER: Duration = Duration::from_secs(5);
-/// The pump looks at its state at least this often.
+/// The sender looks at its state at least this often.
 const TICK: Duration = Duration::from_secs(1);
 /// The subject of the fault when the state directory can't be written.
 const STATE_DIR: &str = "state-dir";
 
-/// What inputs give.
+/// The channels from the inputs.
 #[derive(Debug)]
 pub struct Inputs {
-    /// What can be read again: files, the journal.
-    pub files: mpsc::Receiver<Parcel>,
+    /// Inputs that can be read again: files, the journal.
+    pub files: mpsc::Receiver<ItemBatch>,
     /// Everything else.
-    pub live: mpsc::Receiver<Parcel>,
+    pub live: mpsc::Receiver<ItemBatch>,
 }
 
 /// Sends and keeps count.
 #[derive(Debug)]
-pub struct Pump {
+pub struct Sender {
     config: Arc<Config>,
     producer: Producer,
     brokers: Brokers,
     positions: Positions,
     status: Arc<Status>,
     once: bool,
-    flight: Flight,
-    detour: Detour,
+    in_flight: InFlight,
+    spooler: Spooler,
     /// Taken from files and not sent.
     waiting: VecDeque<Item>,
-    allowance: Allowance,
+    rate_limit: RateLimit,
     started: Instant,
     not_before: Instant,
     next_commit: Instant,
 }
 
-impl Pump {
+impl Sender {
     /// Must be called within a runtime.
     pub fn new(
         config: Arc<Config>,
@@ -85,11 +85,11 @@ impl Pump {
             producer,
             positions,
             once,
-            flight: Flight::new(Arc::clone(&status)),
-            detour: Detour::new(spool, Arc::clone(&status)),
+            in_flight: InFlight::new(Arc::clone(&status)),
+            spooler: Spooler::new(spool, Arc::clone(&status)),
             status,
             waiting: VecDeque::new(),
-            allowance: Allowance::new(config.rate_limit),
+            rate_limit: RateLimit::new(config.rate_limit),
             started: now,
             not_before: now,
             next_commit: now + Duration::from_millis(config.commit_ms),
@@ -124,24 +124,24 @@ impl Pump {
                     .check()
                     .and(Err(format!("{} takes no records", self.config.bootstrap)));
             }
-            set(&self.status.spool_full, u64::from(self.detour.is_stalled()));
-            // What has no room goes when an outcome has come.
+            set(&self.status.spool_full, u64::from(self.spooler.is_stalled()));
+            // With the window full, sending resumes at the next outcome.
             let now = Instant::now();
             let wake = match (more, self.not_before > now) {
                 (true, _) => now,
                 (false, true) => self.next_commit.min(self.not_before),
                 (false, false) => self.next_commit,
             };
-            let takes_files = self.waiting.is_empty() && files_open && !self.flight.has_failed();
-            let takes_live = !self.detour.is_stalled() && live_open;
+            let takes_files = self.waiting.is_empty() && files_open && !self.in_flight.has_failed();
+            let takes_live = !self.spooler.is_stalled() && live_open;
             tokio::select! {
-                () = self.flight.next() => {}
-                parcel = inputs.files.recv(), if takes_files => match parcel {
-                    Some(parcel) => self.waiting.extend(parcel),
+                () = self.in_flight.next() => {}
+                batch = inputs.files.recv(), if takes_files => match batch {
+                    Some(batch) => self.waiting.extend(batch),
                     None => files_open = false,
                 },
-                parcel = inputs.live.recv(), if takes_live => match parcel {
-                    Some(parcel) => self.detour.take(parcel).map_err(|error| disk("the spool", &error))?,
+                batch = inputs.live.recv(), if takes_live => match batch {
+                    Some(batch) => self.spooler.take(batch).map_err(|error| disk("the spool", &error))?,
                     None => live_open = false,
                 },
                 () = sleep_until(wake.min(now + TICK)) => {}
@@ -153,41 +153,42 @@ impl Pump {
 
     /// Reports records that wait in vain. Returns whether `--once` has waited long enough for them.
     fn check_progress(&self) -> bool {
-        let silence = self.flight.silence().saturating_sub(Duration::from_millis(self.config.linger_ms));
+        let silence = self.in_flight.silence().saturating_sub(Duration::from_millis(self.config.linger_ms));
         let retry = Duration::from_millis(self.config.once_retry_ms);
         if silence < STALL_AFTER || self.is_empty() {
             self.brokers.clear_stall();
             return false;
         }
-        let cause = self.producer.last_error().or_else(|| self.flight.last_error().map(ToString::to_string));
+        let cause =
+            self.producer.last_error().or_else(|| self.in_flight.last_error().map(ToString::to_string));
         let has_cause = self.brokers.report_stall(cause);
-        silence >= retry && (has_cause || silence >= ONCE_PATIENCE)
+        silence >= retry && (has_cause || silence >= ONCE_TIMEOUT)
     }
 
     fn is_empty(&self) -> bool {
-        self.flight.is_empty() && self.waiting.is_empty() && self.detour.is_empty()
+        self.in_flight.is_empty() && self.waiting.is_empty() && self.spooler.is_empty()
     }
 
     /// Takes the outcomes that are there.
     fn settle(&mut self) {
-        self.flight.settle().into_iter().for_each(|origin| self.positions.arrived(origin));
+        self.in_flight.settle().into_iter().for_each(|origin| self.positions.arrived(origin));
     }
 
     /// Hands to the producer what may be sent now; whether there may be more.
     async fn send_some(&mut self) -> io::Result<bool> {
-        self.detour.take(Parcel::new())?;
+        self.spooler.take(ItemBatch::new())?;
         if Instant::now() < self.not_before {
             return Ok(false);
         }
         let now = wall_clock();
-        if self.flight.is_recovering() {
+        if self.in_flight.is_recovering() {
             self.repeat(now).await;
             return Ok(false);
         }
         for _ in 0..SEND_AT_ONCE {
-            if let Some(item) = self.detour.next()? {
+            if let Some(item) = self.spooler.next()? {
                 if let Some(item) = self.send(item, now).await {
-                    self.detour.put_back(item);
+                    self.spooler.put_back(item);
                     return Ok(false);
                 }
             } else if let Some(item) = self.waiting.pop_front() {
@@ -196,8 +197,8 @@ impl Pump {
                     return Ok(false);
                 }
             } else {
-                if self.flight.is_empty() {
-                    self.flight.excuse();
+                if self.in_flight.is_empty() {
+                    self.in_flight.reset_silence();
                 }
                 return Ok(false);
             }
@@ -207,7 +208,7 @@ impl Pump {
 
     /// Sends again what failed: behind everything that is on its way, before everything else.
     async fn repeat(&mut self, now: Timestamp) {
-        let mut failed = self.flight.take_failed();
+        let mut failed = self.in_flight.take_failed();
         if !failed.is_empty() {
             self.not_before = Instant::now() + BACKOFF;
         }
@@ -217,32 +218,32 @@ impl Pump {
                 break;
             }
         }
-        self.flight.put_back(failed);
+        self.in_flight.put_back(failed);
     }
 
     /// Hands an item to the producer, if it may go now; if not, it's given back.
     async fn send(&mut self, item: Item, now: Timestamp) -> Option<Item> {
         let Some((topic, message)) = &item.record else {
-            self.flight.pass(item.origin);
+            self.in_flight.pass(item.origin);
             return None;
         };
         let bytes = weight(message);
-        if !self.flight.has_room(bytes, self.config.window_bytes)
+        if !self.in_flight.has_room(bytes, self.config.window_bytes)
             || !self.brokers.is_ready(topic)
             || !self.may_send()
         {
             return Some(item);
         }
-        let choice = self.flight.timestamp_choice(topic);
+        let choice = self.in_flight.timestamp_choice(topic);
         let restamped = choice.replacement(message.timestamp, now).map(|timestamp| {
             add(&self.status.timestamps_replaced, 1);
             Message { timestamp: Some(timestamp), ..message.clone() }
         });
         match self.producer.queue(topic, None, restamped.as_ref().unwrap_or(message)).await {
-            Ok(delivery) => self.flight.push(item, bytes, choice, delivery),
+            Ok(delivery) => self.in_flight.push(item, bytes, choice, delivery),
             Err(error) if is_hopeless(&error) => {
-                self.flight.give_up(topic, &error);
-                self.flight.pass(item.origin);
+                self.in_flight.give_up(topic, &error);
+                self.in_flight.pass(item.origin);
             }
             Err(error) => {
                 tracing::debug!(%error, %topic, "not sent");
@@ -254,12 +255,12 @@ impl Pump {
     }
 
     fn may_send(&mut self) -> bool {
-        match self.allowance.take(self.started.elapsed()) {
+        match self.rate_limit.take(self.started.elapsed()) {
             Ok(()) => true,
             Err(at) => {
                 self.not_before = self.started + at;
                 // Waiting for the user's own limit is not waiting for brokers.
-                self.flight.excuse();
+                self.in_flight.reset_silence();
                 false
             }
         }
@@ -267,17 +268,17 @@ impl Pump {
 
     /// While brokers are away, what files gave goes to the spool, behind what is on its way.
     fn divert(&mut self) -> io::Result<()> {
-        let away = self.flight.silence() >= Duration::from_millis(self.config.spool.after_ms);
+        let away = self.in_flight.silence() >= Duration::from_millis(self.config.spool.after_ms);
         set(&self.status.brokers_away, u64::from(away));
         // Records that failed are in no spool, so no position may move past them.
         if away
-            && !self.flight.has_failed()
+            && !self.in_flight.has_failed()
             && !self.waiting.is_empty()
             && !self.once
-            && self.detour.copy(&mut self.flight)?
+            && self.spooler.copy(&mut self.in_flight)?
         {
             let waiting = self.waiting.drain(..).collect();
-            self.waiting = self.detour.append(waiting)?.into();
+            self.waiting = self.spooler.append(waiting)?.into();
         }
         Ok(())
     }
@@ -285,15 +286,15 @@ impl Pump {
     /// Makes durable what has arrived.
     fn commit(&mut self, clean: bool) -> io::Result<()> {
         self.next_commit = Instant::now() + Duration::from_millis(self.config.commit_ms);
-        let synced = self.detour.sync();
+        let synced = self.spooler.sync();
         let synced =
             synced.map(|origins| origins.into_iter().for_each(|origin| self.positions.arrived(origin)));
         // Delivered records leave the spool first: that may be the space which the positions need.
-        self.detour.release(self.positions.spool())?;
+        self.spooler.release(self.positions.spool())?;
         let saved = synced.and_then(|()| {
             if self.positions.is_dirty() || clean { self.positions.save(clean) } else { Ok(()) }
         });
-        let appended = self.detour.take_disk_error().map_or(Ok(()), Err);
+        let appended = self.spooler.take_disk_error().map_or(Ok(()), Err);
         self.tolerate_full_disk(saved.and(appended))?;
         self.status.record();
         Ok(())
@@ -317,44 +318,44 @@ impl Pump {
     }
 
     async fn stop(mut self, mut inputs: Inputs) -> Result<(), String> {
-        let deadline = Instant::now() + STOP_PATIENCE;
-        // What listeners have taken from their senders goes to the disk.
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        // Spool the records that listeners have already received.
         inputs.live.close();
-        while let Some(parcel) = inputs.live.recv().await {
-            self.detour.take(parcel).map_err(|error| disk("the spool", &error))?;
+        while let Some(batch) = inputs.live.recv().await {
+            self.spooler.take(batch).map_err(|error| disk("the spool", &error))?;
         }
         drop(inputs);
-        if self.detour.unsaved() > 0 {
+        if self.spooler.unsaved() > 0 {
             while self.send_some().await.map_err(|error| disk("the spool", &error))? {}
         }
-        self.allowance = Allowance::new(0);
+        self.rate_limit = RateLimit::new(0);
         loop {
             self.settle();
-            while !self.flight.is_recovering()
-                && let Some(item) = self.detour.next_of_batch()
+            while !self.in_flight.is_recovering()
+                && let Some(item) = self.spooler.next_of_batch()
             {
                 if let Some(item) = self.send(item, wall_clock()).await {
-                    self.detour.put_back(item);
+                    self.spooler.put_back(item);
                     break;
                 }
             }
-            if !self.flight.is_waiting() || timeout_at(deadline, self.flight.next()).await.is_err() {
+            if !self.in_flight.is_waiting() || timeout_at(deadline, self.in_flight.next()).await.is_err() {
                 break;
             }
         }
-        if self.flight.is_empty() {
+        if self.in_flight.is_empty() {
             // A file's position moves with the last record of a chunk, so the next run sends the rest from the spool.
-            self.detour
+            self.spooler
                 .append(self.waiting.drain(..).collect())
                 .map_err(|error| disk("the spool", &error))?;
         }
-        if self.detour.unsaved() > 0 {
+        if self.spooler.unsaved() > 0 {
             tracing::error!(
-                records = self.detour.unsaved(),
+                records = self.spooler.unsaved(),
                 "records are lost: the spool had no room at the stop"
             );
         }
-        let clean = self.flight.is_empty();
+        let clean = self.in_flight.is_empty();
         self.commit(clean).map_err(|error| disk("positions", &error))
     }
 }
