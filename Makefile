@@ -59,7 +59,7 @@ interop: setup build
 	tests/interop/conformance --release
 	$(CARGO) test -p loggos --features cloud --test e2e -- object
 	LOGGOS_BINARY=$${LOGGOS_BINARY:-$${CARGO_TARGET_DIR:-target}/release/loggos} \
-	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture registry_sources apache_kafka_
+	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture real_input apache_kafka_
 
 # Hundreds of kills under load, power cuts on loop devices, twenty minutes each of three and of five servers that lose each
 # other in network namespaces (root), and ten of groups that lose servers and members. Then figures: how long clients wait
@@ -67,12 +67,12 @@ interop: setup build
 # that move under load.
 chaos: setup build
 	LOGGOS_KILLS=$${LOGGOS_KILLS:-200} \
-	$(CARGO) test --release -p loggos --test e2e -- --nocapture kill_storm power_cut disk_full
+	$(CARGO) test --release -p loggos --test e2e -- --nocapture kill_under_load power_cut disk_full
 	LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-1200} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture --test-threads 1 chaos_of_
 	LOGGOS_GROUP_CHAOS_SECONDS=$${LOGGOS_GROUP_CHAOS_SECONDS:-600} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture --test-threads 1 \
-	  group_chaos how_soon_groups
+	  group_faults how_soon_groups
 	LOGGOS_AGENT_SOAK_SECONDS=$${LOGGOS_AGENT_SOAK_SECONDS:-3600} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture agent_soak
 	LOGGOS_FAIL_OVERS=$${LOGGOS_FAIL_OVERS:-50} $(CARGO) test --release -p loggos --test e2e -- --nocapture --test-threads 1 fail_over_after

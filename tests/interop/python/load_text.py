@@ -1,4 +1,4 @@
-"""Queries the text columns, headers and date folders that tests/e2e/load_layouts.rs has loaded into this directory."""
+"""Queries the text columns, headers and date folders that tests/e2e/shipping/load_layouts.rs has loaded into this directory."""
 
 import duckdb
 import pyarrow.dataset as dataset

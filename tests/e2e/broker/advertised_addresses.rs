@@ -1,0 +1,104 @@
+//! The addresses advertised to clients and other brokers, and the ports of several servers on one machine.
+//! Needs root for hosts of its own.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use loggos_protocol::kafka::messages::{FindCoordinatorRequest, MetadataRequest};
+use tempfile::TempDir;
+
+use crate::support::network::Network;
+use crate::support::process::{Addresses, DEADLINE, Server, wrapped};
+use crate::support::wire::Client;
+
+/// A server in a host's namespace, on these ports of all its addresses.
+fn server(network: &Network, host: usize, dir: &TempDir, ports: [u16; 2], extra: &[&str]) -> Server {
+    let at = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+    let [kafka, coordinator] = ports;
+    let addresses = Addresses { kafka: at(kafka), coordinator: Some(at(coordinator)), http: at(0) };
+    let data = dir.path().join(format!("data{host}-{kafka}"));
+    let mut server = Server::at(&data, addresses, network.wrapper(host), extra);
+    server.restart();
+    server
+}
+
+/// The addresses that the broker at `address` advertises to a client.
+fn told(address: SocketAddr) -> Vec<String> {
+    let mut client = Client::try_connect(address, DEADLINE).expect("the broker answers");
+    let metadata = client.try_call(4, &MetadataRequest::default().with_topics(None)).expect("an answer");
+    let asked = FindCoordinatorRequest::default().with_key("group".into());
+    let found = client.try_call(2, &asked).expect("an answer");
+    let mut told: Vec<String> =
+        metadata.brokers.iter().map(|broker| format!("{}:{}", broker.host.as_str(), broker.port)).collect();
+    assert!(told.contains(&format!("{}:{}", found.host.as_str(), found.port)), "one answer says the other");
+    told.sort();
+    told
+}
+
+/// Runs a tool on a host; returns its output.
+fn run(network: &Network, host: usize, arguments: &[&str]) -> String {
+    let output = wrapped(&network.wrapper(host)).args(arguments).output().expect("the tool starts");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+#[test]
+fn who_listens_on_all_addresses_tells_each_client_one_that_it_can_dial() {
+    let Some(network) = Network::make(7, 2) else { return };
+    let dir = TempDir::with_prefix("loggos-endpoints-").expect("a temporary directory");
+    let first = server(&network, 0, &dir, [9092, 2181], &[]);
+    let outside = SocketAddr::new(network.hosts[0].parse().expect("an address"), 9092);
+    assert_eq!(told(outside), [outside.to_string()]);
+    let inside = run(&network, 0, &["broker", "list", "--bootstrap", "127.0.0.1:9092"]);
+    assert!(inside.contains(" 127.0.0.1:9092 "), "{inside}");
+
+    // Another broker and its clients are told where the first one is from there.
+    let ensemble = format!("{}:2181", network.hosts[0]);
+    let second = server(&network, 1, &dir, [9092, 2181], &["--coordinator", &ensemble]);
+    let elsewhere = SocketAddr::new(network.hosts[1].parse().expect("an address"), 9092);
+    let both = [outside.to_string(), elsewhere.to_string()];
+    assert_eq!(told(elsewhere), both);
+    assert_eq!(told(outside), both);
+    let topic = ["topic", "create", "copied", "--replication-factor", "2", "--bootstrap", "127.0.0.1:9092"];
+    run(&network, 1, &topic);
+    let describe = ["topic", "describe", "copied", "--bootstrap", &both[0]];
+    crate::support::process::eventually("they copy from one another", || {
+        let described = run(&network, 1, &describe);
+        let isr = described
+            .lines()
+            .find(|line| line.starts_with("0 "))
+            .and_then(|row| row.split_whitespace().nth(4));
+        isr.is_some_and(|isr| isr.split(',').count() == 2)
+    });
+    drop((first, second));
+}
+
+#[test]
+fn a_second_server_on_one_machine_finds_a_port_for_peers_and_keeps_it() {
+    let Some(network) = Network::make(8, 1) else { return };
+    let dir = TempDir::with_prefix("loggos-endpoints-").expect("a temporary directory");
+    let peer = |server: &Server| {
+        let text = std::fs::read_to_string(server.data_dir().join("addresses.json")).expect("it is up");
+        let addresses: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+        addresses["peer"].as_str().expect("an address").to_owned()
+    };
+    let usual = ["--peer-listen", "127.0.0.1:2888"];
+    let mut first = server(&network, 0, &dir, [9092, 2181], &usual);
+    let mut second = server(&network, 0, &dir, [9093, 2182], &usual);
+    assert_eq!(peer(&first), "127.0.0.1:2888");
+    let taken = peer(&second);
+    assert_ne!(taken, "127.0.0.1:2888");
+    // Others may know it by now.
+    first.stop();
+    second.stop();
+    second.restart();
+    assert_eq!(peer(&second), taken);
+    first.restart();
+    assert_eq!(peer(&first), "127.0.0.1:2888");
+    // A server that joins by that address finds it.
+    let third =
+        server(&network, 0, &dir, [9094, 2183], &["--peer-listen", "127.0.0.1:2999", "--join", &taken]);
+    let http = format!("127.0.0.1:{}", second.addresses().http.port());
+    let status = run(&network, 0, &["coordinator", "members", "--http", &http]);
+    assert!(status.contains(&taken) && status.contains("127.0.0.1:2999"), "{status}");
+    drop(third);
+}

@@ -1,0 +1,633 @@
+//! A few hundred questions about configs, asked of our server and of Apache Kafka 4.3.1: how a value may be written, how
+//! it reads then, what is refused and with which words. `configs.txt` holds what Kafka said; `make interop` has it say
+//! that again, and with `LOGGOS_CONFIGS=write` write it anew.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::alter_configs_request as legacy;
+use loggos_protocol::kafka::messages::create_partitions_request::{
+    CreatePartitionsAssignment, CreatePartitionsTopic,
+};
+use loggos_protocol::kafka::messages::create_topics_request::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
+};
+use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
+use loggos_protocol::kafka::messages::describe_configs_response::DescribeConfigsResourceResult;
+use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
+use loggos_protocol::kafka::messages::{
+    AlterConfigsRequest, CreatePartitionsRequest, CreateTopicsRequest, DescribeConfigsRequest,
+    IncrementalAlterConfigsRequest,
+};
+
+use crate::support::apache_kafka::Kafka;
+use crate::support::process::{DEADLINE, Server, eventually};
+use crate::support::wire::{Client, name, text};
+
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+/// The time that Kafka needs to apply a change of its brokers' configs.
+const SETTLING: Duration = Duration::from_millis(500);
+const OPERATIONS: [&str; 4] = ["set", "delete", "append", "subtract"];
+
+const BOOLEANS: &[&str] = &["True", " FALSE ", "tRuE", "yes", "1", "", "true,false"];
+const INTS: &[&str] =
+    &[" 2000000 ", "+3000000", "-1", "-2", "0", "1", "2147483647", "2147483648", "1e6", "soon", ""];
+const LONGS: &[&str] = &[
+    " 3600000\t",
+    "+7",
+    "-0",
+    "-1",
+    "-2",
+    "0",
+    "9223372036854775807",
+    "9223372036854775808",
+    "1h",
+    "1 000",
+    "",
+];
+const SHARES: &[&str] =
+    &["0.25", " .50 ", "1", "0", "1e-3", "5E-4", "0.5f", "+0.1", "2", "-0.1", "half", "0,5", ""];
+const LEVELS: &[&str] = &[" 1", "9", "17", "22", "0", "-1", "-131072", "-131073", "23", "best", ""];
+
+/// Configs that Kafka 4 has removed.
+const FORGOTTEN: &[&str] = &["message.format.version", "message.downconversion.enable"];
+
+/// Topic configs by what they take.
+const VALUES: &[(&[&str], &[&str])] = &[
+    (
+        &[
+            "preallocate",
+            "unclean.leader.election.enable",
+            "remote.log.copy.disable",
+            "remote.storage.enable",
+        ],
+        BOOLEANS,
+    ),
+    (
+        &[
+            "index.interval.bytes",
+            "max.message.bytes",
+            "min.insync.replicas",
+            "segment.bytes",
+            "segment.index.bytes",
+        ],
+        INTS,
+    ),
+    (
+        &[
+            "delete.retention.ms",
+            "file.delete.delay.ms",
+            "flush.messages",
+            "flush.ms",
+            "local.retention.bytes",
+            "local.retention.ms",
+            "max.compaction.lag.ms",
+            "message.timestamp.after.max.ms",
+            "message.timestamp.before.max.ms",
+            "min.compaction.lag.ms",
+            "retention.bytes",
+            "retention.ms",
+            "segment.jitter.ms",
+            "segment.ms",
+        ],
+        LONGS,
+    ),
+    (&["min.cleanable.dirty.ratio"], SHARES),
+    (&["compression.gzip.level", "compression.lz4.level", "compression.zstd.level"], LEVELS),
+    (
+        &["compression.type"],
+        &["zstd", "lz4", " snappy", "gzip", "uncompressed", "producer", "none", "ZSTD", "zstd,lz4", ""],
+    ),
+    (
+        &["cleanup.policy"],
+        &[
+            "delete",
+            "compact",
+            "compact,delete",
+            "delete,compact",
+            "compact, delete",
+            " compact ,delete ",
+            "",
+            " ",
+            "Delete",
+            "delete,delete",
+            "delete,",
+            ",",
+            "compact;delete",
+            "[compact,delete]",
+            "shred",
+        ],
+    ),
+    (&["message.timestamp.type"], &["CreateTime", " LogAppendTime ", "logappendtime", ""]),
+    (
+        &["follower.replication.throttled.replicas", "leader.replication.throttled.replicas"],
+        &["*", "0:1", "0:1, 1:1", "", "0:1,", "0", "*:*", "0:1,*", "all"],
+    ),
+    (FORGOTTEN, &["true"]),
+    (&["made.up"], &["1"]),
+];
+
+/// Configs of brokers that can be changed at any time.
+const BROKER_VALUES: &[(&str, &[&str])] = &[
+    ("compression.type", &[" lz4 ", "best"]),
+    ("follower.replication.throttled.rate", &["1000", "-1"]),
+    ("log.cleaner.min.cleanable.ratio", &["0.7", "1.7"]),
+    ("log.cleaner.threads", &["2", "two"]),
+    ("log.cleanup.policy", &["compact, delete", "delete,delete"]),
+    ("log.flush.interval.messages", &["10", "0"]),
+    ("log.index.size.max.bytes", &["1048576", "3"]),
+    ("log.message.timestamp.type", &["LogAppendTime", "Now"]),
+    ("log.retention.ms", &["3600000", "-1", "soon"]),
+    ("log.roll.ms", &["3600000"]),
+    ("log.segment.bytes", &["2097152", "x"]),
+    ("message.max.bytes", &["2000000", "-1"]),
+    ("min.insync.replicas", &["1", "0"]),
+    ("num.io.threads", &["9", "0"]),
+    ("unclean.leader.election.enable", &["True", "yes"]),
+    ("made.up", &["x"]),
+    ("node.id", &["7"]),
+    ("log.dirs", &["/tmp"]),
+];
+
+/// The topic configs that well-known tools set.
+const TOOLS: &[(&str, &[(&str, &str)])] = &[
+    (
+        "Kafka Streams, a changelog",
+        &[("cleanup.policy", "compact"), ("message.timestamp.type", "CreateTime")],
+    ),
+    (
+        "Kafka Streams, a window store's changelog",
+        &[
+            ("cleanup.policy", "compact,delete"),
+            ("retention.ms", "172800000"),
+            ("message.timestamp.type", "CreateTime"),
+        ],
+    ),
+    (
+        "Kafka Streams, a repartition topic",
+        &[
+            ("cleanup.policy", "delete"),
+            ("message.timestamp.type", "CreateTime"),
+            ("retention.ms", "-1"),
+            ("segment.bytes", "52428800"),
+        ],
+    ),
+    (
+        "Kafka Connect, its own topics",
+        &[("cleanup.policy", "compact"), ("unclean.leader.election.enable", "false")],
+    ),
+    ("Schema Registry", &[("cleanup.policy", "compact")]),
+    (
+        "MirrorMaker 2, a copied topic",
+        &[
+            ("cleanup.policy", "delete"),
+            ("compression.type", "zstd"),
+            ("max.message.bytes", "1048588"),
+            ("min.cleanable.dirty.ratio", "0.5"),
+            ("preallocate", "false"),
+            ("remote.storage.enable", "false"),
+            ("retention.bytes", "-1"),
+        ],
+    ),
+    (
+        "Ansible and YAML, where yes is True",
+        &[("min.cleanable.dirty.ratio", "0.10"), ("unclean.leader.election.enable", "False")],
+    ),
+    (
+        "Cruise Control, its samples",
+        &[("cleanup.policy", "delete"), ("retention.ms", "3600000"), ("min.insync.replicas", "1")],
+    ),
+    (
+        "Strimzi's topic operator and Terraform",
+        &[("retention.ms", "7200000"), ("segment.bytes", "1073741824"), ("compression.type", "gzip")],
+    ),
+    ("lags that contradict each other", &[("max.compaction.lag.ms", "5"), ("min.compaction.lag.ms", "10")]),
+];
+
+/// The server under test, and its answers.
+struct Asked {
+    client: Client,
+    /// How long a change of brokers' configs may take to show: Kafka tells of it before it obeys.
+    settling: Duration,
+    told: String,
+}
+
+type Operation<'a> = (i8, &'a str, Option<&'a str>);
+
+fn outcome(code: i16, message: Option<&str>) -> Result<(), String> {
+    match ErrorCode::new(code) {
+        ErrorCode::NONE => Ok(()),
+        code => Err(format!("{code} {}", message.unwrap_or_default())),
+    }
+}
+
+impl Asked {
+    fn note(&mut self, question: &str, answer: &str) {
+        writeln!(self.told, "{question} -> {}", answer.trim_end()).expect("text");
+    }
+
+    fn alter(&mut self, kind: i8, owner: &str, operations: &[Operation<'_>]) -> Result<(), String> {
+        let config = |(operation, key, value): &Operation<'_>| {
+            AlterableConfig::default()
+                .with_name(text(key))
+                .with_config_operation(*operation)
+                .with_value(value.map(text))
+        };
+        let resource = AlterConfigsResource::default()
+            .with_resource_type(kind)
+            .with_resource_name(text(owner))
+            .with_configs(operations.iter().map(config).collect());
+        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        let answer = &self.client.call(1, &request).responses[0];
+        outcome(answer.error_code, answer.error_message.as_deref())
+    }
+
+    fn replace(&mut self, owner: &str, configs: &[(&str, Option<&str>)]) -> Result<(), String> {
+        let config = |(key, value): &(&str, Option<&str>)| {
+            legacy::AlterableConfig::default().with_name(text(key)).with_value(value.map(text))
+        };
+        let resource = legacy::AlterConfigsResource::default()
+            .with_resource_type(TOPIC)
+            .with_resource_name(text(owner))
+            .with_configs(configs.iter().map(config).collect());
+        let request = AlterConfigsRequest::default().with_resources(vec![resource]);
+        let answer = &self.client.call(2, &request).responses[0];
+        outcome(answer.error_code, answer.error_message.as_deref())
+    }
+
+    fn describe(
+        &mut self,
+        kind: i8,
+        owner: &str,
+        keys: Option<&[&str]>,
+    ) -> Result<Vec<DescribeConfigsResourceResult>, String> {
+        let resource = DescribeConfigsResource::default()
+            .with_resource_type(kind)
+            .with_resource_name(text(owner))
+            .with_configuration_keys(keys.map(|keys| keys.iter().map(|key| text(key)).collect()));
+        let request =
+            DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_synonyms(true);
+        let answer = self.client.call(4, &request).results.remove(0);
+        outcome(answer.error_code, answer.error_message.as_deref())?;
+        let mut configs = answer.configs;
+        configs.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(configs)
+    }
+
+    /// How a value reads once it's there.
+    fn value(&mut self, kind: i8, owner: &str, key: &str, source: i8) -> String {
+        eventually("the change shows", || {
+            let found = self.describe(kind, owner, Some(&[key])).expect("described");
+            found.iter().any(|config| config.config_source == source)
+        });
+        if kind == BROKER {
+            std::thread::sleep(self.settling);
+        }
+        let found = self.describe(kind, owner, Some(&[key])).expect("described");
+        format!("{:?}", found[0].value.as_deref())
+    }
+
+    fn create(&mut self, topic: CreatableTopic) -> Result<(), String> {
+        let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(9000);
+        let answer = &self.client.call(7, &request).topics[0];
+        outcome(answer.error_code, answer.error_message.as_deref())
+    }
+
+    fn values(&mut self) {
+        self.create(plain("values")).expect("a topic");
+        for (keys, values) in VALUES {
+            for key in *keys {
+                for value in *values {
+                    let answer = match self.alter(TOPIC, "values", &[(0, key, Some(value))]) {
+                        Ok(()) if FORGOTTEN.contains(key) => "taken".to_owned(),
+                        Ok(()) => self.value(TOPIC, "values", key, 1),
+                        Err(refusal) => refusal,
+                    };
+                    self.note(&format!("topic {key}={value:?}"), &answer);
+                    self.alter(TOPIC, "values", &[(1, key, None)]).expect("anything can be deleted");
+                }
+            }
+        }
+    }
+
+    fn operations(&mut self) {
+        let policy = "cleanup.policy";
+        let sequences: &[&[Operation<'_>]] = &[
+            &[(2, policy, Some("compact"))],
+            &[(0, policy, Some("compact")), (2, policy, Some("delete"))],
+            &[(0, policy, Some("compact")), (2, policy, Some("compact"))],
+            &[(0, policy, Some("compact,delete")), (3, policy, Some("delete"))],
+            &[(3, policy, Some("delete"))],
+            &[(3, policy, Some("compact"))],
+            &[(0, policy, Some("compact, delete")), (3, policy, Some("delete"))],
+            &[(2, policy, Some("shred"))],
+            &[(2, "leader.replication.throttled.replicas", Some("0:1"))],
+            &[(2, "retention.ms", Some("1"))],
+            &[(3, "made.up", Some("1"))],
+            &[(1, "made.up", None)],
+            &[(0, policy, None)],
+        ];
+        self.create(plain("operations")).expect("a topic");
+        for sequence in sequences {
+            let (mut question, mut answer) = ("topic".to_owned(), String::new());
+            for (operation, key, value) in *sequence {
+                write!(question, ", {} {key} {value:?}", OPERATIONS[*operation as usize]).expect("text");
+                answer = match self.alter(TOPIC, "operations", &[(*operation, key, *value)]) {
+                    Ok(()) if *operation == 1 => "taken".to_owned(),
+                    Ok(()) => self.value(TOPIC, "operations", key, 1),
+                    Err(refusal) => refusal,
+                };
+            }
+            self.note(&question, &answer);
+            self.alter(TOPIC, "operations", &[(1, policy, None)]).expect("anything can be deleted");
+        }
+        let twice = [(0, "retention.ms", Some("1")), (0, "retention.ms", Some("2"))];
+        let outcome = self.alter(TOPIC, "operations", &twice);
+        self.note("topic, one config twice", &format!("{outcome:?}"));
+        for (owner, what) in [("missing", "a topic that isn't there"), ("", "the topic without a name")] {
+            let outcome = self.alter(TOPIC, owner, &[(0, "retention.ms", Some("1"))]);
+            self.note(&format!("{what}, set"), &format!("{outcome:?}"));
+        }
+    }
+
+    fn replacements(&mut self) {
+        self.create(plain("replaced")).expect("a topic");
+        let steps: &[&[(&str, Option<&str>)]] = &[
+            &[("retention.ms", Some(" 5000 ")), ("cleanup.policy", Some("compact, delete"))],
+            &[("preallocate", Some("TRUE"))],
+            &[("preallocate", Some("maybe")), ("retention.ms", Some("1"))],
+            &[("retention.ms", None)],
+            &[("made.up", Some("1"))],
+            &[],
+        ];
+        for step in steps {
+            let outcome = self.replace("replaced", step);
+            let own = self.own("replaced");
+            self.note(&format!("topic, all replaced by {step:?}"), &format!("{outcome:?}, then {own}"));
+        }
+    }
+
+    /// A topic's own configs.
+    fn own(&mut self, topic: &str) -> String {
+        let mut described = Vec::new();
+        eventually("the topic shows", || match self.describe(TOPIC, topic, None) {
+            Ok(configs) => {
+                described = configs;
+                true
+            }
+            Err(_) => false,
+        });
+        let own = described.into_iter().filter(|config| config.config_source == 1);
+        let own = own.map(|config| format!("{}={}", config.name, config.value.as_deref().unwrap_or("null")));
+        format!("[{}]", own.collect::<Vec<_>>().join(" "))
+    }
+
+    fn creations(&mut self) {
+        for (number, (who, configs)) in TOOLS.iter().enumerate() {
+            let topic = format!("made-{number}");
+            let config = |(key, value): &(&str, &str)| {
+                CreatableTopicConfig::default().with_name(text(key)).with_value(Some(text(value)))
+            };
+            let answer = match self.create(plain(&topic).with_configs(configs.iter().map(config).collect())) {
+                Ok(()) => self.own(&topic),
+                Err(refusal) => refusal,
+            };
+            self.note(&format!("made by {who}"), &answer);
+        }
+        let null = CreatableTopicConfig::default().with_name(text("retention.ms")).with_value(None);
+        let outcome = self.create(plain("null").with_configs(vec![null]));
+        self.note("made with a config that is null", &format!("{outcome:?}"));
+        self.create(plain("taken.name")).expect("a topic");
+        let long = "x".repeat(250);
+        for topic in
+            ["taken.name", "taken_name", "taken-name", "", ".", "..", "a b", "a/b", "é", &long, &long[1..]]
+        {
+            let outcome = self.create(plain(topic));
+            self.note(&format!("made with the name {topic:?}"), &format!("{outcome:?}"));
+        }
+        for (partitions, factor) in [(-1, -1), (0, 1), (-2, 1), (1, 0), (1, -2), (1, 2), (0, 0)] {
+            let topic = plain(&format!("counts-{}-{}", partitions + 2, factor + 2));
+            let outcome = self.create(topic.with_num_partitions(partitions).with_replication_factor(factor));
+            self.note(
+                &format!("made with {partitions} partitions of {factor} replicas"),
+                &format!("{outcome:?}"),
+            );
+        }
+        let assignments: &[&[(i32, &[i32])]] = &[
+            &[(0, &[1]), (1, &[1])],
+            &[(1, &[1]), (0, &[1])],
+            &[(1, &[1]), (2, &[1])],
+            &[(0, &[1]), (0, &[1])],
+            &[(0, &[1, 1])],
+            &[(0, &[7])],
+            &[(0, &[])],
+            &[(0, &[1]), (1, &[1, 7])],
+        ];
+        for (number, assigned) in assignments.iter().enumerate() {
+            let assignment = |(partition, brokers): &(i32, &[i32])| {
+                CreatableReplicaAssignment::default()
+                    .with_partition_index(*partition)
+                    .with_broker_ids(brokers.iter().map(|id| (*id).into()).collect())
+            };
+            let topic = plain(&format!("assigned-{number}"))
+                .with_assignments(assigned.iter().map(assignment).collect());
+            let outcome = self.create(topic.clone().with_num_partitions(-1).with_replication_factor(-1));
+            self.note(&format!("made with the replicas {assigned:?}"), &format!("{outcome:?}"));
+            if number == 0 {
+                let outcome = self.create(topic.with_name(name("assigned-and-counted")));
+                self.note("made with replicas and their number", &format!("{outcome:?}"));
+            }
+        }
+    }
+
+    fn growth(&mut self) {
+        self.create(plain("grown").with_num_partitions(2)).expect("a topic");
+        type Assignments<'a> = Option<&'a [&'a [i32]]>;
+        let wishes: &[(&str, i32, Assignments<'_>)] = &[
+            ("grown", 2, None),
+            ("grown", 1, None),
+            ("grown", -1, None),
+            ("grown", 4, Some(&[&[1]])),
+            ("grown", 3, Some(&[&[7]])),
+            ("grown", 3, Some(&[&[1, 1]])),
+            ("grown", 3, Some(&[&[]])),
+            ("grown", 3, Some(&[&[1]])),
+            ("grown", 5, None),
+            ("missing", 5, None),
+        ];
+        for (topic, count, assigned) in wishes {
+            let list = |list: &&[i32]| {
+                CreatePartitionsAssignment::default()
+                    .with_broker_ids(list.iter().map(|id| (*id).into()).collect())
+            };
+            let wish = CreatePartitionsTopic::default()
+                .with_name(name(topic))
+                .with_count(*count)
+                .with_assignments(assigned.map(|lists| lists.iter().map(list).collect()));
+            let request = CreatePartitionsRequest::default().with_topics(vec![wish]).with_timeout_ms(9000);
+            let answer = &self.client.call(3, &request).results[0];
+            let outcome = outcome(answer.error_code, answer.error_message.as_deref());
+            self.note(&format!("{topic}, partitions {count} {assigned:?}"), &format!("{outcome:?}"));
+        }
+    }
+
+    fn brokers(&mut self) {
+        for (owner, who, source) in [("", "all brokers", 3), ("1", "broker", 2)] {
+            for (key, values) in BROKER_VALUES {
+                for value in *values {
+                    let answer = match self.alter(BROKER, owner, &[(0, key, Some(value))]) {
+                        Ok(()) => self.value(BROKER, "1", key, source),
+                        Err(refusal) => refusal,
+                    };
+                    self.note(&format!("{who} {key}={value:?}"), &answer);
+                }
+                let _ = self.alter(BROKER, owner, &[(1, key, None)]);
+            }
+            let _ = self.alter(BROKER, owner, &[(0, "log.retention.ms", Some("5000"))]);
+            self.value(BROKER, "1", "log.retention.ms", source);
+            let found = self.describe(TOPIC, "values", Some(&["retention.ms"])).expect("described");
+            self.note(&format!("a topic's retention.ms with {who}'s log.retention.ms"), &shown(&found[0]));
+            let _ = self.alter(BROKER, owner, &[(1, "log.retention.ms", None)]);
+            eventually("it is gone", || {
+                let found = self.describe(BROKER, "1", Some(&["log.retention.ms"])).expect("described");
+                found[0].config_source == 5
+            });
+        }
+    }
+
+    fn defaults(&mut self) {
+        for (kind, owner, who) in
+            [(TOPIC, "values", "a topic's"), (BROKER, "1", "a broker's"), (32, "readers", "a group's")]
+        {
+            for config in self.describe(kind, owner, None).expect("described") {
+                self.note(&format!("{who} {}", config.name), &shown(&config));
+            }
+        }
+        for (kind, owner) in [(TOPIC, "missing"), (BROKER, "7"), (32, ""), (16, "")] {
+            let outcome = self.describe(kind, owner, None).map(|_| ());
+            self.note(&format!("configs of {owner:?}, a resource of type {kind}"), &format!("{outcome:?}"));
+        }
+        let chosen = self.describe(TOPIC, "values", Some(&["retention.ms", "made.up"])).expect("described");
+        self.note("chosen configs", &format!("{}", chosen.len()));
+        let none = self.describe(TOPIC, "values", Some(&[])).expect("described");
+        self.note("no chosen configs are all", &format!("{}", none.len() > 30));
+    }
+}
+
+fn plain(topic: &str) -> CreatableTopic {
+    CreatableTopic::default().with_name(name(topic)).with_num_partitions(1).with_replication_factor(1)
+}
+
+/// All that is said of a config.
+fn shown(config: &DescribeConfigsResourceResult) -> String {
+    if ["log.dirs", "advertised.listeners"].contains(&config.name.as_str()) {
+        return format!("type {}, of this machine", config.config_type);
+    }
+    let mut shown =
+        format!("{:?} source {} type {}", config.value.as_deref(), config.config_source, config.config_type);
+    for (is_so, what) in [(config.read_only, " read-only"), (config.is_sensitive, " sensitive")] {
+        shown.push_str(if is_so { what } else { "" });
+    }
+    for synonym in &config.synonyms {
+        let value = synonym.value.as_deref().unwrap_or("null");
+        write!(shown, ", {}={value} {}", synonym.name, synonym.source).expect("text");
+    }
+    shown
+}
+
+fn told(address: SocketAddr, settling: Duration) -> String {
+    let client = Client::try_connect(address, DEADLINE).expect("the broker answers");
+    let mut asked = Asked { client, settling, told: String::new() };
+    asked.values();
+    asked.defaults();
+    asked.operations();
+    asked.replacements();
+    asked.creations();
+    asked.growth();
+    asked.brokers();
+    asked.told
+}
+
+/// The file with Kafka's recorded answers.
+fn kept() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/broker/configs.txt")
+}
+
+/// Answers by their questions.
+fn answers(told: &str) -> BTreeMap<&str, &str> {
+    told.lines().filter_map(|line| line.split_once(" -> ")).collect()
+}
+
+/// Where ours differs on purpose: how the question begins, and why.
+const DIFFERENT: &[(&str, &str)] = &[
+    ("topic segment.bytes=", "small segments are taken, as by Kafka before 4.0"),
+    ("topic message.format.version=", "old tools send it still"),
+    ("topic message.downconversion.enable=", "old tools send it still"),
+    ("a topic's flush.messages", "what is acknowledged is on disk"),
+    ("a broker's log.flush.interval.messages", "what is acknowledged is on disk"),
+    ("a broker's group.initial.rebalance.delay.ms", "a group's first member needn't wait"),
+    ("a broker's inter.broker.listener.name", "there is one listener"),
+    ("a broker's listener.security.protocol.map", "there is one listener"),
+    ("a broker's broker.id", "no number stands for none"),
+    ("a group's ", "groups have no configs of their own"),
+    ("configs of \"\", a resource of type 16", "clients' metrics aren't gathered"),
+    (
+        "topic, set cleanup.policy Some(\"compact, delete\"), subtract",
+        "Kafka misses the word behind the blank",
+    ),
+    ("made with 1 partitions of 2 replicas", "no log directory is cordoned"),
+    ("all brokers made.up=", "a name that nothing reads is a typing error"),
+    ("broker made.up=", "a name that nothing reads is a typing error"),
+];
+
+/// Whether two answers say the same. Less is read-only here, and where Kafka gives a code alone we may say more.
+fn agree(ours: &str, theirs: &str) -> bool {
+    let code = theirs.strip_suffix(" \")");
+    ours == theirs
+        || ours == theirs.replace(" read-only", "")
+        || code.is_some_and(|code| code.starts_with("Err") && ours.starts_with(code))
+}
+
+#[test]
+fn configs_are_taken_read_and_refused_as_kafka_does() {
+    let server = Server::start(&["--broker-id", "1"]);
+    let ours = told(server.addresses().kafka, Duration::ZERO);
+    let (ours, kept) = (answers(&ours), std::fs::read_to_string(kept()).expect("what Kafka said"));
+    let (mut differing, mut used) = (Vec::new(), BTreeSet::new());
+    for (question, theirs) in answers(&kept) {
+        let answer = ours.get(question).copied().unwrap_or("nothing");
+        if agree(answer, theirs) {
+            continue;
+        }
+        match DIFFERENT.iter().find(|(beginning, _)| question.starts_with(beginning)) {
+            Some((beginning, _)) => drop(used.insert(*beginning)),
+            None => differing.push(format!("{question}\n    Kafka: {theirs}\n    ours:  {answer}")),
+        }
+    }
+    assert!(differing.is_empty(), "{} answers differ:\n{}", differing.len(), differing.join("\n"));
+    let unused: Vec<_> = DIFFERENT.iter().filter(|(beginning, _)| !used.contains(beginning)).collect();
+    assert!(unused.is_empty(), "these don't differ any more: {unused:?}");
+}
+
+#[test]
+#[ignore = "needs Apache Kafka: make interop"]
+fn apache_kafka_says_of_configs_what_is_kept() {
+    let Some(kafka) = Kafka::start() else { return };
+    let server = Server::start(&["--broker-id", "1"]);
+    let ours = told(server.addresses().kafka, Duration::ZERO);
+    let (ours, theirs) = (answers(&ours), told(kafka.address, SETTLING));
+    // Configs that Loggos doesn't have are nobody's question.
+    let is_asked = |line: &&str| line.split_once(" -> ").is_some_and(|(asked, _)| ours.contains_key(asked));
+    let theirs: String = theirs.lines().filter(is_asked).flat_map(|line| [line, "\n"]).collect();
+    if std::env::var("LOGGOS_CONFIGS").is_ok_and(|wish| wish == "write") {
+        std::fs::write(kept(), &theirs).expect("a file");
+    }
+    assert_eq!(theirs, std::fs::read_to_string(kept()).expect("the text"), "Kafka says something else now");
+}

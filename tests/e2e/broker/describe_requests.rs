@@ -1,0 +1,116 @@
+//! Consoles and administrators' tools describe the quorum, listeners, authorized operations, and topics page by page.
+
+use loggos_protocol::kafka::messages::*;
+use tempfile::TempDir;
+
+use crate::support::combined_cluster::cluster;
+use crate::support::process::{Server, ask, eventually, loggos_ok};
+use crate::support::wire::{Client, describe_quorum, text};
+
+#[test]
+fn pages_of_any_size_have_every_partition_once() {
+    let server = Server::start(&[]);
+    for (topic, partitions) in [("b", "3"), ("a", "2")] {
+        loggos_ok(&[
+            "topic",
+            "create",
+            topic,
+            "--partitions",
+            partitions,
+            "--bootstrap",
+            &server.bootstrap(),
+        ]);
+    }
+    let mut client = Client::connect(&server);
+    for limit in 1..7 {
+        let mut request = DescribeTopicPartitionsRequest::default().with_response_partition_limit(limit);
+        let mut pages: Vec<Vec<String>> = Vec::new();
+        while pages.is_empty() || request.cursor.is_some() {
+            let answer = client.call(0, &request);
+            let page = answer.topics.iter().flat_map(|topic| {
+                let name = topic.name.as_ref().expect("a name").as_str();
+                topic.partitions.iter().map(move |partition| format!("{name}{}", partition.partition_index))
+            });
+            pages.push(page.collect());
+            request.cursor = answer.next_cursor.map(|next| {
+                describe_topic_partitions_request::Cursor::default()
+                    .with_topic_name(next.topic_name)
+                    .with_partition_index(next.partition_index)
+            });
+        }
+        assert_eq!(pages, ["a0", "a1", "b0", "b1", "b2"].chunks(limit as usize).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn listeners_and_authorized_operations_are_described() {
+    let server = Server::start(&["--broker-id", "1"]);
+    let mut client = Client::connect(&server);
+    let broker = describe_configs_request::DescribeConfigsResource::default()
+        .with_resource_type(4)
+        .with_resource_name(text("1"));
+    let answer = client.call(4, &DescribeConfigsRequest::default().with_resources(vec![broker]));
+    for key in ["listeners", "advertised.listeners"] {
+        let config = answer.results[0].configs.iter().find(|config| config.name.as_str() == key).expect(key);
+        assert_eq!(config.value, Some(text(&format!("PLAINTEXT://{}", server.bootstrap()))));
+    }
+    client.create("t", &[1], &[]);
+    let all = MetadataRequest::default().with_topics(None);
+    assert_eq!(client.call(9, &all).topics[0].topic_authorized_operations, i32::MIN);
+    let answer = client.call(
+        9,
+        &all.with_include_topic_authorized_operations(true).with_include_cluster_authorized_operations(true),
+    );
+    assert_eq!(
+        (answer.topics[0].topic_authorized_operations, answer.cluster_authorized_operations),
+        (3576, 8096)
+    );
+}
+
+#[test]
+fn the_quorum_is_the_cell_with_its_leader_and_its_lost_server() {
+    let dir = TempDir::with_prefix("loggos-quorum-").expect("a temporary directory");
+    let mut servers = cluster(&dir, &[]);
+    servers[0].kill();
+    eventually("two of three voters answer, and one of them leads", || {
+        let answer = Client::connect(&servers[1]).call(2, &describe_quorum());
+        let Some(quorum) = answer.topics.first().map(|topic| &topic.partitions[0]) else { return false };
+        let Some(leader) = answer.nodes.iter().find(|node| node.node_id == quorum.leader_id) else {
+            return false;
+        };
+        let silent = quorum.current_voters.iter().filter(|voter| voter.log_end_offset < 0).count();
+        let leads = ask(([127, 0, 0, 1], leader.listeners[0].port).into(), "srvr").contains("Mode: leader");
+        leads && (quorum.current_voters.len(), silent) == (3, 1)
+    });
+}
+
+#[test]
+fn commands_that_list_and_describe_print_json() {
+    let server = Server::start(&["--broker-id", "1"]);
+    let mut client = Client::connect(&server);
+    client.create("shared", &[1], &[("retention.ms", "-1")]);
+    eventually("the offset is committed", || client.commit("g", &[0]) == [0]);
+    let (kafka, http) = (server.bootstrap(), server.addresses().http.to_string());
+    for (command, pointer, expected) in [
+        ("topic list", "/0/topic", r#""shared""#),
+        ("topic describe shared", "/partitions/0/isr", "[1]"),
+        ("topic describe shared", "/configs/retention.ms", r#""-1""#),
+        ("broker list", "/0/keeps", "1"),
+        ("broker describe 1", "/replicas/0/in_sync", "true"),
+        ("group list", "/0/state", r#""Empty""#),
+        ("group describe g", "/partitions/0/committed", "5"),
+        ("group describe g", "/partitions/0/member", "null"),
+        ("coordinator status", "/mode", r#""standalone""#),
+        ("coordinator members", "/0/server", "1"),
+    ] {
+        let address =
+            if command.starts_with("coordinator") { ["--http", &http] } else { ["--bootstrap", &kafka] };
+        let said = loggos_ok(&command.split(' ').chain(address).chain(["--json"]).collect::<Vec<_>>());
+        let value: serde_json::Value = serde_json::from_str(&said).expect("JSON");
+        assert_eq!(
+            value.pointer(pointer).map(ToString::to_string).as_deref(),
+            Some(expected),
+            "{command}: {said}"
+        );
+    }
+}

@@ -1,0 +1,58 @@
+//! Partitions that always have more must not keep the others from being fetched: each is first in its turn.
+
+use std::collections::BTreeSet;
+
+use loggos_protocol::kafka::messages::*;
+
+use crate::support::process::{Server, loggos_ok};
+use crate::support::requests::written;
+use crate::support::wire::{Client, name};
+
+const TOPICS: [&str; 3] = ["one", "three", "two"];
+
+/// A fetch whose answer has room for one batch.
+fn fetch(session: i32, epoch: i32, topics: &[&str]) -> FetchRequest {
+    let asked = |topic: &&str| {
+        let partition = fetch_request::FetchPartition::default()
+            .with_current_leader_epoch(-1)
+            .with_partition_max_bytes(1);
+        fetch_request::FetchTopic::default().with_topic(name(topic)).with_partitions(vec![partition])
+    };
+    FetchRequest::default()
+        .with_replica_id(BrokerId(-1))
+        .with_max_bytes(1)
+        .with_max_wait_ms(5_000)
+        .with_min_bytes(1)
+        .with_session_id(session)
+        .with_session_epoch(epoch)
+        .with_topics(topics.iter().map(asked).collect())
+}
+
+/// The topics that an answer has records of.
+fn given(answer: &FetchResponse) -> Vec<String> {
+    let has_records = |topic: &&fetch_response::FetchableTopicResponse| {
+        topic.partitions.iter().any(|one| one.records.as_ref().is_some_and(|records| !records.is_empty()))
+    };
+    answer.responses.iter().filter(has_records).map(|topic| topic.topic.0.to_string()).collect()
+}
+
+#[test]
+fn every_partition_is_first_in_its_turn() {
+    let server = Server::start(&[]);
+    let mut client = Client::connect(&server);
+    for topic in TOPICS {
+        loggos_ok(&["topic", "create", topic, "--bootstrap", &server.bootstrap()]);
+        written(&mut client, topic, -1);
+    }
+    // In a session, whose client moves on in none of them.
+    let first = client.call(11, &fetch(0, 0, &TOPICS));
+    let mut seen = given(&first);
+    for epoch in 1..TOPICS.len() as i32 {
+        seen.extend(given(&client.call(11, &fetch(first.session_id, epoch, &[]))));
+    }
+    assert_eq!(seen.iter().map(String::as_str).collect::<BTreeSet<_>>(), TOPICS.into(), "{seen:?}");
+    // Without one the client takes turns.
+    for topics in [["two", "one", "three"], ["three", "two", "one"]] {
+        assert_eq!(given(&client.call(11, &fetch(0, -1, &topics))), [topics[0]]);
+    }
+}

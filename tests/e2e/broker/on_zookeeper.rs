@@ -1,0 +1,75 @@
+//! The same broker on a real ZooKeeper, Debian's: nothing in it knows which ensemble it talks to.
+
+use crate::support::process::{Server, loggos_ok};
+use crate::support::produce_load::{Plan, ProduceLoad, check};
+use crate::support::zookeeper::ZooKeeper;
+
+#[test]
+fn a_broker_lives_on_a_real_zookeeper_as_on_our_own_coordinator() {
+    let Some(zookeeper) = ZooKeeper::start() else { return };
+    let ensemble = format!("{}/kafka/one", zookeeper.address);
+    let mut server = Server::start(&["--coordinator", &ensemble]);
+    assert_eq!(server.addresses().coordinator, None, "there is none of our own");
+    let bootstrap = server.bootstrap();
+    loggos_ok(&[
+        "topic",
+        "create",
+        "storm",
+        "--partitions",
+        "4",
+        "--config",
+        "retention.ms=100000000",
+        "--bootstrap",
+        &bootstrap,
+    ]);
+    let plan = Plan {
+        bootstrap: bootstrap.clone(),
+        topic: "storm".to_owned(),
+        partitions: 4,
+        idempotent: true,
+        record_bytes: 120,
+    };
+    let storm = ProduceLoad::start(plan.clone());
+    for _ in 0..3 {
+        storm.wait_for(300);
+        server.kill();
+        server.restart();
+    }
+    storm.wait_for(300);
+    let acknowledged = storm.end();
+    check(&plan, &acknowledged);
+    let described = || loggos_ok(&["topic", "describe", "storm", "--bootstrap", &bootstrap]);
+    assert!(described().contains("retention.ms=100000000"), "{}", described());
+    let epoch = |text: String| -> i32 {
+        let row = text.lines().find(|line| line.starts_with('0')).expect("partition 0").to_owned();
+        row.split_whitespace().nth(2).and_then(|epoch| epoch.parse().ok()).expect("an epoch")
+    };
+    assert!(epoch(described()) >= 3, "each life leads in an epoch of its own: {}", described());
+    loggos_ok(&["topic", "alter", "storm", "--config", "retention.ms=200000000", "--bootstrap", &bootstrap]);
+    assert_eq!(server.stop(), Some(0));
+    server.restart();
+    assert!(described().contains("retention.ms=200000000"), "{}", described());
+    check(&plan, &acknowledged);
+    loggos_ok(&["topic", "delete", "storm", "--bootstrap", &bootstrap]);
+    assert!(!loggos_ok(&["topic", "list", "--bootstrap", &bootstrap]).contains("storm"));
+}
+
+#[test]
+fn two_clusters_share_an_ensemble_and_a_strange_data_directory_is_refused() {
+    let Some(zookeeper) = ZooKeeper::start() else { return };
+    let one = format!("{}/one", zookeeper.address);
+    let two = format!("{}/two", zookeeper.address);
+    let mut first = Server::start(&["--coordinator", &one]);
+    let second = Server::start(&["--coordinator", &two]);
+    loggos_ok(&["topic", "create", "mine", "--bootstrap", &first.bootstrap()]);
+    assert!(!loggos_ok(&["topic", "list", "--bootstrap", &second.bootstrap()]).contains("mine"));
+    assert_eq!(first.stop(), Some(0));
+    let dir = first.data_dir().display().to_string();
+    let free = ["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];
+    let said = crate::support::process::loggos(
+        &[&["serve", "--data-dir", &dir, "--coordinator", &two], &free[..]].concat(),
+    );
+    assert_eq!(said.status.code(), Some(2), "{said:?}");
+    let said = String::from_utf8(said.stderr).expect("text");
+    assert!(said.contains("belongs to cluster"), "another cluster's data is not served: {said}");
+}

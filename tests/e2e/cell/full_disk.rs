@@ -1,0 +1,51 @@
+//! A coordination server whose disk is full: it can't vote, gives the lead away, loses nothing, and goes on by itself when
+//! there is room. On a loop device, as root.
+
+use tempfile::TempDir;
+
+use crate::support::cell::{Cell, Node, Writer, check, connect};
+use crate::support::disk_image::Image;
+use crate::support::process::{eventually, free_port, is_root, loggos_ok};
+
+/// Room for a few files of the journal.
+const IMAGE_MIB: u64 = 160;
+/// A value near the limit of a frame, and more of them than fit into the files that are there already.
+static VALUE: [u8; 500_000] = [b'x'; 500_000];
+const VALUES: usize = 400;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_whose_disk_is_full_gives_way_and_goes_on_when_there_is_room() {
+    if !is_root() {
+        return;
+    }
+    let Some(image) = Image::new(IMAGE_MIB) else { return };
+    let dir = TempDir::with_prefix("loggos-cell-").expect("a temporary directory");
+    let peers: Vec<String> = (0..3).map(|_| format!("127.0.0.1:{}", free_port())).collect();
+    let arguments = ["--servers".to_owned(), peers.join(",")];
+    let folders = [image.path().join("server"), dir.path().join("server1"), dir.path().join("server2")];
+    let nodes = folders.into_iter().zip(peers).map(|(folder, peer)| Node::new(folder, &arguments, peer));
+    let mut cell = Cell { nodes: nodes.collect(), dir };
+    cell.nodes.iter_mut().for_each(Node::start);
+    if cell.wait_for_leader() != 0 {
+        loggos_ok(&["coordinator", "transfer", "1", "--http", &cell.nodes[0].http]);
+    }
+    eventually("it leads", || cell.nodes[0].mode() == "leader");
+    let others = format!("{},{}", cell.nodes[1].client, cell.nodes[2].client);
+    let writer = Writer::start(connect(&others).await, "/full");
+    writer.wait_for(50).await;
+    image.fill();
+    let client = connect(&others).await;
+    let mut left = VALUES;
+    while left > 0 && cell.nodes[0].mode() == "leader" {
+        client.set_data("/full", &VALUE, None).await.expect("a follower keeps its clients over a fail-over");
+        left -= 1;
+    }
+    assert!(left > 0, "who can't write can't lead");
+    writer.wait_for(50).await;
+    image.free();
+    writer.wait_for(50).await;
+    let (_client, written) = writer.end().await;
+    eprintln!("{} writes, the longest pause {:?}", written.acknowledged.len(), written.gap);
+    cell.wait_for_agreement();
+    check(&cell, "/full", &written).await;
+}

@@ -1,0 +1,130 @@
+//! Three coordination servers that are 150 ms from one another, each way: with the options that docs/OPERATIONS.md gives for
+//! it one of them leads and goes on leading, a write costs one round trip, and no session ends that was in time.
+//!
+//! The others know a server by an address where a relay holds back what it passes on.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, sleep_until};
+use zookeeper_client::{Acls, CreateMode};
+
+use crate::support::cell::{Cell, Node, Writer, check, connect};
+use crate::support::process::free_port;
+
+/// How long everything is under way from one server to another.
+const WAY: Duration = Duration::from_millis(150);
+const OPTIONS: [&str; 4] = ["--heartbeat-ms", "200", "--lease-ms", "1000"];
+/// Nothing happens for so long, and nobody else leads.
+const CALM: Duration = Duration::from_secs(20);
+
+/// Where a server listens.
+const NEAR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 1);
+/// Where the others find it, at the same port.
+const FAR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+/// Pieces under way in one direction of a connection.
+const UNDER_WAY_MAX: usize = 1024;
+const PIECE_BYTES: usize = 16 << 10;
+
+/// Leads connections from `FAR` to `NEAR`.
+async fn relay(port: u16) {
+    let listener = TcpListener::bind((FAR, port)).await.expect("nobody else listens there");
+    loop {
+        let (dialler, _) = listener.accept().await.expect("a connection");
+        tokio::spawn(async move {
+            // To connect takes a round trip already.
+            sleep(WAY * 2).await;
+            let Ok(server) = TcpStream::connect((NEAR, port)).await else { return };
+            for stream in [&dialler, &server] {
+                stream.set_nodelay(true).expect("a socket");
+            }
+            let (said, hears) = dialler.into_split();
+            let (answered, asked) = server.into_split();
+            tokio::join!(carry(said, asked), carry(answered, hears));
+        });
+    }
+}
+
+/// Passes on each piece, and the end, when it has been under way for long enough.
+async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
+    let (sender, mut under_way) = mpsc::channel(UNDER_WAY_MAX);
+    let reading = async move {
+        loop {
+            let mut piece = Vec::with_capacity(PIECE_BYTES);
+            let is_end = !matches!(from.read_buf(&mut piece).await, Ok(1..));
+            if sender.send((Instant::now() + WAY, piece)).await.is_err() || is_end {
+                return;
+            }
+        }
+    };
+    let writing = async move {
+        while let Some((arrival, piece)) = under_way.recv().await {
+            sleep_until(arrival).await;
+            if piece.is_empty() || to.write_all(&piece).await.is_err() {
+                return;
+            }
+        }
+    };
+    tokio::join!(reading, writing);
+}
+
+/// Servers that are far from one another, and near to their clients.
+fn form_apart() -> Cell {
+    let dir = TempDir::with_prefix("loggos-cell-").expect("a temporary directory");
+    let ports = [(); 3].map(|()| free_port());
+    let servers = ports.map(|port| format!("{FAR}:{port}")).join(",");
+    let mut arguments = vec!["--servers".to_owned(), servers];
+    arguments.extend(OPTIONS.map(str::to_owned));
+    let node =
+        |(at, port)| Node::new(dir.path().join(format!("server{at}")), &arguments, format!("{NEAR}:{port}"));
+    let nodes = ports.into_iter().enumerate().map(node).collect();
+    for port in ports {
+        tokio::spawn(relay(port));
+    }
+    let mut cell = Cell { nodes, dir };
+    cell.nodes.iter_mut().for_each(Node::start);
+    let status = cell.nodes[cell.wait_for_leader()].status();
+    for member in status["members"].as_array().expect("a list") {
+        let bulk = member["bulk_port"].as_u64().expect("a port");
+        tokio::spawn(relay(u16::try_from(bulk).expect("a port")));
+    }
+    cell
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_far_apart_keep_their_leader_and_their_clients() {
+    let mut cell = form_apart();
+    let leader = cell.wait_for_leader();
+    let ballot = cell.nodes[leader].status()["ballot"].clone();
+    // Its signs of life go a long way.
+    let owner = connect(&cell.nodes[(leader + 1) % 3].client).await;
+    let ephemeral = CreateMode::Ephemeral.with_acls(Acls::anyone_all());
+    owner.create("/mine", b"", &ephemeral).await.expect("a new node");
+    let writer = Writer::start(connect(&cell.addresses()).await, "/far");
+    let near = connect(&cell.nodes[leader].client).await;
+    let mut quickest = Duration::MAX;
+    let calm = Instant::now();
+    while calm.elapsed() < CALM {
+        let began = Instant::now();
+        near.set_data("/mine", b"", None).await.expect("a majority");
+        quickest = quickest.min(began.elapsed());
+    }
+    assert_eq!(cell.nodes[leader].status()["ballot"], ballot, "nobody else has led meanwhile");
+    assert!((WAY * 2..WAY * 3).contains(&quickest), "{quickest:?} is no round trip");
+    cell.nodes[leader].kill();
+    let killed = Instant::now();
+    let next = cell.wait_for_leader();
+    eprintln!("a write takes {quickest:?}; another one leads after {:?}", killed.elapsed());
+    assert_ne!(next, leader);
+    writer.wait_for(5).await;
+    let (_client, written) = writer.end().await;
+    eprintln!("{} writes, the longest pause {:?}", written.acknowledged.len(), written.gap);
+    cell.wait_for_agreement();
+    check(&cell, "/far", &written).await;
+    assert!(owner.check_stat("/mine").await.expect("the session lives").is_some(), "it was in time");
+}

@@ -1,0 +1,138 @@
+//! Linearizability of three processes, as a black box: registers that are set, set by their version, and read behind a
+//! `sync` by clients of all servers, while leaders are killed and paused. Each register's history must have an order.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use loggos_protocol::zookeeper::ErrorCode;
+use rustix::process::Signal;
+use tokio::sync::watch;
+use zookeeper_client::{Client, Error};
+
+use crate::support::cell::{Cell, OPEN, connect};
+use crate::support::process::eventually;
+use crate::support::register::{Call, Entry, FOREVER, Told, Verdict, search};
+
+const REGISTERS: usize = 4;
+/// Clients, each with a server of its own at first.
+const CLIENTS: usize = 6;
+/// How long the cell is left in peace after each blow.
+const PEACE: Duration = Duration::from_millis(500);
+/// So short that a search never grows long, and that a cell has time for other clients.
+const PAUSE: Duration = Duration::from_millis(3);
+
+/// A client's history: the register, and the call.
+type Seen = Vec<(usize, Entry)>;
+
+fn path(register: usize) -> String {
+    format!("/register-{register}")
+}
+
+/// The definite error of a call; `None` if its outcome is unknown.
+fn refusal(error: &Error) -> Option<ErrorCode> {
+    match error {
+        Error::BadVersion => Some(ErrorCode::BAD_VERSION),
+        Error::NoNode => Some(ErrorCode::NO_NODE),
+        Error::NodeExists => Some(ErrorCode::NODE_EXISTS),
+        _ => None,
+    }
+}
+
+/// One call: what was asked, and what was told.
+async fn call(client: &Client, register: usize, value: Bytes, version: Option<i32>) -> (Call, Told) {
+    let path = path(register);
+    let (call, answer) = if rand::random_ratio(1, 3) {
+        let read = async {
+            client.sync(&path).await?;
+            client.get_data(&path).await
+        };
+        (Call::Get, read.await.map(|(data, stat)| Told::Value(data.into(), stat.version)))
+    } else {
+        let set = client.set_data(&path, &value, version).await;
+        let call = Call::Set { value, version: version.unwrap_or(-1) };
+        (call, set.map(|stat| Told::Version(stat.version)))
+    };
+    let told = answer.unwrap_or_else(|error| refusal(&error).map_or(Told::Unknown, Told::Failed));
+    (call, told)
+}
+
+/// Uses all registers until told to stop.
+async fn use_registers(
+    number: usize,
+    addresses: String,
+    began: Instant,
+    stopped: watch::Receiver<bool>,
+) -> Seen {
+    let micros = || u64::try_from(began.elapsed().as_micros()).expect("a short test");
+    let mut client = connect(&addresses).await;
+    let mut versions = [None; REGISTERS];
+    let mut seen = Seen::new();
+    while !*stopped.borrow() {
+        let register = rand::random_range(0..REGISTERS);
+        let value = Bytes::from(format!("{number}-{}", seen.len()));
+        let version = versions[register].filter(|_| rand::random());
+        let from = micros();
+        let (call, told) = call(&client, register, value, version).await;
+        match &told {
+            Told::Version(version) | Told::Value(_, version) => versions[register] = Some(*version),
+            Told::Failed(_) => {}
+            Told::Unknown if client.state().is_terminated() => client = connect(&addresses).await,
+            Told::Unknown => {}
+        }
+        let to = if told == Told::Unknown { FOREVER } else { micros() };
+        // A read that wasn't answered says nothing.
+        if (&call, &told) != (&Call::Get, &Told::Unknown) {
+            seen.push((register, Entry { call, told, from, to }));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    seen
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn registers_are_linearizable_while_leaders_are_killed_and_paused() {
+    let mut cell = Cell::form(&[]);
+    let client = connect(&cell.addresses()).await;
+    for register in 0..REGISTERS {
+        client.create(&path(register), b"", &OPEN).await.expect("a new node");
+    }
+    let began = Instant::now();
+    let (stop, stopped) = watch::channel(false);
+    let users: Vec<_> = (0..CLIENTS)
+        .map(|number| {
+            let mut servers: Vec<&str> = cell.nodes.iter().map(|node| node.client.as_str()).collect();
+            servers.rotate_left(number % 3);
+            tokio::spawn(use_registers(number, servers.join(","), began, stopped.clone()))
+        })
+        .collect();
+    for round in 0..4 {
+        tokio::time::sleep(PEACE).await;
+        let leader = cell.wait_for_leader();
+        if round % 2 == 0 {
+            cell.nodes[leader].kill();
+            cell.wait_for_leader();
+            cell.nodes[leader].start();
+        } else {
+            cell.nodes[leader].signal(Signal::STOP);
+            eventually("another one leads", || {
+                (0..3).any(|at| at != leader && cell.nodes[at].mode() == "leader")
+            });
+            cell.nodes[leader].signal(Signal::CONT);
+        }
+    }
+    tokio::time::sleep(PEACE).await;
+    stop.send(true).expect("the clients listen");
+    let made = Entry { call: Call::Create(Bytes::new()), told: Told::Version(0), from: 0, to: 0 };
+    let mut histories = vec![vec![made]; REGISTERS];
+    for user in users {
+        for (register, entry) in user.await.expect("a client ends well") {
+            histories[register].push(entry);
+        }
+    }
+    for history in &histories {
+        let answered = history.iter().filter(|entry| entry.told != Told::Unknown).count();
+        eprintln!("{} calls, {answered} of them answered", history.len());
+        assert!(answered > 50, "the registers were hardly used");
+        assert_eq!(search(history), Verdict::Linearizable, "{history:#?}");
+    }
+}

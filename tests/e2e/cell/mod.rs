@@ -1,0 +1,16 @@
+//! Coordination servers as processes.
+
+mod address_change;
+mod election_time;
+mod full_disk;
+mod high_latency;
+mod kafka_on_zookeeper;
+mod lifecycle;
+mod linearizability;
+mod locks;
+mod network_partitions;
+mod reconfig;
+mod refused_clients;
+mod spares;
+mod third_party_clients;
+mod witness;

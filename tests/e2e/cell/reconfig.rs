@@ -1,0 +1,145 @@
+//! ZooKeeper's clients change a cell: kazoo's `reconfig`, and ZooKeeper's own command line, both unmodified. A server
+//! that was taken out says so, and serves nobody any more.
+
+use std::io::Write;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use zookeeper_client::{Client, EnsembleUpdate};
+
+use crate::support::cell::{Cell, OPEN, connect};
+use crate::support::paths::{peers, root};
+use crate::support::process::{eventually, have, loggos_ok};
+
+/// `super:test`.
+const SUPER: &str = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
+const CHANGEABLE: [&str; 3] = ["--reconfig-enabled", "--super-digest", SUPER];
+
+/// Founding servers of a cell.
+const FOUNDERS: usize = 3;
+
+fn kazoo(cell: &Cell, what: &str) {
+    let interpreter = peers().join("python/bin/python");
+    if !interpreter.exists() {
+        return eprintln!("skipped: no Python clients (make setup fetches them)");
+    }
+    // Not the one that joined: it drops its clients when it is taken out.
+    let founders: Vec<_> = cell.nodes[..FOUNDERS].iter().map(|node| node.client.as_str()).collect();
+    let output = Command::new(interpreter)
+        .arg(root().join("tests/interop/python/kazoo_reconfig.py"))
+        .args([founders.join(",").as_str(), what])
+        .stdin(Stdio::null())
+        .output()
+        .expect("python runs");
+    let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert_eq!(said.trim_end(), "kazoo: ok", "{errors}");
+}
+
+#[test]
+fn kazoo_changes_the_voters_one_by_one_and_all_at_once() {
+    let mut cell = Cell::form(&CHANGEABLE);
+    // It refuses the same changes as a ZooKeeper of three.
+    kazoo(&cell, "refusals");
+    let joined = cell.join(&CHANGEABLE);
+    eventually("it stands by", || cell.nodes[joined].mode() == "observer");
+    kazoo(&cell, "changes");
+    eventually("the one that was taken out says so", || cell.nodes[joined].mode() == "removed");
+}
+
+/// Runs a script of ZooKeeper's command line: what it printed, without the log.
+fn command_line(address: &str, script: &str) -> Option<String> {
+    let lib = peers().join("zookeeper/lib");
+    if !have("java") || !Path::new(&lib).join("zookeeper-3.9.5.jar").exists() {
+        eprintln!("skipped: ZooKeeper isn't there (make setup fetches it where Java and Maven are)");
+        return None;
+    }
+    let mut child = Command::new("sh")
+        .args(["-c", "exec java \"$@\" 2>&1", "java", "-Xmx200m", "-XX:TieredStopAtLevel=1"])
+        .args(["-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp"])
+        .arg(format!("{}/*", lib.display()))
+        .args(["org.apache.zookeeper.ZooKeeperMain", "-waitforconnection", "-server", address])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("java starts");
+    child.stdin.take().expect("a pipe").write_all(script.as_bytes()).expect("it reads");
+    let output = child.wait_with_output().expect("it ends");
+    Some(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[test]
+fn zookeepers_command_line_takes_a_server_out_and_back_in() {
+    let mut cell = Cell::form(&CHANGEABLE);
+    let joined = cell.join(&CHANGEABLE);
+    eventually("it stands by", || cell.nodes[joined].mode() == "observer");
+    let told = cell.nodes[0].ask("conf");
+    assert!(told.contains("reconfigEnabled=true"), "{told}");
+    let line = |said: &str| {
+        let found = said.lines().find(|line| line.starts_with("server.4=")).map(str::to_owned);
+        found.expect("the config node names it")
+    };
+    let address = cell.nodes[0].client.clone();
+    let Some(said) = command_line(&address, "config\n") else { return };
+    let observer = line(&said);
+    let voter = observer.replace(":observer", ":participant");
+    let script = format!(
+        "reconfig -remove 4\naddauth digest super:test\nreconfig -add {voter}\nreconfig -add some=thing=else\n\
+         config\nreconfig -add {observer}\nreconfig -remove 4\nreconfig -remove 4 -v 1\nconfig\n"
+    );
+    let said = command_line(&address, &script).expect("it is there");
+    let mut rest = said.as_str();
+    for wanted in [
+        // No rights to it at first.
+        "Insufficient permission",
+        "Committed new configuration:",
+        voter.as_str(),
+        "Arguments are not valid",
+        voter.as_str(),
+        "Committed new configuration:",
+        observer.as_str(),
+        "Committed new configuration:",
+        "server.3=",
+        "version No is not valid",
+        "server.3=",
+    ] {
+        let at =
+            rest.find(wanted).unwrap_or_else(|| panic!("no {wanted:?} in what follows:\n{rest}\nof\n{said}"));
+        rest = &rest[at + wanted.len()..];
+    }
+    assert!(!rest.contains("server.4="), "{rest}");
+    eventually("it says that it was removed", || cell.nodes[joined].mode() == "removed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_was_away_when_it_was_taken_out_is_told() {
+    let mut cell = Cell::form(&CHANGEABLE);
+    let leader = cell.wait_for_leader();
+    let (away, number) = ((leader + 1) % 3, (leader + 1) % 3 + 1);
+    cell.nodes[away].kill();
+    let operator = connect(&cell.addresses()).await;
+    operator.auth("digest", b"super:test").await.expect("the super user");
+    let number_text = number.to_string();
+    let leaving: &[&str] = &[&number_text];
+    let nobody: &[&str] = &[];
+    let update = EnsembleUpdate::Incremental {
+        joinings: nobody.iter().copied(),
+        leavings: leaving[..].iter().copied(),
+    };
+    let (data, stat) = operator.update_ensemble(update, None).await.expect("two voters are left");
+    let text = String::from_utf8(data).expect("text");
+    assert!(!text.contains(&format!("server.{number}=")), "{text}");
+    assert!(text.ends_with(&format!("version={:x}", stat.mzxid)), "{text}");
+    for _ in 0..2 {
+        cell.nodes[away].start();
+        eventually("it is told", || cell.nodes[away].mode() == "removed");
+        assert_eq!(cell.nodes[away].ask("isro"), "null");
+        let status = loggos_ok(&["coordinator", "status", "--http", &cell.nodes[away].http]);
+        assert!(status.contains("removed"), "{status}");
+        let serves = Client::connector().with_connection_timeout(Duration::from_secs(1));
+        assert!(serves.connect(&cell.nodes[away].client).await.is_err(), "it serves nobody");
+        // It stays so, and the others are left alone.
+        cell.nodes[away].stop();
+    }
+    operator.create("/on", b"", &OPEN).await.expect("the cell goes on");
+}

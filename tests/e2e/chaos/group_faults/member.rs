@@ -1,0 +1,274 @@
+//! Members in processes of their own, which can be killed: this very test binary, started again for one
+//! ignored test. A member prints each record at once, with the time; nothing else of it runs in between.
+
+#![expect(clippy::print_stdout, reason = "a member tells the test that started it what it reads")]
+
+use std::io::{BufRead, BufReader, Read};
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use futures::StreamExt;
+use loggos_client::{
+    ConsumerConnector, ConsumerError, GroupConfig, GroupConsumer, OffsetReset, Received, StreamsConfig,
+    Subscription,
+};
+use rdkafka::ClientContext;
+use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
+use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance};
+use rdkafka::message::Message;
+
+use super::verdict::Told;
+use super::{PARTITIONS, TOPIC};
+use crate::support::process::{DEADLINE, child_log, eventually};
+
+/// Tells the started process which member it is: kind, group, brokers, coordinator.
+const VARIABLE: &str = "LOGGOS_GROUP_CHAOS_MEMBER";
+/// How often offsets are committed.
+const COMMIT_EVERY: Duration = Duration::from_millis(200);
+/// How long a member may be silent.
+pub const SESSION: Duration = Duration::from_secs(6);
+
+/// By whom a group is run, and for which clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// librdkafka in a classic group: all partitions are given up in each rebalance.
+    Eager,
+    /// librdkafka in a classic group: only those that move are.
+    Cooperative,
+    /// librdkafka by KIP-848.
+    Consumer,
+    /// The Rust client by KIP-848.
+    Everyday,
+    /// The Rust client's message streams, on the registries.
+    Streams,
+}
+
+impl Kind {
+    /// All of them.
+    pub const ALL: [Self; 5] =
+        [Self::Eager, Self::Cooperative, Self::Consumer, Self::Everyday, Self::Streams];
+
+    /// The name, which is its group's too.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Eager => "eager",
+            Self::Cooperative => "cooperative",
+            Self::Consumer => "consumer",
+            Self::Everyday => "everyday",
+            Self::Streams => "streams",
+        }
+    }
+}
+
+/// A member, as the test sees it.
+pub struct Member {
+    child: Child,
+    input: Option<ChildStdin>,
+    told: Arc<Mutex<Vec<Told>>>,
+}
+
+impl Member {
+    pub fn start(kind: Kind, bootstrap: &str, coordinator: &str) -> Self {
+        let mut child = Command::new(std::env::current_exe().expect("a path"))
+            .args(["--exact", "chaos::group_faults::member::one_member", "--ignored", "--nocapture"])
+            .env(VARIABLE, format!("{} {bootstrap} {coordinator}", kind.name()))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(child_log())
+            .spawn()
+            .expect("the member starts");
+        let told = Arc::new(Mutex::new(Vec::new()));
+        let (mine, pipe) = (Arc::clone(&told), child.stdout.take().expect("a pipe"));
+        std::thread::spawn(move || {
+            for line in BufReader::new(pipe).lines().map_while(Result::ok) {
+                if let Some(told) = Told::parse(&line) {
+                    mine.lock().expect("unharmed").push(told);
+                }
+            }
+        });
+        Self { input: child.stdin.take(), child, told }
+    }
+
+    /// Its reports so far, in order.
+    pub fn told(&self) -> Vec<Told> {
+        self.told.lock().expect("unharmed").clone()
+    }
+
+    /// How many records it has told of.
+    pub fn count(&self) -> usize {
+        self.told.lock().expect("unharmed").len()
+    }
+
+    /// SIGKILL.
+    pub fn kill(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+
+    /// It commits, leaves its group, and ends.
+    pub fn leave(&mut self) {
+        drop(self.input.take());
+        eventually("a member leaves", || self.child.try_wait().expect("a child to ask").is_some());
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+/// The process of one member, until its input ends.
+#[test]
+#[ignore = "one member, in a process that the chaos of groups starts and kills"]
+fn one_member() {
+    let Ok(text) = std::env::var(VARIABLE) else { return };
+    let words: Vec<&str> = text.split(' ').collect();
+    let [name, bootstrap, coordinator] = words[..] else { panic!("{text}") };
+    let kind = Kind::ALL.into_iter().find(|kind| kind.name() == name).expect("a kind");
+    let over = Arc::new(AtomicBool::new(false));
+    let ended = Arc::clone(&over);
+    std::thread::spawn(move || {
+        let _ = std::io::stdin().read_to_end(&mut Vec::new());
+        ended.store(true, Ordering::Release);
+    });
+    // The test harness has begun a line.
+    println!();
+    match kind {
+        Kind::Everyday => one_thread().block_on(everyday(bootstrap, &over)),
+        Kind::Streams => one_thread().block_on(streams(bootstrap, coordinator, &over)),
+        Kind::Eager | Kind::Cooperative | Kind::Consumer => librdkafka(kind, bootstrap, &over),
+    }
+}
+
+fn micros() -> u128 {
+    SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_micros()
+}
+
+fn tell(partition: i32, offset: i64, value: &[u8]) {
+    println!("record {partition} {offset} {} {}", String::from_utf8_lossy(value).trim_end(), micros());
+}
+
+/// Reports that a new tenure begins.
+fn tell_of_a_change() {
+    println!("change {}", micros());
+}
+
+/// One thread: no other task of the client's runs between a record's hand-out and its telling.
+fn one_thread() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
+}
+
+async fn until(over: &AtomicBool) {
+    while !over.load(Ordering::Acquire) {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+fn received(next: Option<Result<Received, ConsumerError>>) {
+    match next.expect("it goes on") {
+        Ok(record) => tell(record.partition.partition.raw(), record.offset().raw(), record.payload()),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+fn config(bootstrap: &str, kind: Kind) -> GroupConfig {
+    let config = GroupConfig::new(bootstrap, kind.name());
+    GroupConfig { reset: OffsetReset::Earliest, auto_commit: Some(COMMIT_EVERY), ..config }
+}
+
+async fn everyday(bootstrap: &str, over: &AtomicBool) {
+    let mut consumer = GroupConsumer::new(config(bootstrap, Kind::Everyday));
+    let mut changes = consumer.assignments();
+    consumer.subscribe(Subscription::topics([TOPIC])).await.expect("subscribed");
+    loop {
+        tokio::select! {
+            biased;
+            Some(_) = changes.next() => tell_of_a_change(),
+            () = until(over) => break,
+            next = consumer.next() => received(next),
+        }
+    }
+    // If the brokers are away, the session ends in its time.
+    let _ = consumer.commit().await;
+    let _ = consumer.close().await;
+}
+
+async fn streams(bootstrap: &str, coordinator: &str, over: &AtomicBool) {
+    let config = StreamsConfig {
+        group: config(bootstrap, Kind::Streams),
+        session_timeout: SESSION,
+        ..StreamsConfig::new(bootstrap, coordinator, Kind::Streams.name())
+    };
+    let deadline = tokio::time::Instant::now() + DEADLINE;
+    let connector = loop {
+        match ConsumerConnector::connect(config.clone()).await {
+            Ok(connector) => break connector,
+            Err(error) => assert!(tokio::time::Instant::now() < deadline, "{error}"),
+        }
+    };
+    let mut changes = connector.assignments();
+    let mut streams = connector.create_message_streams(TOPIC, 1).await.expect("a stream");
+    loop {
+        tokio::select! {
+            biased;
+            Some(_) = changes.next() => tell_of_a_change(),
+            () = until(over) => break,
+            next = streams[0].next() => received(next),
+        }
+    }
+    let _ = connector.commit().await;
+    let _ = connector.close().await;
+}
+
+/// Tells of rebalances, which take place while a thread polls and at no other time.
+struct Changes;
+
+impl ClientContext for Changes {
+    fn log(&self, _: RDKafkaLogLevel, facility: &str, said: &str) {
+        eprintln!("{} {} {facility}: {said}", micros(), std::process::id());
+    }
+}
+
+impl ConsumerContext for Changes {
+    fn pre_rebalance(&self, _: &BaseConsumer<Self>, _: &Rebalance<'_>) {
+        tell_of_a_change();
+    }
+}
+
+fn librdkafka(kind: Kind, bootstrap: &str, over: &AtomicBool) {
+    let mut config = ClientConfig::new();
+    config
+        .set("bootstrap.servers", bootstrap)
+        .set("group.id", kind.name())
+        .set("auto.offset.reset", "earliest")
+        .set("enable.auto.offset.store", "false")
+        .set("auto.commit.interval.ms", COMMIT_EVERY.as_millis().to_string())
+        .set("reconnect.backoff.ms", "20")
+        .set("reconnect.backoff.max.ms", "200")
+        // A broker that is paused answers nothing.
+        .set("socket.timeout.ms", "4000");
+    match kind {
+        Kind::Consumer => config.set("group.protocol", "consumer"),
+        Kind::Eager => config.set("partition.assignment.strategy", "range"),
+        _ => config.set("partition.assignment.strategy", "cooperative-sticky"),
+    };
+    if kind != Kind::Consumer {
+        config.set("session.timeout.ms", SESSION.as_millis().to_string()).set("heartbeat.interval.ms", "300");
+    }
+    if std::env::var_os("LOGGOS_E2E_LOG").is_some() {
+        config.set("debug", "cgrp,consumer,topic");
+    }
+    let consumer: BaseConsumer<Changes> = config.create_with_context(Changes).expect("a consumer");
+    consumer.subscribe(&[TOPIC]).expect("subscribed");
+    while !over.load(Ordering::Acquire) {
+        // Errors are news of connections; the client goes on by itself.
+        let Some(Ok(message)) = consumer.poll(Duration::from_millis(50)) else { continue };
+        assert!((0..PARTITIONS).contains(&message.partition()));
+        tell(message.partition(), message.offset(), message.payload().unwrap_or_default());
+        // It fails when the partition has just gone: its heir reads the record again.
+        let _ = consumer.store_offset_from_message(&message);
+    }
+}

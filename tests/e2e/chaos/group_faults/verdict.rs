@@ -1,0 +1,179 @@
+//! Checks the reports of one group's members: nothing is lost, nothing is handed to two members at a time,
+//! and each partition is read in order.
+
+use std::collections::BTreeMap;
+
+/// A member's report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Told {
+    /// It was handed a record, at this time in microseconds.
+    Record { partition: i32, offset: i64, value: u64, at: u64 },
+    /// Its partitions have changed.
+    Change { at: u64 },
+}
+
+impl Told {
+    /// A member's line. One that was killed may have left half of one.
+    pub fn parse(line: &str) -> Option<Self> {
+        let words: Vec<&str> = line.split(' ').collect();
+        match words[..] {
+            ["record", partition, offset, value, at] => Some(Self::Record {
+                partition: partition.parse().ok()?,
+                offset: offset.parse().ok()?,
+                value: value.parse().ok()?,
+                at: time(at)?,
+            }),
+            ["change", at] => Some(Self::Change { at: time(at)? }),
+            _ => None,
+        }
+    }
+}
+
+/// Microseconds since 1970 have sixteen digits; half of a number is none.
+fn time(text: &str) -> Option<u64> {
+    (text.len() == 16).then(|| text.parse().ok())?
+}
+
+/// Records that one member was handed of one partition, one after the other, without a change in between.
+#[derive(Clone, Debug)]
+struct Tenure {
+    member: usize,
+    first: i64,
+    next: i64,
+    began: u64,
+    ended: u64,
+}
+
+/// Figures of a group that did nothing wrong.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// Different records.
+    pub records: usize,
+    /// Records that were handed out again, in a later tenure.
+    pub again: usize,
+    /// Tenures of partitions.
+    pub tenures: usize,
+}
+
+/// Judges a group whose members told `told`; `ends` is where each partition's records end, and `acknowledged` which value
+/// stands where.
+pub fn judge(
+    told: &[Vec<Told>],
+    ends: &BTreeMap<i32, i64>,
+    acknowledged: &BTreeMap<(i32, i64), u64>,
+) -> Result<Summary, String> {
+    let mut summary = Summary::default();
+    let tenures = tenures(told)?;
+    for (partition, end) in ends {
+        let none = Vec::new();
+        let mut of_it: Vec<&Tenure> = tenures.get(partition).unwrap_or(&none).iter().collect();
+        of_it.sort_by_key(|tenure| tenure.began);
+        summary.tenures += of_it.len();
+        let (mut next, mut handed, mut latest): (i64, i64, Option<&Tenure>) = (0, 0, None);
+        for tenure in of_it {
+            if tenure.first > next {
+                let (first, member) = (tenure.first, tenure.member);
+                return Err(format!("{partition}: nobody had read {next} when member {member} read {first}"));
+            }
+            if let Some(before) = latest.filter(|before| before.ended > tenure.began) {
+                return Err(format!("{partition} had two readers at a time: {before:?} {tenure:?}"));
+            }
+            handed += tenure.next - tenure.first;
+            next = next.max(tenure.next);
+            latest = Some(tenure);
+        }
+        if next != *end {
+            return Err(format!("{partition}: read up to {next} of {end}"));
+        }
+        summary.records += usize::try_from(next).expect("offsets are positive");
+        summary.again += usize::try_from(handed - next).expect("each was handed out once at least");
+    }
+    let mut values: BTreeMap<(i32, i64), u64> = BTreeMap::new();
+    for told in told.iter().flatten() {
+        let Told::Record { partition, offset, value, .. } = *told else { continue };
+        let before = values.insert((partition, offset), value);
+        if before.is_some_and(|before| before != value) {
+            return Err(format!("{partition} {offset} was two different records: {before:?} {value}"));
+        }
+    }
+    match acknowledged.iter().find(|(place, value)| values.get(*place) != Some(*value)) {
+        Some((place, value)) => Err(format!("{place:?} is {:?}, not {value}", values.get(place))),
+        None => Ok(summary),
+    }
+}
+
+/// The tenures by partition. Within one, offsets follow one another.
+fn tenures(told: &[Vec<Told>]) -> Result<BTreeMap<i32, Vec<Tenure>>, String> {
+    let mut all: BTreeMap<i32, Vec<Tenure>> = BTreeMap::new();
+    for (member, told) in told.iter().enumerate() {
+        let mut open: BTreeMap<i32, Tenure> = BTreeMap::new();
+        let mut close = |open: &mut BTreeMap<i32, Tenure>| {
+            for (partition, tenure) in std::mem::take(open) {
+                all.entry(partition).or_default().push(tenure);
+            }
+        };
+        for told in told {
+            match *told {
+                Told::Change { .. } => close(&mut open),
+                Told::Record { partition, offset, at, .. } => {
+                    let new = Tenure { member, first: offset, next: offset, began: at, ended: at };
+                    let tenure = open.entry(partition).or_insert(new);
+                    if offset != tenure.next {
+                        let next = tenure.next;
+                        return Err(format!(
+                            "{partition}: {offset} came to member {member} in place of {next}"
+                        ));
+                    }
+                    (tenure.next, tenure.ended) = (offset + 1, at);
+                }
+            }
+        }
+        close(&mut open);
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(offset: i64, at: u64) -> Told {
+        Told::Record { partition: 0, offset, value: offset as u64, at }
+    }
+
+    fn verdict(told: &[Vec<Told>], end: i64) -> Result<Summary, String> {
+        let acknowledged = (0..end).map(|offset| ((0, offset), offset as u64)).collect();
+        judge(told, &BTreeMap::from([(0, end)]), &acknowledged)
+    }
+
+    #[test]
+    fn an_heir_may_read_again_what_was_not_committed() {
+        let told = [vec![record(0, 1), record(1, 2)], vec![record(1, 3), record(2, 4)]];
+        assert_eq!(verdict(&told, 3), Ok(Summary { records: 3, again: 1, tenures: 2 }));
+        let change = Told::Change { at: 5 };
+        let back = [vec![record(0, 1), record(1, 2), change, record(1, 6)], vec![record(1, 3)]];
+        assert_eq!(verdict(&back, 2), Ok(Summary { records: 2, again: 2, tenures: 3 }));
+    }
+
+    #[test]
+    fn whatever_goes_wrong_is_found() {
+        let wrong = |told: &[Vec<Told>], end: i64, what: &str| {
+            let said = verdict(told, end).expect_err("wrong");
+            assert!(said.contains(what), "{said}");
+        };
+        wrong(&[vec![record(0, 1)]], 2, "up to 1 of 2");
+        wrong(&[vec![record(0, 1), record(2, 2)]], 3, "in place of 1");
+        wrong(&[vec![record(0, 1)], vec![record(2, 2)]], 3, "nobody had read 1");
+        wrong(&[vec![record(0, 1), record(1, 4)], vec![record(1, 3)]], 2, "two readers");
+        let other = Told::Record { partition: 0, offset: 0, value: 9, at: 3 };
+        wrong(&[vec![record(0, 1)], vec![other]], 1, "two different records");
+        wrong(&[vec![other]], 1, "not 0");
+    }
+
+    #[test]
+    fn half_a_line_says_nothing() {
+        assert!(Told::parse("record 1 2 3 1764093600000000").is_some());
+        assert_eq!(Told::parse("record 1 2 3 176409360"), None);
+        assert_eq!(Told::parse("change 1764093600000000"), Some(Told::Change { at: 1_764_093_600_000_000 }));
+    }
+}

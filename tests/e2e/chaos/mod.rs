@@ -1,0 +1,7 @@
+//! Kills, power cuts and random faults under load.
+
+mod group_faults;
+mod kill_under_load;
+mod power_cut_cluster;
+mod power_cut_single;
+mod random_faults;

@@ -1,0 +1,275 @@
+//! Three combined servers on a disk each, and the power goes: of one after the other, and of all at once.
+//! Acknowledged data is there, records and groups' offsets, on the defaults; with flushing switched off, or
+//! on older disks, it isn't, or these tests could not fail.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread::JoinHandle;
+
+use rdkafka::consumer::{CommitMode, Consumer};
+use rdkafka::{Offset, TopicPartitionList};
+
+use crate::support::broker_cluster::segments;
+use crate::support::chaos_workload::{Group, Place, Producers, asker, committed};
+use crate::support::combined_cluster::form;
+use crate::support::disk_image::{Image, missing};
+use crate::support::epoch_check::epochs_agree;
+use crate::support::metadata_check::{MetadataCheck, in_sync_at};
+use crate::support::process::{Server, eventually, is_root, loggos_ok};
+use crate::support::produce_load::{Plan, ProduceLoad};
+use crate::support::replica_files::{joined, same};
+
+const TOPIC: &str = "cut";
+const PARTITIONS: i32 = 6;
+const RECORDS: usize = 3_000;
+/// Offsets that are committed between two cuts.
+const MARKS: usize = 20;
+const IMAGE_MIB: u64 = 256;
+
+/// The victims when nobody is spared.
+const ALL: [usize; 3] = [0, 1, 2];
+
+/// Servers with their disks, and a topic on all of them.
+struct Powered {
+    servers: Vec<Server>,
+    images: Vec<Image>,
+}
+
+impl Powered {
+    fn form(settings: &[&str]) -> Option<Self> {
+        let images: Vec<Image> = (0..3).map(|_| Image::new(IMAGE_MIB)).collect::<Option<_>>()?;
+        let dirs: Vec<PathBuf> = images.iter().map(|image| image.path().join("data")).collect();
+        let small = ["--set", "loggos.journal.bytes=33554432"];
+        let servers = form(&dirs, &[&small, settings].concat());
+        let powered = Self { servers, images };
+        let all = powered.bootstrap();
+        loggos_ok(&["topic", "create", TOPIC, "--partitions", "6", "--bootstrap", &all]);
+        powered.wait_in_sync();
+        Some(powered)
+    }
+
+    fn bootstrap(&self) -> String {
+        self.servers.iter().map(Server::bootstrap).collect::<Vec<_>>().join(",")
+    }
+
+    fn place(&self) -> Place {
+        Place { bootstrap: self.bootstrap(), topic: TOPIC.to_owned(), partitions: PARTITIONS }
+    }
+
+    /// The power of these is cut; they come back on what their disks held.
+    fn cut(&mut self, victims: &[usize]) -> Option<()> {
+        victims.iter().for_each(|&victim| self.servers[victim].kill());
+        let held = self.held(victims)?;
+        self.come_back(victims, held);
+        Some(())
+    }
+
+    /// Copies of these disks at this instant.
+    fn held(&self, victims: &[usize]) -> Option<Vec<Image>> {
+        victims.iter().map(|&victim| self.images[victim].cut()).collect()
+    }
+
+    fn come_back(&mut self, victims: &[usize], held: Vec<Image>) {
+        let logs: Vec<_> = victims
+            .iter()
+            .zip(held)
+            .map(|(&victim, image)| {
+                self.servers[victim].move_to(&image.path().join("data"));
+                self.images[victim] = image;
+                self.servers[victim].spawn()
+            })
+            .collect();
+        victims.iter().zip(logs).for_each(|(&victim, log)| self.servers[victim].wait_up(log));
+    }
+
+    /// All stop cleanly, at once.
+    fn stop(&mut self) {
+        std::thread::scope(|scope| {
+            for server in &mut self.servers {
+                scope.spawn(|| assert_eq!(server.stop(), Some(0), "a clean stop"));
+            }
+        });
+    }
+
+    fn wait_in_sync(&self) {
+        eventually("all replicas are in sync", || {
+            self.servers.iter().all(|server| in_sync_at(server, TOPIC) == Some(3))
+        });
+    }
+}
+
+/// A group without members whose offsets rise all the time, so that every cut comes right behind an acknowledgement.
+struct Marks {
+    over: Arc<AtomicBool>,
+    /// How many have been acknowledged.
+    count: Arc<AtomicUsize>,
+    thread: JoinHandle<()>,
+}
+
+impl Marks {
+    fn start(place: &Place) -> Self {
+        let (over, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let (place, ended, acknowledgements) = (place.clone(), Arc::clone(&over), Arc::clone(&count));
+        let thread = std::thread::spawn(move || {
+            let client = asker(&place, "marks");
+            let commit = |partition, mark| {
+                let mut offset = TopicPartitionList::new();
+                offset
+                    .add_partition_offset(&place.topic, partition, Offset::Offset(mark))
+                    .expect("an offset");
+                client.commit(&offset, CommitMode::Sync).is_ok()
+            };
+            let mut acknowledged: BTreeMap<i32, i64> = (0..place.partitions).map(|id| (id, 0)).collect();
+            for &partition in acknowledged.keys() {
+                eventually("a first mark", || commit(partition, 0));
+            }
+            let mut mark = 0;
+            while !ended.load(Ordering::Acquire) {
+                // Of one partition after the other: the next commit doesn't cover what has become of the last one.
+                mark += 1;
+                let partition = (mark % i64::from(place.partitions)) as i32;
+                if commit(partition, mark) {
+                    acknowledged.insert(partition, mark);
+                    acknowledgements.fetch_add(1, Ordering::Relaxed);
+                }
+                for (partition, found) in committed(&client, &place).into_iter().flatten() {
+                    let due = acknowledged[&partition];
+                    assert!(found >= due, "{partition}: {due} was acknowledged, and {found} is there");
+                }
+            }
+        });
+        Self { over, count, thread }
+    }
+
+    fn wait_for(&self, more: usize) {
+        let goal = self.count.load(Ordering::Relaxed) + more;
+        eventually("offsets are committed", || self.count.load(Ordering::Relaxed) >= goal);
+    }
+
+    /// Ends; panics if one was taken back.
+    fn end(self) {
+        self.over.store(true, Ordering::Release);
+        self.thread.join().expect("no mark was taken back");
+    }
+}
+
+fn plan(bootstrap: String) -> Plan {
+    Plan { bootstrap, topic: TOPIC.to_owned(), partitions: PARTITIONS, idempotent: false, record_bytes: 300 }
+}
+
+/// Cuts the power of these victims, some after others, while idempotent producers write and groups read. Every record must
+/// be there, once and in order, every group must stand where it should, and all replicas must be the same.
+fn survive(cuts: &[&[usize]]) {
+    let Some(mut powered) = Powered::form(&[]) else { return };
+    let place = powered.place();
+    let addresses: Vec<SocketAddr> = powered.servers.iter().map(|server| server.addresses().kafka).collect();
+    let truth = MetadataCheck::watch(&addresses, TOPIC);
+    let producers = Producers::start(&place);
+    let groups = ["classic", "consumer"].map(|protocol| Group::start(&place, protocol, 0));
+    let marks = Marks::start(&place);
+    let work = || {
+        let (acknowledged, stood) = (producers.acknowledged(), groups.each_ref().map(Group::committed));
+        marks.wait_for(MARKS);
+        eventually("producers write and groups commit", || {
+            producers.acknowledged() > acknowledged + RECORDS as u64 / 3
+                && groups.iter().zip(stood).all(|(group, stood)| group.committed() > stood)
+        });
+    };
+    for victims in cuts {
+        work();
+        powered.cut(victims).expect("a loop device, as before");
+        powered.wait_in_sync();
+        producers.assert_unharmed();
+    }
+    work();
+    let ends = producers.end();
+    groups.into_iter().for_each(|group| group.end(&ends));
+    marks.end();
+    truth.end();
+    eventually("all replicas are the same, byte by byte", || {
+        let copies: Vec<_> = powered.servers.iter().map(|server| joined(segments(server, TOPIC))).collect();
+        same(&copies, PARTITIONS as usize)
+    });
+    powered.stop();
+    let epochs = epochs_agree(&powered.servers, TOPIC, PARTITIONS as usize);
+    assert!(epochs > 1, "each partition has had another leader, or its epochs prove nothing");
+}
+
+#[test]
+fn a_power_cut_of_one_replica_after_the_other_takes_nothing() {
+    if is_root() {
+        survive(&[&[0], &[1], &[2]]);
+    }
+}
+
+#[test]
+fn a_power_cut_of_all_replicas_at_once_repeats_nothing_and_keeps_the_order() {
+    if is_root() {
+        survive(&[&ALL, &ALL]);
+    }
+}
+
+#[test]
+fn offsets_that_disks_forget_are_missed() {
+    if !is_root() {
+        return;
+    }
+    let Some(mut powered) = Powered::form(&[]) else { return };
+    let marks = Marks::start(&powered.place());
+    marks.wait_for(MARKS);
+    powered.servers.iter().for_each(Server::pause);
+    let old = powered.held(&ALL).expect("a loop device, as before");
+    powered.servers.iter().for_each(Server::resume);
+    marks.wait_for(MARKS);
+    powered.servers.iter_mut().for_each(Server::kill);
+    powered.come_back(&ALL, old);
+    eventually("somebody misses them", || marks.thread.is_finished());
+    let missed = marks.thread.join().expect_err("old offsets must be noticed, or the marks prove nothing");
+    let said = missed.downcast_ref::<String>().expect("a sentence");
+    assert!(said.contains("was acknowledged"), "{said}");
+}
+
+/// Cuts the power of all at once, under load, and gives how many acknowledged records are missing afterwards.
+fn lost_when_all_lose_power(settings: &[&str]) -> Option<usize> {
+    let mut powered = Powered::form(settings)?;
+    let storm = ProduceLoad::start(plan(powered.bootstrap()));
+    storm.wait_for(RECORDS);
+    // The acknowledgements counted here came before the images are copied: a cut can excuse none of them.
+    let acknowledged = storm.snapshot();
+    powered.cut(&ALL)?;
+    storm.abandon();
+    powered.wait_in_sync();
+    Some(missing(&powered.bootstrap(), &acknowledged))
+}
+
+#[test]
+fn a_power_cut_of_all_replicas_at_once_takes_nothing() {
+    if !is_root() {
+        return;
+    }
+    if let Some(lost) = lost_when_all_lose_power(&[]) {
+        assert_eq!(lost, 0, "acknowledged records are missing after the cut");
+    }
+}
+
+#[test]
+fn the_power_cut_of_all_can_fail_when_nothing_is_flushed() {
+    if !is_root() {
+        return;
+    }
+    let never = i64::MAX.to_string();
+    let unflushed = [
+        "--set",
+        "loggos.expose=appended",
+        "--set",
+        &format!("log.flush.interval.messages={never}"),
+        "--set",
+        &format!("log.flush.interval.ms={never}"),
+    ];
+    if let Some(lost) = lost_when_all_lose_power(&unflushed) {
+        assert!(lost > 0, "without flushing the cut must cost something, or this test proves nothing");
+    }
+}

@@ -1,0 +1,133 @@
+//! Our clients on ensembles that aren't as ours is: an older ZooKeeper, a slow one, a busy one, one whose root is closed,
+//! and lists of servers as people write them. The server is ours, with a wire in front that makes it so.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use loggos_client::lock::{LockOptions, LockService, Mode};
+use loggos_registry::Registry;
+use zookeeper_client::{Acl, AuthId, Client, Permission};
+
+use crate::support::cell::OPEN;
+use crate::support::coordinator::{Coordinator, runtime};
+use crate::support::process::{DEADLINE, Server, free_port, loggos_ok};
+use crate::support::zookeeper_proxy::{Fate, Proxy};
+
+/// The session timeout that a broker requests.
+const SESSION: Duration = Duration::from_millis(600);
+const MULTI_READ: i32 = 22;
+const ADD_WATCH: i32 = 106;
+
+#[test]
+fn a_broker_on_zookeeper_3_5_asks_once_for_what_it_does_not_have() {
+    let coordinator = Coordinator::start();
+    let refused = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&refused);
+    let old = Proxy::start(coordinator.address(), Duration::ZERO, move |asked| {
+        if matches!(asked.op, MULTI_READ | ADD_WATCH) {
+            counted.fetch_add(1, Ordering::AcqRel);
+            return Fate::Unknown;
+        }
+        Fate::Pass
+    });
+    let broker = Server::start(&["--coordinator", &old.address]);
+    let bootstrap = broker.bootstrap();
+    for topic in ["one", "two"] {
+        loggos_ok(&["topic", "create", topic, "--partitions", "3", "--bootstrap", &bootstrap]);
+    }
+    let before = old.connections.load(Ordering::Acquire);
+    // A few rounds of looking at everything.
+    std::thread::sleep(Duration::from_secs(4));
+    assert!(loggos_ok(&["topic", "list", "--bootstrap", &bootstrap]).contains("two"));
+    assert_eq!(refused.load(Ordering::Acquire), 1, "of each server once, as each refusal ends a connection");
+    assert_eq!(old.connections.load(Ordering::Acquire), before, "the connection stays");
+}
+
+#[test]
+fn a_session_begins_on_an_ensemble_that_takes_its_time() {
+    let coordinator = Coordinator::start();
+    // Longer than two fifths of what is asked for, which is what the client library waits for.
+    let slow = Proxy::start(coordinator.address(), Duration::from_millis(700), |_| Fate::Pass);
+    runtime().block_on(async {
+        Registry::connect(&slow.address, SESSION).await.expect("a session");
+    });
+}
+
+#[test]
+fn who_is_throttled_tries_again() {
+    let coordinator = Coordinator::start();
+    let asked = AtomicUsize::new(0);
+    let busy = Proxy::start(coordinator.address(), Duration::ZERO, move |one| {
+        let each_third = one.op > 0 && one.op != 11 && asked.fetch_add(1, Ordering::AcqRel) % 3 == 2;
+        if each_third { Fate::Refused(-127) } else { Fate::Pass }
+    });
+    runtime().block_on(async {
+        let service = LockService::connect(&busy.address, LockOptions::default()).await.expect("a service");
+        let lock = service.lock("/busy/lock").expect("a lock");
+        for _ in 0..5 {
+            lock.acquire(Mode::Exclusive, b"", DEADLINE).await.expect("free").release().await;
+        }
+    });
+}
+
+#[test]
+fn a_closed_root_is_no_obstacle_where_our_own_part_stands() {
+    let coordinator = Coordinator::start();
+    let address = coordinator.address();
+    runtime().block_on(async {
+        let admin = Client::connect(&address).await.expect("a client");
+        admin.create("/kafka", b"", &OPEN).await.expect("a node");
+        let reading = [Acl::new(Permission::READ, AuthId::anyone())];
+        admin.set_acl("/", &reading, None).await.expect("closed");
+        let registry = Registry::connect(&format!("{address}/kafka"), SESSION).await.expect("a session");
+        registry.session().create_if_absent("/x", b"").await.expect("our own part is open");
+        let whole = Registry::connect(&address, SESSION).await.expect("a session");
+        whole.session().create_if_absent("/kafka", b"").await.expect("it is there");
+        // Nobody may delete below the root: what is said of that proves that the session lives.
+        whole.session().prove().await.expect("a living session");
+        let service = LockService::connect(&address, LockOptions::default()).await.expect("a service");
+        let lock = service.lock("/kafka/locks/a").expect("a lock");
+        lock.acquire(Mode::Exclusive, b"", DEADLINE).await.expect("free").release().await;
+    });
+}
+
+#[test]
+fn lists_of_servers_may_have_blanks_and_empty_places() {
+    let coordinator = Coordinator::start();
+    let dead = free_port();
+    let list = format!("127.0.0.1:{dead}, {} ,", coordinator.address());
+    runtime().block_on(async {
+        Registry::connect(&list, SESSION).await.expect("the second server is there");
+        let refused = Registry::connect("zk 1:2181", SESSION).await.map(|_| ()).expect_err("no server");
+        assert!(refused.to_string().contains("blank"), "{refused}");
+    });
+}
+
+#[test]
+fn announced_config_changes_are_removed_when_they_are_old() {
+    let coordinator = Coordinator::start();
+    // A node's ctime stands behind two zxids.
+    let age = |stat: &mut [u8]| {
+        let made = i64::from_be_bytes(*stat[16..].first_chunk().expect("a stat"));
+        stat[16..24].copy_from_slice(&(made - 16 * 60 * 1000).to_be_bytes());
+    };
+    let aged = Proxy::start(coordinator.address(), Duration::ZERO, move |asked| {
+        let old = asked.op == 3 && ["0000000000", "0000000001"].iter().any(|end| asked.path().ends_with(end));
+        if old { Fate::Changed(age) } else { Fate::Pass }
+    });
+    runtime().block_on(async {
+        let registry = Registry::connect(&aged.address, SESSION).await.expect("a session");
+        registry.ensure_roots("aged").await.expect("the usual nodes");
+        let mut configs = BTreeMap::new();
+        for round in 0..4 {
+            let path = "/config/brokers/<default>";
+            let (_, version) = registry.configs_at(path).await.expect("configs");
+            configs.insert("log.retention.ms".to_owned(), round.to_string());
+            registry.set_configs(path, &configs, version).await.expect("set");
+        }
+        let left = registry.session().children("/config/changes").await.expect("a list");
+        assert_eq!(left, ["config_change_0000000002", "config_change_0000000003"]);
+    });
+}

@@ -1,0 +1,9 @@
+//! Consumer groups, run by brokers or by their members.
+
+mod broker_run;
+mod error_codes;
+mod member_run;
+mod paused_broker;
+mod rust_consumer;
+mod takeover;
+mod third_party_clients;

@@ -1,0 +1,264 @@
+//! Nobody is taken for another broker: a second one with a living one's number changes nothing, and whoever comes back on
+//! an empty directory, an old copy or a backup has what that holds, and no more. The directory that has everything is taken
+//! at once when it is there again.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+
+use tempfile::TempDir;
+
+use crate::support::process::{Server, binary, eventually, loggos_ok};
+use crate::support::produce_load::{Plan, ProduceLoad, check};
+use crate::support::wire::{Client, batch};
+
+const RECORDS: usize = 500;
+/// Long enough for the refused broker to take the id, if it were going to.
+const TEMPTATION: Duration = Duration::from_secs(2);
+
+/// A combined server, broker 1, and broker 2 on a directory of its own.
+struct Two {
+    first: Server,
+    second: Server,
+    dir: TempDir,
+}
+
+impl Two {
+    fn start() -> Self {
+        let dir = TempDir::with_prefix("loggos-twins-").expect("a temporary directory");
+        let first = Server::start(&["--broker-id", "1"]);
+        let second = Server::start_in(&dir.path().join("original"), &two(&first));
+        Self { first, second, dir }
+    }
+
+    /// A topic of one partition that these brokers keep, and a storm on it.
+    fn storm(&self, topic: &str, brokers: &str) -> (Plan, ProduceLoad) {
+        let (near, factor) = (self.first.bootstrap(), brokers.split(',').count().to_string());
+        let one = ["topic", "create", topic, "--partitions", "1", "--replication-factor", &factor];
+        loggos_ok(&[&one[..], &["--bootstrap", &near]].concat());
+        let sorted = |column: &str| {
+            let mut ids: Vec<&str> = column.split(',').collect();
+            ids.sort_unstable();
+            ids.join(",")
+        };
+        if sorted(&self.row(topic)[3]) != brokers {
+            loggos_ok(&["topic", "reassign", topic, "--brokers", brokers, "--bootstrap", &near]);
+        }
+        eventually("these brokers have it", || {
+            let row = self.row(topic);
+            sorted(&row[3]) == brokers && sorted(&row[4]) == brokers
+        });
+        let bootstrap = format!("{near},{}", self.second.bootstrap());
+        let plan =
+            Plan { bootstrap, topic: topic.to_owned(), partitions: 1, idempotent: true, record_bytes: 100 };
+        (plan.clone(), ProduceLoad::start(plan))
+    }
+
+    /// Its partition's description: number, leader, epoch, replicas, those in sync.
+    fn row(&self, topic: &str) -> Vec<String> {
+        let said = loggos_ok(&["topic", "describe", topic, "--bootstrap", &self.first.bootstrap()]);
+        let row = said.lines().find(|line| line.starts_with('0')).expect("a partition");
+        // Where nobody is in sync there is nothing between two columns.
+        row.split_whitespace().map(str::to_owned).collect()
+    }
+
+    fn place(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// Starts broker 2 on that directory.
+    fn second_on(&mut self, dir: &Path) {
+        self.second.move_to(dir);
+        self.second.restart();
+    }
+
+    /// Runs a duplicate of broker 2 on that directory to its end.
+    fn twin(&self, dir: &Path) -> Output {
+        self.twin_command(dir).output().expect("the binary starts")
+    }
+
+    fn twin_command(&self, dir: &Path) -> Command {
+        let mut twin = Command::new(binary());
+        let any = ["serve", "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];
+        twin.args(any).args(two(&self.first)).arg("--data-dir").arg(dir);
+        twin.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        twin
+    }
+}
+
+fn two(first: &Server) -> [&'static str; 4] {
+    let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
+    // For the time of the test: it's a word of a command line.
+    ["--broker-id", "2", "--coordinator", Box::leak(coordinator.into_boxed_str())]
+}
+
+fn copy(from: &Path, to: &Path) {
+    let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp");
+    assert!(copied.success());
+}
+
+#[test]
+fn a_second_broker_with_a_living_ones_number_changes_nothing() {
+    let two = Two::start();
+    let (plan, storm) = two.storm("shared", "1,2");
+    storm.wait_for(RECORDS);
+    let before = two.row("shared")[..5].to_vec();
+    let copied = two.place("copied");
+    copy(two.second.data_dir(), &copied);
+    for dir in [two.place("empty"), two.place("empty"), copied] {
+        let refused = two.twin(&dir);
+        let said = String::from_utf8_lossy(&refused.stderr);
+        assert_eq!(refused.status.code(), Some(2), "{said}");
+        assert!(
+            said.contains("another broker is registered as 2") && said.contains(&two.second.bootstrap()),
+            "{said}"
+        );
+    }
+    assert_eq!(two.row("shared")[..5], before);
+    storm.wait_for(RECORDS);
+    check(&plan, &storm.end());
+}
+
+#[test]
+fn who_was_refused_comes_after_the_broker_that_it_was_refused_for() {
+    let mut two = Two::start();
+    let (plan, storm) = two.storm("only", "2");
+    storm.wait_for(RECORDS);
+    let acknowledged = storm.end();
+    let place = two.place("twin");
+    assert_eq!(two.twin(&place).status.code(), Some(2));
+    two.second.kill();
+    // A supervisor starts it again, just while the other one is restarted.
+    let twin = two.twin_command(&place).spawn().expect("the binary starts");
+    std::thread::sleep(TEMPTATION);
+    two.second.restart();
+    check(&plan, &acknowledged);
+    assert_eq!(twin.wait_with_output().expect("it ends").status.code(), Some(2));
+    check(&plan, &acknowledged);
+}
+
+#[test]
+fn the_only_copy_is_awaited_and_taken_when_it_is_back() {
+    let mut two = Two::start();
+    let (plan, storm) = two.storm("only", "2");
+    storm.wait_for(RECORDS);
+    let (acknowledged, original) = (storm.end(), two.second.data_dir().to_owned());
+    let backup = two.place("backup");
+    copy(&original, &backup);
+    let plan = Plan { idempotent: false, ..plan };
+    let storm = ProduceLoad::start(plan.clone());
+    storm.wait_for(RECORDS);
+    storm.end();
+    let end = range(&two.first);
+    two.second.kill();
+    for place in [two.place("empty"), backup] {
+        two.second_on(&place);
+        eventually("nobody leads", || two.row("only")[1] == "none");
+        two.second.kill();
+    }
+    two.second_on(&original);
+    eventually("its leader is back, with everything", || range(&two.first) == end);
+    check(&plan, &acknowledged);
+    // A copy of what was stopped cleanly is as good, and from then on the newer one.
+    assert_eq!(two.second.stop(), Some(0));
+    let moved = two.place("moved");
+    copy(&original, &moved);
+    two.second_on(&moved);
+    eventually("the copy is taken", || range(&two.first) == end);
+    two.second.kill();
+    two.second_on(&original);
+    eventually("the original is the older one", || two.row("only")[1] == "none");
+    // An operator may choose to go on with the remaining data.
+    let near = two.first.bootstrap();
+    let accept = ["--config", "unclean.leader.election.enable=true", "--bootstrap", &near];
+    loggos_ok(&[&["topic", "alter", "only"], &accept[..]].concat());
+    eventually("the loss is accepted", || two.row("only")[1] == "2");
+}
+
+/// Where the topic `only` begins and ends, as its leader says.
+fn range(first: &Server) -> Vec<String> {
+    let said = loggos_ok(&["topic", "describe", "only", "--bootstrap", &first.bootstrap()]);
+    let row = said.lines().find(|line| line.starts_with('0')).expect("a partition");
+    row.split_whitespace().rev().take(2).map(str::to_owned).collect()
+}
+
+#[test]
+fn what_a_shorter_leader_has_not_is_put_aside() {
+    let mut two = Two::start();
+    let coordinator = two.first.addresses().coordinator.expect("a combined server").to_string();
+    let mut third = Server::start(&["--broker-id", "3", "--coordinator", &coordinator]);
+    let (_, storm) = two.storm("cut", "2,3");
+    storm.wait_for(RECORDS);
+    third.kill();
+    eventually("broker 2 goes on alone", || two.row("cut")[4] == "2");
+    storm.wait_for(RECORDS);
+    storm.abandon();
+    two.second.kill();
+    third.restart();
+    let near = two.first.bootstrap();
+    let accept = ["--config", "unclean.leader.election.enable=true", "--bootstrap", &near];
+    loggos_ok(&[&["topic", "alter", "cut"], &accept[..]].concat());
+    eventually("broker 3 leads with what it has", || two.row("cut")[1] == "3");
+    two.second.restart();
+    eventually("broker 2 follows", || two.row("cut")[4].contains('2'));
+    let aside = two.second.data_dir().join("broker/aside/cut-0");
+    let cuts: Vec<_> = std::fs::read_dir(aside).expect("what it had is put aside").flatten().collect();
+    assert_eq!(cuts.len(), 1);
+    let file = std::fs::read_dir(cuts[0].path()).expect("a folder").flatten().next().expect("a file");
+    let dumped = loggos_ok(&["dump-log", file.path().to_str().expect("text")]);
+    assert!(dumped.lines().count() > 1, "{dumped}");
+}
+
+/// Creates a topic that only this broker keeps, with one record.
+fn one_record(server: &Server, id: i32) {
+    let mut client = Client::connect(server);
+    client.create("only", &[id], &[]);
+    eventually("the record is taken", || client.produce("only", batch().to_bytes()).is_none());
+}
+
+#[test]
+fn a_copy_of_a_killed_server_that_is_the_whole_cluster_is_served() {
+    let mut server = Server::start(&["--broker-id", "1"]);
+    one_record(&server, 1);
+    let before = range(&server);
+    server.kill();
+    let moved = server.data_dir().with_file_name("moved");
+    copy(server.data_dir(), &moved);
+    server.move_to(&moved);
+    server.restart();
+    eventually("it has its record", || range(&server) == before);
+}
+
+#[test]
+fn an_identity_file_without_the_logs_vouches_for_nothing() {
+    let mut two = Two::start();
+    one_record(&two.second, 2);
+    two.second.stop();
+    for name in ["only-0", "journal", "checkpoint"] {
+        std::fs::rename(two.second.data_dir().join("broker").join(name), two.place(name))
+            .expect("moved away");
+    }
+    two.second.restart();
+    two.second.logs(&["no leader", "unclean.leader.election.enable"]);
+    eventually("nobody leads", || two.row("only")[1] == "none");
+}
+
+#[test]
+fn a_registry_from_an_old_backup_deletes_no_newer_topic() {
+    let (mut first, second) = Server::pair(&["--set", "log.retention.check.interval.ms=100"]);
+    let backup = first.data_dir().with_file_name("backup");
+    first.stop();
+    copy(first.data_dir(), &backup);
+    first.restart();
+    one_record(&second, 2);
+    first.stop();
+    first.move_to(&backup);
+    first.restart();
+    second.logs(&["set aside", "only-0", "stray"]);
+    let strays = second.data_dir().join("broker/stray");
+    let kept = std::fs::read_dir(&strays).expect("a folder").flatten().next().expect("one").path();
+    std::fs::create_dir(strays.join("1000")).expect("a stray of 1970");
+    eventually("old strays expire", || !strays.join("1000").exists());
+    let segment = std::fs::read(kept.join("only-0/00000000000000000000.log")).expect("its segment");
+    assert!(segment.windows(5).any(|bytes| bytes == b"value"));
+}

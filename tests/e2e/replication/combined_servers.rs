@@ -1,0 +1,38 @@
+//! Three combined servers, each a broker and a coordination server: they form a cluster by themselves, and go on
+//! whichever of them dies.
+
+use tempfile::TempDir;
+
+use crate::support::combined_cluster::{PARTITIONS, cluster, in_sync};
+use crate::support::process::{Server, eventually, loggos_ok};
+use crate::support::produce_load::{Plan, ProduceLoad, check};
+
+/// Acknowledgements between two events.
+const RECORDS_BETWEEN: usize = 400;
+
+#[test]
+fn whichever_of_three_combined_servers_dies_nothing_acknowledged_is_lost() {
+    let dir = TempDir::with_prefix("loggos-cluster-").expect("a temporary directory");
+    let mut servers = cluster(&dir, &[]);
+    let all: Vec<String> = servers.iter().map(Server::bootstrap).collect();
+    let all = all.join(",");
+    loggos_ok(&["topic", "create", "storm", "--partitions", "6", "--bootstrap", &all]);
+    eventually("all replicas are in sync", || in_sync(&all, 3));
+    let plan = Plan {
+        bootstrap: all.clone(),
+        topic: "storm".to_owned(),
+        partitions: PARTITIONS,
+        idempotent: true,
+        record_bytes: 200,
+    };
+    let storm = ProduceLoad::start(plan.clone());
+    for victim in [0, 1, 2] {
+        storm.wait_for(RECORDS_BETWEEN);
+        servers[victim].kill();
+        storm.wait_for(RECORDS_BETWEEN);
+        servers[victim].restart();
+        eventually("who came back is in sync again", || in_sync(&all, 3));
+    }
+    storm.wait_for(RECORDS_BETWEEN);
+    check(&plan, &storm.end());
+}

@@ -1,0 +1,13 @@
+//! Several brokers: replicas in sync, leader changes, reassignment, repair.
+
+mod broker_failover;
+mod broker_identity;
+mod combined_servers;
+mod corruption;
+mod elections;
+mod in_sync_replicas;
+mod metadata_consistency;
+mod paused_leader;
+mod reassignment;
+mod stale_fetch;
+mod topic_deletion;

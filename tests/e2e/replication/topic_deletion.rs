@@ -1,0 +1,181 @@
+//! Topics that are deleted while a broker is away, or made anew at once: what they held goes away, everywhere, and a
+//! topic of the same name begins empty.
+
+use std::path::Path;
+
+use zookeeper_client::Client;
+
+use crate::support::broker_cluster::Cluster;
+use crate::support::cell::OPEN;
+use crate::support::process::{Server, eventually, loggos, loggos_ok};
+use crate::support::produce_load::{Plan, ProduceLoad, check, read_numbers};
+
+const PARTITIONS: i32 = 3;
+const RECORDS: usize = 300;
+
+/// The folders of a topic's replicas on a server's disk.
+fn folders(data_dir: &Path, topic: &str) -> usize {
+    let entries = std::fs::read_dir(data_dir.join("broker")).expect("a data directory").flatten();
+    let of_topic = |name: &str| name.strip_prefix(topic).is_some_and(|rest| rest.starts_with('-'));
+    entries.filter(|entry| of_topic(&entry.file_name().to_string_lossy())).count()
+}
+
+fn delete(topic: &str, bootstrap: &str) {
+    loggos_ok(&["topic", "delete", topic, "--bootstrap", bootstrap]);
+}
+
+fn written(plan: &Plan) -> std::collections::BTreeMap<i32, Vec<u64>> {
+    let storm = ProduceLoad::start(plan.clone());
+    storm.wait_for(RECORDS);
+    storm.end()
+}
+
+#[test]
+fn a_broker_that_was_away_gives_up_what_was_deleted_meanwhile() {
+    let mut cluster = Cluster::combined(&[]);
+    cluster.create("gone", PARTITIONS);
+    cluster.create("again", PARTITIONS);
+    written(&cluster.plan("gone", PARTITIONS));
+    written(&cluster.plan("again", PARTITIONS));
+    cluster.brokers[0].kill();
+    let first = cluster.first.as_ref().expect("it stays").bootstrap();
+    delete("gone", &first);
+    delete("again", &first);
+    eventually("two brokers have nothing of it", || {
+        let others = [cluster.first.as_ref().expect("it stays"), &cluster.brokers[1]];
+        others.iter().all(|server| folders(server.data_dir(), "gone") == 0)
+    });
+    // One of the same name, on the same brokers in the end.
+    loggos_ok(&[
+        "topic",
+        "create",
+        "again",
+        "--partitions",
+        "3",
+        "--replication-factor",
+        "2",
+        "--bootstrap",
+        &first,
+    ]);
+    assert!(folders(cluster.brokers[0].data_dir(), "gone") > 0, "it was away");
+    cluster.brokers[0].restart();
+    eventually("who was away has nothing of it either", || {
+        folders(cluster.brokers[0].data_dir(), "gone") == 0
+    });
+    loggos_ok(&[
+        "topic",
+        "reassign",
+        "again",
+        "--replication-factor",
+        "3",
+        "--bootstrap",
+        &cluster.bootstrap(),
+    ]);
+    let plan = cluster.plan("again", PARTITIONS);
+    for partition in 0..PARTITIONS {
+        assert!(read_numbers(&plan.bootstrap, "again", partition).is_empty(), "it begins empty");
+    }
+    let acknowledged = written(&plan);
+    eventually("all replicas are in sync", || cluster.in_sync("again") == Some(3));
+    // Lose the other two, regardless of which one leads.
+    for broker in [0, 1] {
+        cluster.brokers[broker].kill();
+        cluster.brokers[broker].restart();
+        eventually("all replicas are in sync", || cluster.in_sync("again") == Some(3));
+        loggos_ok(&["broker", "drain", &(broker + 11).to_string(), "--bootstrap", &cluster.bootstrap()]);
+        check(&plan, &acknowledged);
+    }
+}
+
+#[test]
+fn a_topic_that_is_made_anew_at_once_keeps_what_it_is_given() {
+    let mut server = Server::start(&[]);
+    let bootstrap = server.bootstrap();
+    let create = || {
+        // The mark of the last deletion may stand for a moment longer than the topic.
+        eventually("it is made", || {
+            loggos(&["topic", "create", "anew", "--partitions", "3", "--bootstrap", &bootstrap])
+                .status
+                .success()
+        });
+    };
+    let plan = Plan {
+        bootstrap: bootstrap.clone(),
+        topic: "anew".to_owned(),
+        partitions: PARTITIONS,
+        idempotent: true,
+        record_bytes: 100,
+    };
+    for _ in 0..10 {
+        create();
+        delete("anew", &bootstrap);
+    }
+    create();
+    let acknowledged = written(&plan);
+    assert_eq!(folders(server.data_dir(), "anew"), PARTITIONS as usize);
+    server.kill();
+    server.restart();
+    check(&plan, &acknowledged);
+    assert_eq!(server.stop(), Some(0));
+    server.restart();
+    check(&plan, &acknowledged);
+    delete("anew", &bootstrap);
+    eventually("nothing is left", || folders(server.data_dir(), "anew") == 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_creation_that_was_cut_short_does_not_keep_the_name() {
+    // A topic of thousands of partitions is made in steps, the record of the topic last.
+    let server = Server::start(&[]);
+    let registry = server.addresses().coordinator.expect("a combined server").to_string();
+    let client = Client::connect(&registry).await.expect("a session");
+    for node in ["", "/partitions", "/partitions/0"] {
+        client.create(&format!("/brokers/topics/half{node}"), b"", &OPEN).await.expect("a new node");
+    }
+    let bootstrap = server.bootstrap();
+    loggos_ok(&["topic", "create", "half", "--partitions", "3", "--bootstrap", &bootstrap]);
+    let plan = Plan {
+        bootstrap,
+        topic: "half".to_owned(),
+        partitions: PARTITIONS,
+        idempotent: true,
+        record_bytes: 100,
+    };
+    let acknowledged = written(&plan);
+    check(&plan, &acknowledged);
+}
+
+#[test]
+fn a_deletion_that_was_cut_short_is_seen_through() {
+    // The broker is killed while it deletes, again and again: in the end the topic is whole or gone.
+    let mut server = Server::start(&[]);
+    for round in 0..5 {
+        let bootstrap = server.bootstrap();
+        let topic = format!("short{round}");
+        eventually("it is made", || {
+            let made = loggos(&["topic", "create", &topic, "--partitions", "40", "--bootstrap", &bootstrap]);
+            // A broker that has just started may lose the coordinator again on a busy machine, when it is made already.
+            made.status.success() || String::from_utf8_lossy(&made.stderr).contains("already exists")
+        });
+        let mut deleting = std::process::Command::new(crate::support::process::binary())
+            .args(["topic", "delete", &topic, "--bootstrap", &bootstrap])
+            .stdout(std::process::Stdio::null())
+            .stderr(std::process::Stdio::null())
+            .spawn()
+            .expect("the binary starts");
+        std::thread::sleep(std::time::Duration::from_millis(3 + 12 * round));
+        server.kill();
+        let _ = deleting.kill();
+        let _ = deleting.wait();
+        server.restart();
+        let listed = || loggos_ok(&["topic", "list", "--bootstrap", &server.bootstrap()]);
+        eventually("it is whole or gone", || {
+            let is_there =
+                listed().lines().any(|line| line.split_whitespace().next() == Some(topic.as_str()));
+            folders(server.data_dir(), &topic) == if is_there { 40 } else { 0 }
+        });
+        // It may have been marked, and go by itself just now.
+        let _ = loggos(&["topic", "delete", &topic, "--bootstrap", &server.bootstrap()]);
+        eventually("it is gone", || folders(server.data_dir(), &topic) == 0);
+    }
+}

@@ -1,0 +1,98 @@
+//! An agent as a process, and the records that it has shipped.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use crate::support::process::{child_log, eventually, http_get, loggos_ok, wrapped};
+
+/// A running agent.
+pub struct Agent {
+    child: Option<Child>,
+    config: PathBuf,
+    state: PathBuf,
+    wrapper: Vec<String>,
+}
+
+#[derive(serde::Deserialize)]
+pub struct Addresses {
+    pub http: SocketAddr,
+    pub listeners: Vec<String>,
+}
+
+impl Agent {
+    pub fn start(dir: &Path, bootstrap: &str, more: &str) -> Self {
+        let mut agent = Self::configure(dir, bootstrap, more, &[]);
+        agent.launch();
+        agent
+    }
+
+    /// An agent that isn't running yet, and that `wrapper` will start.
+    pub fn configure(dir: &Path, bootstrap: &str, more: &str, wrapper: &[&str]) -> Self {
+        let (config, state) = (dir.join("agent.toml"), dir.join("state"));
+        let text = format!(
+            "bootstrap = '{bootstrap}'\ntopic = 'logs'\nstate-dir = '{}'\nhttp-listen = '127.0.0.1:0'\nhost = 'here'\n\
+             poll-ms = 50\ncommit-ms = 100\n{more}",
+            state.display()
+        );
+        fs::write(&config, text).expect("a writable file");
+        Self { child: None, config, state, wrapper: wrapper.iter().map(ToString::to_string).collect() }
+    }
+
+    pub fn command(&self) -> Command {
+        let mut command = wrapped(&self.wrapper);
+        command.arg("agent").arg("--config").arg(&self.config).stdin(Stdio::null());
+        command
+    }
+
+    pub fn launch(&mut self) {
+        let _ = fs::remove_file(self.state.join("addresses.json"));
+        let mut command = self.command();
+        command.stderr(child_log());
+        self.child = Some(command.spawn().expect("the agent starts"));
+        eventually("the agent is up", || self.state.join("addresses.json").exists());
+    }
+
+    pub fn kill(&mut self) {
+        let mut child = self.child.take().expect("a running agent");
+        child.kill().expect("a killable child");
+        child.wait().expect("a killed child ends");
+    }
+
+    pub fn stop(&mut self) {
+        let mut child = self.child.take().expect("a running agent");
+        let pid = rustix::process::Pid::from_child(&child);
+        rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("a signal to our own child");
+        assert!(child.wait().expect("it ends").success());
+    }
+
+    pub fn addresses(&self) -> Addresses {
+        let text = fs::read_to_string(self.state.join("addresses.json")).expect("written at the start");
+        serde_json::from_str(&text).expect("JSON")
+    }
+
+    pub fn status(&self) -> BTreeMap<String, u64> {
+        let (code, body) = http_get(self.addresses().http, "/status");
+        assert_eq!(code, 200);
+        let fields: BTreeMap<String, serde_json::Value> = serde_json::from_str(&body).expect("JSON");
+        fields.into_iter().filter_map(|(name, value)| Some((name, value.as_u64()?))).collect()
+    }
+}
+
+impl Drop for Agent {
+    fn drop(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+/// Everything in the topic, partition by partition.
+pub fn shipped(bootstrap: &str) -> Vec<String> {
+    let read =
+        loggos_ok(&["consume", "logs", "--from", "beginning", "--stop-at-end", "--bootstrap", bootstrap]);
+    read.lines().map(str::to_owned).collect()
+}

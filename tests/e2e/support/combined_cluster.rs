@@ -1,0 +1,42 @@
+//! A cluster of combined servers, each a broker and a coordination server.
+
+use std::path::PathBuf;
+
+use tempfile::TempDir;
+
+use crate::support::process::{Server, free_port, loggos_ok};
+
+pub const PARTITIONS: i32 = 6;
+
+/// Three servers below one directory.
+pub fn cluster(dir: &TempDir, settings: &[&str]) -> Vec<Server> {
+    let dirs: Vec<PathBuf> = (0..3).map(|at| dir.path().join(format!("server{at}"))).collect();
+    form(&dirs, settings)
+}
+
+/// Three servers with one line, as on three machines, each in a directory of its own.
+pub fn form(dirs: &[PathBuf], settings: &[&str]) -> Vec<Server> {
+    let peers: Vec<String> = dirs.iter().map(|_| format!("127.0.0.1:{}", free_port())).collect();
+    let servers = peers.join(",");
+    std::thread::scope(|scope| {
+        let starting: Vec<_> = peers
+            .iter()
+            .zip(dirs)
+            .map(|(peer, dir)| {
+                let own = ["--servers", &servers, "--peer-listen", peer, "--bulk-listen", "127.0.0.1:0"];
+                let replicated = ["--set", "default.replication.factor=3", "--set", "min.insync.replicas=2"];
+                let arguments = [&own[..], &replicated, settings].concat();
+                scope.spawn(move || Server::start_in(dir, &arguments))
+            })
+            .collect();
+        starting.into_iter().map(|server| server.join().expect("it starts")).collect()
+    })
+}
+
+/// Whether all partitions of the topic `storm` have so many replicas in sync.
+pub fn in_sync(bootstrap: &str, count: usize) -> bool {
+    let described = loggos_ok(&["topic", "describe", "storm", "--bootstrap", bootstrap]);
+    let rows = described.lines().filter(|line| line.starts_with(|c: char| c.is_ascii_digit()));
+    let isr = |row: &str| row.split_whitespace().nth(4).map_or(0, |isr| isr.split(',').count());
+    rows.map(isr).filter(|members| *members == count).count() == PARTITIONS as usize
+}

@@ -1,0 +1,97 @@
+//! An ext4 image on a loop device, for power cuts and full disks. Needs root.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use crate::support::produce_load::read_numbers;
+
+/// A file with an ext4 file system in it, mounted by loop device.
+pub struct Image {
+    file: PathBuf,
+    mount: PathBuf,
+    _dir: TempDir,
+}
+
+impl Image {
+    /// Makes and mounts an empty one of `mib` MiB.
+    pub fn new(mib: u64) -> Option<Self> {
+        let dir = TempDir::with_prefix("loggos-image-").expect("a temporary directory");
+        let file = dir.path().join("disk.img");
+        let made = std::fs::File::create(&file).and_then(|image| image.set_len(mib << 20));
+        made.expect("a sparse file");
+        run(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(&file));
+        Self::mount(dir, file)
+    }
+
+    fn mount(dir: TempDir, file: PathBuf) -> Option<Self> {
+        let mount = dir.path().join("mnt");
+        std::fs::create_dir(&mount).expect("a mount point");
+        let mounted = Command::new("mount").args(["-o", "loop"]).arg(&file).arg(&mount).status();
+        if !mounted.is_ok_and(|status| status.success()) {
+            eprintln!("skipped: this machine mounts no loop devices");
+            return None;
+        }
+        Some(Self { file, mount, _dir: dir })
+    }
+
+    /// A copy of the disk at this instant, mounted elsewhere: the state after a power cut.
+    pub fn cut(&self) -> Option<Self> {
+        let dir = TempDir::with_prefix("loggos-image-").expect("a temporary directory");
+        let file = dir.path().join("disk.img");
+        run(Command::new("cp").arg("--sparse=always").arg(&self.file).arg(&file));
+        Self::mount(dir, file)
+    }
+
+    /// Takes all of the disk that is left.
+    pub fn fill(&self) {
+        let ballast = std::fs::File::create(self.ballast()).expect("a file");
+        let (mut at, mut piece) = (0, 64 << 20);
+        while piece >= 4096 {
+            let flags = rustix::fs::FallocateFlags::empty();
+            match rustix::fs::fallocate(&ballast, flags, at, piece) {
+                Ok(()) => at += piece,
+                Err(_) => piece /= 2,
+            }
+        }
+        let _ = ballast.sync_all();
+    }
+
+    /// Gives it back.
+    pub fn free(&self) {
+        std::fs::remove_file(self.ballast()).expect("the ballast goes");
+    }
+
+    fn ballast(&self) -> PathBuf {
+        self.mount.join("ballast")
+    }
+
+    /// Where it is mounted.
+    pub fn path(&self) -> &Path {
+        &self.mount
+    }
+}
+
+impl Drop for Image {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(&self.mount).status();
+    }
+}
+
+fn run(command: &mut Command) {
+    let status = command.status().expect("the program starts");
+    assert!(status.success(), "{command:?} failed");
+}
+
+/// How many of these records of the topic `cut` aren't there.
+pub fn missing(bootstrap: &str, acknowledged: &BTreeMap<i32, Vec<u64>>) -> usize {
+    let mut missing = 0;
+    for (&partition, numbers) in acknowledged {
+        let read: std::collections::BTreeSet<u64> =
+            read_numbers(bootstrap, "cut", partition).into_iter().collect();
+        missing += numbers.iter().filter(|number| !read.contains(number)).count();
+    }
+    missing
+}

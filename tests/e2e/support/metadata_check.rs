@@ -1,0 +1,155 @@
+//! Polls Metadata, DescribeCluster and DescribeLogDirs of each broker while brokers come and go, and checks
+//! the answers against invariants.
+//!
+//! A broker that is cut off may be behind, but what it says was true once: no leader that isn't in sync, no replica in
+//! sync that isn't one, no leader that isn't there, never two leaders in one epoch, and never an older epoch after a
+//! newer one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::{
+    DescribeClusterRequest, DescribeLogDirsRequest, MetadataRequest, MetadataResponse, metadata_request,
+};
+
+use crate::support::process::{Server, eventually};
+use crate::support::wire::{Client, name};
+
+/// Between two questions to one broker.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How long an answer is waited for.
+const PATIENCE: Duration = Duration::from_millis(1_000);
+
+/// Everything that was said of who leads what in which epoch.
+#[derive(Default)]
+struct Said {
+    leaders: BTreeMap<(i32, i32), i32>,
+}
+
+/// Asks each broker, until it is ended.
+pub struct MetadataCheck {
+    over: Arc<AtomicBool>,
+    answers: Arc<AtomicUsize>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl MetadataCheck {
+    /// Begins to ask these brokers about this topic.
+    pub fn watch(brokers: &[SocketAddr], topic: &str) -> Self {
+        let (over, answers) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let said = Arc::new(Mutex::new(Said::default()));
+        let threads = brokers.iter().map(|&address| {
+            let (over, answers, said) = (Arc::clone(&over), Arc::clone(&answers), Arc::clone(&said));
+            let topic = topic.to_owned();
+            std::thread::spawn(move || {
+                let (mut client, mut epochs) = (None, BTreeMap::new());
+                while !over.load(Ordering::Acquire) {
+                    std::thread::sleep(PAUSE);
+                    let mut connected = match client.take() {
+                        Some(client) => client,
+                        None => match Client::try_connect(address, PATIENCE) {
+                            Ok(client) => client,
+                            Err(_) => continue,
+                        },
+                    };
+                    let Ok(answer) = metadata(&mut connected, &topic) else { continue };
+                    let Ok(cluster) =
+                        connected.try_call(1, &DescribeClusterRequest::default().with_endpoint_type(1))
+                    else {
+                        continue;
+                    };
+                    // Brokers may all have lost their sessions at once, with the coordinator's majority.
+                    assert!(cluster.error_code == 0 && cluster.cluster_id.as_str() != "", "{cluster:?}");
+                    check(&answer, &mut epochs, &mut said.lock().expect("nobody has found a lie"));
+                    answers.fetch_add(1, Ordering::Relaxed);
+                    client = Some(connected);
+                }
+            })
+        });
+        Self { threads: threads.collect(), over, answers }
+    }
+
+    /// Ends; panics if anybody said what can't be. How many answers there were.
+    pub fn end(self) -> usize {
+        self.over.store(true, Ordering::Release);
+        for thread in self.threads {
+            thread.join().expect("nobody said what can't be");
+        }
+        self.answers.load(Ordering::Relaxed)
+    }
+}
+
+/// A broker's metadata of a topic.
+pub fn metadata(client: &mut Client, topic: &str) -> std::io::Result<MetadataResponse> {
+    let wanted = metadata_request::MetadataRequestTopic::default().with_name(Some(name(topic)));
+    client.try_call(12, &MetadataRequest::default().with_topics(Some(vec![wanted])))
+}
+
+/// Checks an answer's invariants; `epochs` are those that this broker has told of before.
+fn check(answer: &MetadataResponse, epochs: &mut BTreeMap<i32, i32>, said: &mut Said) {
+    let alive: BTreeSet<i32> = answer.brokers.iter().map(|broker| broker.node_id.0).collect();
+    for topic in answer.topics.iter().filter(|topic| topic.error_code == 0) {
+        for partition in &topic.partitions {
+            let ids = |list: &[loggos_protocol::kafka::messages::BrokerId]| {
+                list.iter().map(|broker| broker.0).collect::<BTreeSet<i32>>()
+            };
+            let (replicas, isr) = (ids(&partition.replica_nodes), ids(&partition.isr_nodes));
+            let (id, leader) = (partition.partition_index, partition.leader_id.0);
+            assert!(!isr.is_empty() && isr.is_subset(&replicas), "an impossible ISR: {partition:?}");
+            let offline = ids(&partition.offline_replicas);
+            assert!(
+                offline.is_disjoint(&alive) && offline.is_subset(&replicas),
+                "{partition:?} of {alive:?}"
+            );
+            let code = ErrorCode::new(partition.error_code);
+            assert_eq!(code == ErrorCode::LEADER_NOT_AVAILABLE, leader < 0, "{partition:?}");
+            let epoch = partition.leader_epoch;
+            let known = epochs.insert(id, epoch);
+            assert!(
+                known.is_none_or(|known| known <= epoch),
+                "back to an older epoch: {partition:?}, {known:?}"
+            );
+            if leader >= 0 {
+                assert!(alive.contains(&leader), "a leader that isn't there: {partition:?} of {alive:?}");
+                assert!(isr.contains(&leader), "a leader that isn't in sync: {partition:?}");
+                let first = *said.leaders.entry((id, epoch)).or_insert(leader);
+                assert_eq!(first, leader, "two leaders in one epoch: {partition:?}");
+            }
+        }
+    }
+}
+
+/// How many replicas the partition with the fewest has in sync, as a server says that may be gone; none while one has
+/// no leader.
+pub fn in_sync_at(server: &Server, topic: &str) -> Option<usize> {
+    let mut client = Client::try_connect(server.addresses().kafka, PATIENCE).ok()?;
+    let answer = metadata(&mut client, topic).ok()?;
+    let partitions = &answer.topics.first()?.partitions;
+    let led = partitions.iter().all(|partition| partition.leader_id.0 >= 0);
+    partitions.iter().map(|partition| partition.isr_nodes.len()).min().filter(|_| led)
+}
+
+/// In DescribeLogDirs three servers list each of a topic's partitions, and give it the same size.
+pub fn log_dirs_agree(servers: &[Server], topic: &str, partitions: usize) {
+    eventually("who keeps a partition keeps the same bytes", || {
+        let mut sizes: BTreeMap<i32, Vec<i64>> = BTreeMap::new();
+        for server in servers {
+            let request = DescribeLogDirsRequest::default().with_topics(None);
+            let answer = Client::connect(server).call(4, &request);
+            let result = &answer.results[0];
+            assert_eq!(result.error_code, 0, "{result:?}");
+            for topic in result.topics.iter().filter(|known| known.name.as_str() == topic) {
+                for partition in &topic.partitions {
+                    sizes.entry(partition.partition_index).or_default().push(partition.partition_size);
+                }
+            }
+        }
+        let same = |sizes: &Vec<i64>| sizes.len() == 3 && sizes.iter().all(|size| *size == sizes[0]);
+        sizes.len() == partitions && sizes.values().all(same)
+    });
+}

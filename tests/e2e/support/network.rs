@@ -1,0 +1,151 @@
+//! Hosts of their own for servers: network namespaces on one bridge, which this process can reach, with packet filters
+//! that cut them off from one another. Needs root; whoever asks skips with a sentence where there are none.
+
+use std::process::{Command, Stdio};
+
+use crate::support::process::have;
+
+/// The ports of the coordinator: its clients, its peers' frames, and their bulk.
+const COORDINATOR: &str = "2181,2888,3888";
+/// The port of the broker.
+const KAFKA: &str = "9092";
+
+/// Namespaces on a bridge; gone when it is dropped.
+pub struct Network {
+    bridge: String,
+    /// Their addresses.
+    pub hosts: Vec<String>,
+    /// Their names.
+    pub namespaces: Vec<String>,
+}
+
+/// How a host is cut off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cut {
+    /// From everybody, clients too.
+    Full,
+    /// It hears nobody, and is heard.
+    Deaf,
+    /// It hears everybody, and nobody hears it.
+    Mute,
+    /// From the coordination servers elsewhere: its broker still copies, and clients reach it.
+    Coordinator,
+    /// From the other brokers: the coordinator still hears of it.
+    Peers,
+}
+
+fn ip(arguments: &str) -> bool {
+    run("ip", arguments)
+}
+
+fn run(program: &str, arguments: &str) -> bool {
+    let status = Command::new(program)
+        .args(arguments.split(' '))
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .status();
+    status.is_ok_and(|status| status.success())
+}
+
+impl Network {
+    /// Makes `count` hosts, if this machine lets us; `number` tells the networks of this process apart.
+    pub fn make(number: u8, count: usize) -> Option<Self> {
+        if !rustix::process::geteuid().is_root() {
+            eprintln!("skipped: needs root, to make network namespaces");
+            return None;
+        }
+        if !have("ip") || !have("iptables") {
+            return None;
+        }
+        let id = std::process::id();
+        let (tag, subnet) = (format!("{id}{number}"), id % 200 + 20);
+        let net = format!("10.{}.{subnet}", 90 + number);
+        let network = Self {
+            bridge: format!("lgb{tag}"),
+            hosts: (1..=count).map(|at| format!("{net}.{at}")).collect(),
+            namespaces: (1..=count).map(|at| format!("loggos-{tag}-{at}")).collect(),
+        };
+        let bridge = &network.bridge;
+        let mut made = ip(&format!("link add {bridge} type bridge"))
+            && ip(&format!("addr add {net}.254/24 dev {bridge}"))
+            && ip(&format!("link set {bridge} up"));
+        for (at, (host, namespace)) in network.hosts.iter().zip(&network.namespaces).enumerate() {
+            let (outside, inside) = (format!("lgo{tag}{at}"), format!("lgi{tag}{at}"));
+            made = made
+                && ip(&format!("netns add {namespace}"))
+                && ip(&format!("link add {outside} type veth peer name {inside}"))
+                && ip(&format!("link set {inside} netns {namespace}"))
+                && ip(&format!("link set {outside} master {bridge} up"))
+                && ip(&format!("-n {namespace} addr add {host}/24 dev {inside}"))
+                && ip(&format!("-n {namespace} link set {inside} up"))
+                && ip(&format!("-n {namespace} link set lo up"));
+        }
+        let filters = made && network.filter(0, "-L");
+        if !filters {
+            eprintln!("skipped: this machine makes no network namespaces with packet filters");
+            return None;
+        }
+        Some(network)
+    }
+
+    /// The command prefix that runs a program on a host.
+    pub fn wrapper(&self, at: usize) -> Vec<String> {
+        ["ip", "netns", "exec", &self.namespaces[at]].map(str::to_owned).to_vec()
+    }
+
+    fn filter(&self, at: usize, rule: &str) -> bool {
+        run("ip", &format!("netns exec {} iptables -w {rule}", self.namespaces[at]))
+    }
+
+    fn add(&self, at: usize, rule: &str) {
+        assert!(self.filter(at, &format!("-A {rule} -j DROP")), "a packet filter: {rule}");
+    }
+
+    /// From now on `deaf` hears nothing of `speaker`.
+    pub fn cut(&self, speaker: usize, deaf: usize) {
+        self.add(deaf, &format!("INPUT -s {}", self.hosts[speaker]));
+    }
+
+    /// From now on a host is cut off; its own servers still hear one another.
+    pub fn cut_off(&self, at: usize, cut: Cut) {
+        match cut {
+            Cut::Full => {
+                self.add(at, "INPUT ! -i lo");
+                self.add(at, "OUTPUT ! -o lo");
+            }
+            Cut::Deaf => self.add(at, "INPUT ! -i lo"),
+            Cut::Mute => self.add(at, "OUTPUT ! -o lo"),
+            Cut::Coordinator => {
+                self.add(at, &format!("INPUT ! -i lo -p tcp -m multiport --ports {COORDINATOR}"));
+                self.add(at, &format!("OUTPUT ! -o lo -p tcp -m multiport --ports {COORDINATOR}"));
+            }
+            Cut::Peers => {
+                for other in (0..self.hosts.len()).filter(|other| *other != at) {
+                    let host = &self.hosts[other];
+                    self.add(at, &format!("INPUT -s {host} -p tcp -m multiport --ports {KAFKA}"));
+                    self.add(at, &format!("OUTPUT -d {host} -p tcp -m multiport --ports {KAFKA}"));
+                }
+            }
+        }
+    }
+
+    /// A host hears and is heard again.
+    pub fn mend_host(&self, at: usize) {
+        assert!(self.filter(at, "-F INPUT") && self.filter(at, "-F OUTPUT"), "a packet filter");
+    }
+
+    /// All hear one another again.
+    pub fn mend(&self) {
+        (0..self.hosts.len()).for_each(|at| self.mend_host(at));
+    }
+}
+
+impl Drop for Network {
+    fn drop(&mut self) {
+        for namespace in &self.namespaces {
+            ip(&format!("netns del {namespace}"));
+        }
+        ip(&format!("link del {}", self.bridge));
+    }
+}

@@ -1,0 +1,23 @@
+//! Compares replicas' segment files.
+
+use std::collections::BTreeMap;
+
+/// A topic's partitions with their bytes, whatever segments they are in.
+pub fn joined(segments: Vec<(std::path::PathBuf, Vec<u8>)>) -> BTreeMap<String, Vec<u8>> {
+    let mut partitions: BTreeMap<String, Vec<u8>> = BTreeMap::new();
+    for (path, bytes) in segments {
+        let folder = path.parent().and_then(|folder| folder.file_name()).expect("a partition's folder");
+        partitions.entry(folder.to_string_lossy().into_owned()).or_default().extend(bytes);
+    }
+    partitions
+}
+
+/// Whether all who keep a partition keep the same, three of each.
+pub fn same(copies: &[BTreeMap<String, Vec<u8>>], partitions: usize) -> bool {
+    let mut kept: BTreeMap<&String, Vec<&Vec<u8>>> = BTreeMap::new();
+    for (partition, bytes) in copies.iter().flatten() {
+        kept.entry(partition).or_default().push(bytes);
+    }
+    kept.len() == partitions
+        && kept.values().all(|copies| copies.len() == 3 && copies.windows(2).all(|pair| pair[0] == pair[1]))
+}

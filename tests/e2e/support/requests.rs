@@ -1,0 +1,63 @@
+//! Single requests that create a topic, produce, and read an end offset.
+
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::*;
+
+use crate::support::process::{Server, eventually};
+use crate::support::wire::{Client, batch, name};
+
+/// A topic of one partition on these brokers, the first of them to lead.
+pub fn create_on(server: &Server, topic: &str, brokers: &[i32], min_in_sync: &str) {
+    let replicas = create_topics_request::CreatableReplicaAssignment::default()
+        .with_broker_ids(brokers.iter().copied().map(BrokerId).collect());
+    let config = create_topics_request::CreatableTopicConfig::default()
+        .with_name(crate::support::wire::text("min.insync.replicas"))
+        .with_value(Some(crate::support::wire::text(min_in_sync)));
+    let wanted = create_topics_request::CreatableTopic::default()
+        .with_name(name(topic))
+        .with_num_partitions(-1)
+        .with_replication_factor(-1)
+        .with_assignments(vec![replicas])
+        .with_configs(vec![config]);
+    let request = CreateTopicsRequest::default().with_timeout_ms(30_000).with_topics(vec![wanted]);
+    let answer = Client::connect(server).call(7, &request);
+    assert_eq!(answer.topics[0].error_code, 0, "{answer:?}");
+}
+
+/// A request to write one record.
+pub fn write(topic: &str, acks: i16) -> ProduceRequest {
+    let data = produce_request::PartitionProduceData::default().with_records(Some(batch().to_bytes()));
+    let topic =
+        produce_request::TopicProduceData::default().with_name(name(topic)).with_partition_data(vec![data]);
+    ProduceRequest::default()
+        .with_transactional_id(None)
+        .with_acks(acks)
+        .with_timeout_ms(30_000)
+        .with_topic_data(vec![topic])
+}
+
+/// The error code of the response.
+pub fn code(answer: &ProduceResponse) -> ErrorCode {
+    ErrorCode::new(answer.responses[0].partition_responses[0].error_code)
+}
+
+/// Writes one record; a broker that has not heard yet of the topic or that it leads, or whose lease has just ended, is
+/// asked again.
+pub fn written(client: &mut Client, topic: &str, acks: i16) {
+    eventually("a record is written", || match code(&client.call(9, &write(topic, acks))) {
+        ErrorCode::NONE => true,
+        ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => false,
+        other => panic!("{other:?}"),
+    });
+}
+
+/// Where consumers see the log end.
+pub fn end(server: &Server, topic: &str) -> i64 {
+    let asked = list_offsets_request::ListOffsetsPartition::default().with_timestamp(-1);
+    let topic =
+        list_offsets_request::ListOffsetsTopic::default().with_name(name(topic)).with_partitions(vec![asked]);
+    let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
+    let answer = Client::connect(server).call(7, &request);
+    let partition = &answer.topics[0].partitions[0];
+    if partition.error_code == 0 { partition.offset } else { -1 }
+}

@@ -1,0 +1,123 @@
+//! A temporary directory in which agents, loads and mirrors run with their log in a file, for tests of what they say.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use serde_json::Value;
+use tempfile::{NamedTempFile, TempDir};
+
+use crate::support::process::{binary, eventually, loggos};
+
+/// The working directory of the commands that it starts. Programs in it come first in their `PATH`.
+pub struct Scratch(TempDir);
+
+/// A command in the background; it ends with its test.
+pub struct Running {
+    child: Child,
+    log: NamedTempFile,
+}
+
+impl Scratch {
+    pub fn new() -> Self {
+        Self(TempDir::with_prefix("loggos-").expect("a directory"))
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    pub fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        fs::write(self.path(name), content).expect("writable");
+    }
+
+    /// Starts `loggos` with the words of `line`.
+    pub fn start(&self, line: &str) -> Running {
+        self.start_with_stderr(line, None)
+    }
+
+    /// The same, with stderr elsewhere than in the log.
+    pub fn start_with_stderr(&self, line: &str, stderr: Option<File>) -> Running {
+        let log = NamedTempFile::new().expect("a file");
+        let output = || log.as_file().try_clone().expect("a descriptor");
+        let child = Command::new(binary())
+            .args(line.split_whitespace())
+            .current_dir(self.0.path())
+            .env("PATH", format!("{}:{}", self.0.path().display(), std::env::var("PATH").unwrap_or_default()))
+            .stdin(Stdio::null())
+            .stdout(output())
+            .stderr(stderr.unwrap_or_else(output))
+            .spawn()
+            .expect("the binary starts");
+        Running { child, log }
+    }
+
+    /// Runs a command that must end with `code` and say each of `words`.
+    #[track_caller]
+    pub fn run(&self, line: &str, code: i32, words: &[&str]) {
+        self.start(line).ends(code, words);
+    }
+
+    /// Produces the lines of `input`, with the topic and flags in `arguments`.
+    #[track_caller]
+    pub fn produce(&self, arguments: &str, input: impl AsRef<[u8]>) {
+        self.write("input", input);
+        self.ok(&format!("produce {arguments} input"));
+    }
+
+    /// Runs a command that must succeed.
+    #[track_caller]
+    pub fn ok(&self, line: &str) {
+        self.run(line, 0, &[]);
+    }
+}
+
+impl Running {
+    pub fn said(&self) -> String {
+        fs::read_to_string(self.log.path()).expect("text")
+    }
+
+    pub fn signal(&self, signal: rustix::process::Signal) {
+        let pid = rustix::process::Pid::from_child(&self.child);
+        rustix::process::kill_process(pid, signal).expect("a signal to our own child");
+    }
+
+    /// Waits for the end, which must come with `code` and each of `words`.
+    #[track_caller]
+    pub fn ends(mut self, code: i32, words: &[&str]) {
+        eventually("the command ends", || self.child.try_wait().expect("our child").is_some());
+        assert_eq!(self.child.wait().expect("it has ended").code(), Some(code));
+        for word in words {
+            assert!(self.said().contains(word), "it didn't say {word:?}");
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if std::thread::panicking() {
+            eprintln!("{}", self.said());
+        }
+    }
+}
+
+/// Waits until a topic has `count` records, and returns all that it has.
+pub fn records(bootstrap: &str, topic: &str, count: usize) -> Vec<Value> {
+    let line =
+        format!("consume {topic} --from beginning --stop-at-end --format json --bootstrap {bootstrap}");
+    let mut found = Vec::new();
+    eventually(&format!("{topic} has {count} records"), || {
+        let output = loggos(&line.split(' ').collect::<Vec<_>>());
+        found =
+            serde_json::Deserializer::from_slice(&output.stdout).into_iter().map_while(Result::ok).collect();
+        found.len() >= count
+    });
+    found
+}
+
+/// The values of records, as text.
+pub fn values(records: &[Value]) -> Vec<&str> {
+    records.iter().map(|record| record["value"].as_str().expect("text")).collect()
+}

@@ -1,0 +1,47 @@
+//! The TOML files of every command, as people type them and as Windows saves them.
+
+use crate::support::scratch::Scratch;
+
+#[test]
+fn a_server_reads_bare_dotted_keys_quoted_numbers_and_utf16() {
+    let dir = Scratch::new();
+    let text = "\u{feff}threads = \"2\"\r\nread_only_mode = 'true'\r\nlisten = 'localhost:1'\r\nrack = 7\r\n\
+                [set]\r\nnum.partitions = 3\r\nlog.cleanup.policy = ['compact', 'delete']\r\n";
+    dir.write("c.toml", text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>());
+    let dumped = [
+        "threads = 2",
+        "read-only-mode = true",
+        r#"listen = "127.0.0.1:1""#,
+        r#"rack = "7""#,
+        r#""num.partitions" = "3""#,
+        r#""log.cleanup.policy" = "compact,delete""#,
+    ];
+    dir.run("serve --config c.toml --dump-config", 0, &dumped);
+}
+
+#[test]
+fn every_command_names_the_line_and_the_key_of_a_mistake() {
+    let dir = Scratch::new();
+    let serve = "serve --listen 127.0.0.1:0 --http-listen 127.0.0.1:0 --coordinator-listen 127.0.0.1:0 \
+                 --peer-listen 127.0.0.1:0";
+    let cases = [
+        (serve, "\nthreads = 'two'", "line 2: threads: expected a whole number"),
+        (serve, "[set]\nthreads = 2", "line 2: set.threads: this is not one of Kafka's"),
+        (serve, "[set]\nnum.partitions = 'many'", "num.partitions is set in c.toml, line 2"),
+        ("coordinator --dump-config", "\nlease-ms = -1", "line 2: lease-ms: expected a whole number from 0"),
+        ("agent", "[spool]\nmax_bytes = '1'", "line 2: spool.max_bytes: expected a number from"),
+        ("agent", "[files]\npaths = 'a'\nmultiline = '('", "line 3: files.multiline: expected a regular"),
+        (
+            "agent",
+            "[[lines]]\nlisten = 'unix:a'\n[[lines]]\nlisten = 514",
+            "line 4: lines.listen: expected tcp:",
+        ),
+        ("mirror", "[source]\ntopics = ['a', '*(']", "line 2: source.topics: expected a regular"),
+        ("mirror", "\n[[source]]\nname = 1", "line 2: source: the key 'from' is missing"),
+        ("agent", "[stdin]\ntopic = 'a b'", "line 2: stdin.topic: 'a b' is not"),
+    ];
+    for (command, text, expected) in cases {
+        dir.write("c.toml", text);
+        dir.run(&format!("{command} --config c.toml"), 2, &[expected]);
+    }
+}

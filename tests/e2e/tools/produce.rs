@@ -1,0 +1,36 @@
+//! `loggos produce` with input that isn't short lines of UTF-8, and how it collects acknowledgements.
+
+use loggos_client::{Message, Producer, ProducerConfig};
+
+use crate::support::process::{STEADY, Server};
+use crate::support::scratch::{Scratch, records, values};
+
+#[test]
+fn long_lines_are_listed_at_the_end_and_windows_files_arrive_as_utf8() {
+    let (server, dir) = (Server::start(&STEADY), Scratch::new());
+    let (bootstrap, long) = (server.bootstrap(), "x".repeat(3_000_000));
+    dir.write("a", format!("\u{feff}before\r\n{long}\r\nafter\r\n{long}"));
+    dir.write("b", "\u{feff}Köln\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>());
+    dir.run(
+        &format!("produce t a b --bootstrap {bootstrap}"),
+        1,
+        &["2 of 5", "a, line 2: it is longer", "a, line 4"],
+    );
+    assert_eq!(values(&records(&bootstrap, "t", 3)), ["before", "after", "Köln"]);
+    let larger = format!("a --max-record-bytes 4000000 --bootstrap {bootstrap}");
+    dir.run(&format!("produce t {larger}"), 1, &["2 of 4", "a, line 2", "MESSAGE_TOO_LARGE"]);
+    dir.ok(&format!("topic create large --config max.message.bytes=4000000 --bootstrap {bootstrap}"));
+    dir.ok(&format!("produce large {larger}"));
+}
+
+#[tokio::test]
+async fn any_number_of_outcomes_can_be_taken_without_yielding() {
+    let (server, mut config) = (Server::start(&STEADY), ProducerConfig::default());
+    config.cluster.bootstrap = vec![server.bootstrap()];
+    let (producer, mut deliveries) = (Producer::new(config), Vec::new());
+    for _ in 0..1_000 {
+        deliveries.push(producer.queue(&"t".into(), None, Message::of("x")).await.expect("queued"));
+    }
+    producer.flush().await.expect("written");
+    assert!(deliveries.iter_mut().all(|delivery| matches!(delivery.try_outcome(), Some(Ok(_)))));
+}
