@@ -294,35 +294,84 @@ fn files_have_names_that_say_something_and_stay_short() {
     assert!(broken.is_empty(), "files against the house:\n{}", broken.join("\n"));
 }
 
-/// Where the relative links of a document lead that aren't there.
-fn dead_links(document: &Path, text: &str) -> Vec<String> {
+/// Every Markdown file under a folder, with its text. Build output and downloaded packages are left out.
+fn documents(folder: &Path) -> Vec<(PathBuf, String)> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if [".git", "target", "node_modules"].iter().any(|name| path.ends_with(name))
+            || path.join("CACHEDIR.TAG").exists()
+        {
+            continue;
+        }
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            found.extend(documents(&path));
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            let text = fs::read_to_string(&path).expect("a readable document");
+            found.push((path, text));
+        }
+    }
+    found
+}
+
+/// Whether a heading in `text` has this anchor.
+fn has_anchor(text: &str, anchor: &str) -> bool {
+    text.lines().filter(|line| line.starts_with('#')).any(|line| {
+        let title = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        title.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).eq(anchor.chars())
+    })
+}
+
+/// A document's relative links whose file or heading doesn't exist.
+fn dead_links<'a>(document: &Path, text: &'a str) -> Vec<&'a str> {
     let folder = document.parent().expect("a document lies in a folder");
+    let exists = |link: &str| match link.split_once('#') {
+        None => folder.join(link).exists(),
+        Some(("", anchor)) => has_anchor(text, anchor),
+        Some((path, anchor)) => {
+            fs::read_to_string(folder.join(path)).is_ok_and(|text| has_anchor(&text, anchor))
+        }
+    };
     let links = text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link);
-    let paths = links.filter(|link| !link.contains("://")).filter_map(|link| link.split('#').next());
-    paths.filter(|path| !path.is_empty() && !folder.join(path).exists()).map(str::to_owned).collect()
+    links.filter(|link| !link.contains("://") && !exists(link)).collect()
 }
 
 #[test]
 fn links_lead_somewhere() {
-    let mut broken = Vec::new();
-    for under in ["", "docs", "docs/decisions", "benches"] {
-        for entry in fs::read_dir(root().join(under)).expect("a folder").flatten() {
-            let path = entry.path();
-            if path.extension().is_some_and(|extension| extension == "md") {
-                let text = fs::read_to_string(&path).expect("a readable document");
-                let dead = dead_links(&path, &text);
-                broken.extend(dead.into_iter().map(|link| format!("{}: {link}", path.display())));
-            }
-        }
-    }
-    assert!(broken.is_empty(), "links that lead nowhere:\n{}", broken.join("\n"));
+    let documents = documents(&root());
+    assert!(documents.iter().any(|(path, _)| path.ends_with("docs/guides/start.md")));
+    let dead = documents.iter().map(|(path, text)| (path, dead_links(path, text)));
+    let broken: Vec<_> = dead.filter(|(_, links)| !links.is_empty()).collect();
+    assert!(broken.is_empty(), "links that lead nowhere: {broken:#?}");
+}
+
+/// Paths in backticks that start with a top-level folder and don't exist. Patterns and commands aren't paths.
+fn missing_paths(text: &str) -> Vec<&str> {
+    let folders =
+        [".ci", "benches", "broker", "client", "coordinator", "docs", "protocol", "src", "storage", "tests"];
+    text.split('`')
+        .skip(1)
+        .step_by(2)
+        .filter(|span| span.split_once('/').is_some_and(|(first, _)| folders.contains(&first)))
+        .filter(|span| !span.contains([' ', '*', '<']) && !root().join(span).exists())
+        .collect()
+}
+
+#[test]
+fn paths_in_documents_exist() {
+    assert_eq!(missing_paths("`src/main.rs`, `src/gone.rs`, `src/*.rs`, `/brokers/ids`"), ["src/gone.rs"]);
+    let documents = documents(&root());
+    let missing = documents.iter().map(|(path, text)| (path, missing_paths(text)));
+    let broken: Vec<_> = missing.filter(|(_, paths)| !paths.is_empty()).collect();
+    assert!(broken.is_empty(), "paths that don't exist: {broken:#?}");
 }
 
 #[test]
 fn the_rules_can_fail() {
     let (here, text) =
         (root().join("README.md"), "[a](docs) [b](nowhere.md#part) [c](https://loggos.invalid)");
-    assert_eq!(dead_links(&here, text), ["nowhere.md"]);
+    assert_eq!(dead_links(&here, text), ["nowhere.md#part"]);
+    assert_eq!(dead_links(&here, "## A `b`: c\n[x](#a-b-c) [y](#d) [z](README.md#d)"), ["#d", "README.md#d"]);
     assert!(names("use crate::tree::Tree;", "crate::tree"));
     assert!(!names("use crate::trees::Tree;", "crate::tree"));
     assert!(names("let now = Instant::now();", "Instant::now"));

@@ -29,7 +29,7 @@ fn topics() -> String {
 
 fn brokers() -> String {
     let row = |key: &Key| {
-        let when = if key.set == Set::AtStart { " Said at a start." } else { "" };
+        let when = if key.set == Set::AtStart { " Read at startup." } else { "" };
         format!("| `{}` | {} | {}{when} |", key.name, default(key), key.doc)
     };
     let head = ["| config | default | meaning |", "|---|---|---|"].map(str::to_owned);
@@ -53,7 +53,7 @@ fn places() -> String {
         Set::ByOption(option) => format!("| `{}` | `{option}` | {} |", key.name, key.doc),
         _ => unreachable!("all of them are said by options"),
     };
-    let head = ["| config | said by | meaning |", "|---|---|---|"].map(str::to_owned);
+    let head = ["| config | set by | meaning |", "|---|---|---|"].map(str::to_owned);
     head.into_iter().chain(PLACE_KEYS.iter().map(row)).collect::<Vec<_>>().join("\n")
 }
 

@@ -5,18 +5,18 @@
 use super::Key;
 use crate::config::value::{ANY, Kind, at_least};
 
-const THREADS: &str = "Kept and reported; there are no such threads to count.";
-const COMPACTION: &str = "Kept and reported until compaction exists.";
-const OFFSETS: &str = "Kept and reported; committed offsets are in the registry, not in a topic.";
-const TRANSACTIONS: &str = "Kept and reported until transactions exist.";
-const SHARES: &str = "Kept and reported until share groups exist.";
-const BUFFERS: &str = "Kept and reported; memory is taken as it is needed.";
-const COPYING: &str = "Kept and reported; followers ask for as much as there is.";
-const CHECKPOINTS: &str = "Kept and reported; the commit journal takes the place of such checkpoints.";
-const MOVES: &str = "Kept and reported; there is one log directory.";
-const STOP: &str = "Kept and reported; a stop always hands over what is led.";
-const PURGATORY: &str = "Kept and reported; who waits is looked after at once.";
-const VERSIONS: &str = "Kept and reported; there is one format, and ApiVersions says what is served.";
+const THREADS: &str = "Stored only; there are no such thread pools.";
+const COMPACTION: &str = "Stored only until compaction exists.";
+const OFFSETS: &str = "Stored only; committed offsets are in the registry, not in a topic.";
+const TRANSACTIONS: &str = "Stored only until transactions exist.";
+const SHARES: &str = "Stored only until share groups exist.";
+const BUFFERS: &str = "Stored only; memory is allocated on demand.";
+const COPYING: &str = "Stored only; followers use built-in limits.";
+const CHECKPOINTS: &str = "Stored only; the commit journal takes the place of such checkpoints.";
+const MOVES: &str = "Stored only; there is one log directory.";
+const STOP: &str = "Stored only; a stop always transfers leadership.";
+const PURGATORY: &str = "Stored only; there is no purgatory to purge.";
+const VERSIONS: &str = "Stored only; there is one format, and ApiVersions says what is served.";
 
 const fn kept(name: &'static str, kind: Kind, why: &'static str) -> Key {
     Key::unset(name, kind, why)

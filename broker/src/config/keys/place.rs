@@ -10,7 +10,7 @@ const fn place(name: &'static str, kind: Kind, option: &'static str, doc: &'stat
     Key::unset(name, kind, doc).only(Set::ByOption(option))
 }
 
-const ID: &str = "This broker's number.";
+const ID: &str = "This broker's id.";
 const LISTS: Kind = Kind::List(&[]);
 
 /// Each is reported if its value is known.
@@ -19,7 +19,12 @@ pub const PLACE_KEYS: &[Key] = &[
     place("broker.id", Kind::Int(at_least(0)), "--broker-id", ID),
     place("broker.rack", Kind::Text, "--rack", "The rack or zone of this machine."),
     place("inter.broker.listener.name", Kind::Text, "--listen", "The listener that other brokers use."),
-    place("listener.security.protocol.map", Kind::Text, "--listen", "What is spoken on which listener."),
+    place(
+        "listener.security.protocol.map",
+        Kind::Text,
+        "--listen",
+        "The security protocol of each listener.",
+    ),
     place("listeners", LISTS, "--listen", "Where clients connect."),
     place("log.dirs", LISTS, "--data-dir", "Where the logs are."),
     place("node.id", Kind::Int(at_least(0)), "--broker-id", ID),
@@ -28,6 +33,6 @@ pub const PLACE_KEYS: &[Key] = &[
         "zookeeper.session.timeout.ms",
         Kind::Int(ANY),
         "--session-timeout-ms",
-        "How long the coordination servers wait for a sign of this broker.",
+        "This broker's session timeout.",
     ),
 ];
