@@ -89,7 +89,7 @@ pub struct Options {
     /// Files to follow, as shell patterns (quote them: the agent looks for new ones itself)
     paths: Vec<String>,
 
-    /// The TOML file with everything else: see docs/agent.md
+    /// The TOML file with everything else: see docs/guides/agent.md
     #[arg(long, env = "LOGGOS_AGENT_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
 

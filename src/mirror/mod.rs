@@ -93,7 +93,7 @@ pub struct Options {
     #[arg(long, value_name = "CODEC", default_value = "lz4")]
     compression: String,
 
-    /// A TOML file with several [[source]]s: see docs/mirror.md
+    /// A TOML file with several [[source]]s: see docs/guides/mirror.md
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 

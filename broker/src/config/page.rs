@@ -1,10 +1,10 @@
-//! The tables of docs/configuration.md say what the code says; `LOGGOS_CONFIGURATION_PAGE=write` writes them anew.
+//! The tables of docs/reference/configuration.md say what the code says; `LOGGOS_CONFIGURATION_PAGE=write` writes them anew.
 
 use std::path::Path;
 
 use super::{BROKER_KEYS, FORGOTTEN, KEPT_KEYS, Key, PLACE_KEYS, Set, TOPIC_KEYS};
 
-const PAGE: &str = "../docs/configuration.md";
+const PAGE: &str = "../docs/reference/configuration.md";
 
 fn default(key: &Key) -> &str {
     match key.default {

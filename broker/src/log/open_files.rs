@@ -3,7 +3,7 @@
 //!
 //! The least recently used file is closed first, with a second chance for one used since the last sweep. A
 //! file with bytes that no sync has covered is synced before it is closed, for the kernel may forget a failed
-//! writeback of a file that nobody has open; if that sync fails, no later one is believed (rule 5 of
+//! writeback of a file that nobody has open; if that sync fails, no later one is believed (rule 12 of
 //! docs/decisions/0006). Called by `segment`.
 
 use std::collections::VecDeque;

@@ -1,5 +1,5 @@
 //! The same random operations on a server of ours and on a real ZooKeeper: results, stats, errors, events and their
-//! order must be equal, but for what docs/REGISTRY.md lists as deliberate.
+//! order must be equal, but for what docs/internals/registry.md lists as deliberate.
 //!
 //! `LOGGOS_DIFFERENTIAL_SEEDS=N` runs N seeds, from `LOGGOS_DIFFERENTIAL_FIRST` on; `LOGGOS_DIFFERENTIAL_SEED=S`
 //! runs that one alone, and tells all of it. Skipped where there is

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::support::process::Server;
 
-/// A checkpoint, as far as it is looked at; docs/FORMATS.md has all of it.
+/// A checkpoint, as far as it is looked at; docs/reference/formats.md has all of it.
 #[derive(serde::Deserialize)]
 struct Checkpoint {
     logs: Vec<Replica>,
@@ -39,7 +39,8 @@ pub fn epochs_agree(servers: &[Server], topic: &str, partitions: usize) -> usize
         let text =
             std::fs::read_to_string(server.data_dir().join("broker/checkpoint")).expect("a checkpoint");
         let checkpoint = text.lines().next().expect("a line of JSON");
-        let checkpoint: Checkpoint = serde_json::from_str(checkpoint).expect("as docs/FORMATS.md says");
+        let checkpoint: Checkpoint =
+            serde_json::from_str(checkpoint).expect("as docs/reference/formats.md says");
         for replica in checkpoint.logs.into_iter().filter(|replica| replica.topic == topic) {
             kept.entry(replica.partition).or_default().push(replica);
         }

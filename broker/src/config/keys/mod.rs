@@ -1,5 +1,5 @@
 //! Kafka's config names that Loggos knows, each with what it takes, its default, and, for a topic's, the broker-wide
-//! names that give the default. docs/configuration.md says which are honoured and which are only stored and reported.
+//! names that give the default. docs/reference/configuration.md says which are honoured and which are only stored and reported.
 //!
 //! | file | what it has |
 //! |---|---|

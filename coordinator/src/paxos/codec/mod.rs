@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `message` | envelopes and messages, with their checksum |
 //!
-//! Called by `engine` (snapshot heads), `ledger` (records) and `peer` (frames). docs/FORMATS.md has the tables.
+//! Called by `engine` (snapshot heads), `ledger` (records) and `peer` (frames). docs/reference/formats.md has the tables.
 
 mod message;
 
