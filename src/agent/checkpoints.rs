@@ -127,7 +127,7 @@ impl Checkpoints {
                         restored.logs.entry(path).or_default().archive = archive
                     }
                     (_, path, State::Cursor(cursor)) => {
-                        restored.logs.entry(path).or_default().cursor = cursor.unwrap_or_default()
+                        restored.logs.entry(path).or_default().cursor = cursor.unwrap_or_default().shrink()
                     }
                     (_, _, State::Scanned) => restored.has_scanned = true,
                 }

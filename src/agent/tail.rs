@@ -288,7 +288,9 @@ impl<D: Disk> Tail<D> {
             if !log.reads(old.at.id) {
                 self.disk.close(old.at.id);
             }
+            log.archive.reserve_exact(1);
             log.archive.push(old);
+            log.cursor.files.shrink_to_fit();
         }
         if bytes > 0 {
             (log.cursor.too_old, log.cursor.gone_since) = (false, None);

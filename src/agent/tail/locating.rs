@@ -162,7 +162,8 @@ impl<D: Disk> Tail<D> {
         is_stable.then_some(findings)
     }
 
-    fn replace(&mut self, log: Box<Log>) {
+    fn replace(&mut self, mut log: Box<Log>) {
+        log.archive.shrink_to_fit();
         let path = Arc::clone(&log.path);
         match self.logs.get(&path) {
             Some(before) if before.archive != log.archive => self.note(&path, Change::Archive),

@@ -136,6 +136,11 @@ impl Saved {
 }
 
 impl Cursor {
+    /// Frees the spare capacity that deserializing leaves, which adds up over many logs.
+    pub fn shrink(self) -> Self {
+        Self { files: self.files.clone(), ..self }
+    }
+
     /// The file at the log's path.
     pub(super) fn live(&self) -> Option<&Generation> {
         self.files.last().filter(|file| file.place == Place::Live)

@@ -46,7 +46,11 @@ impl Turn<'_> {
         // file are always read before its first lines in the new one.
         for file in self.cursor.files.iter_mut().rev() {
             if file.place == Place::Rotated && !file.at.is_compressed() {
-                let Ok(at) = self.disk.restat(&file.at) else { return Ok(Outcome::Changed) };
+                // Asking by name first keeps idle rotated files from taking the descriptors of growing ones.
+                let named = self.disk.stat(&file.at.path).ok().filter(|at| *at == file.at);
+                let Some(at) = named.or_else(|| self.disk.restat(&file.at).ok()) else {
+                    return Ok(Outcome::Changed);
+                };
                 file.move_to(&at, Place::Rotated, self.now);
             }
         }
