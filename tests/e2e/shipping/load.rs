@@ -356,10 +356,6 @@ for page in s3.get_paginator('list_objects_v2').paginate(Bucket='lake'):
 
 impl ObjectStore {
     fn start() -> Option<Self> {
-        if !cfg!(feature = "cloud") {
-            eprintln!("skipped: built without object stores (--features cloud)");
-            return None;
-        }
         if !has_module("moto.server") {
             return None;
         }
@@ -410,6 +406,7 @@ impl ObjectStore {
 }
 
 #[test]
+#[cfg_attr(not(feature = "cloud"), ignore = "needs --features cloud: make interop")]
 fn an_object_store_holds_each_record_once_too() {
     let Some(store) = ObjectStore::start() else { return };
     let server = Server::start(&[]);
@@ -458,6 +455,7 @@ fn an_object_store_holds_each_record_once_too() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "cloud"), ignore = "needs --features cloud: make interop")]
 fn a_large_object_is_put_in_pieces() {
     let Some(store) = ObjectStore::start() else { return };
     let server = Server::start(&[]);
