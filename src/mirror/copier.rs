@@ -33,6 +33,15 @@ const SETTLE: Duration = Duration::from_secs(30);
 /// Bytes asked for when one record is compared.
 const ONE_RECORD: usize = 1024 * 1024;
 
+/// The rules that a target topic's configuration sets for its records.
+#[derive(Clone, Copy, Debug)]
+pub struct TargetRules {
+    /// Whether it takes a record only at the offset that the producer names.
+    pub given_offsets: bool,
+    /// Whether it is compacted. Apache Kafka then refuses records without a key.
+    pub compacted: bool,
+}
+
 /// One partition.
 #[derive(Debug)]
 pub struct PartitionCopy {
@@ -40,8 +49,7 @@ pub struct PartitionCopy {
     pub target: TopicPartition,
     /// Which topics these are.
     pub ids: TopicIds,
-    /// Whether the target takes a record at its own offset only.
-    given: bool,
+    rules: TargetRules,
     /// The offset that the next record gets.
     end: Offset,
     /// Everything before it is acknowledged.
@@ -59,8 +67,8 @@ pub struct Fresh {
     pub target: TopicPartition,
     /// Which topics these are.
     pub ids: TopicIds,
-    /// Whether the target takes a record at its own offset only.
-    pub given: bool,
+    /// The target's rules for records.
+    pub rules: TargetRules,
 }
 
 #[derive(Debug)]
@@ -120,7 +128,7 @@ impl Copier {
     /// Begins with partitions, each where its target ends.
     pub async fn begin(&mut self, fresh: Vec<Fresh>) -> Result<(), Ended> {
         let mut ends = self.ends(&fresh).await?;
-        while fresh.iter().any(|one| !one.given) {
+        while fresh.iter().any(|one| !one.rules.given_offsets) {
             sleep(STILL).await;
             let again = self.ends(&fresh).await?;
             if again == ends {
@@ -141,7 +149,7 @@ impl Copier {
 
     /// Makes sure that what the target holds is the source's, and goes on behind it.
     async fn begin_with(&mut self, fresh: Fresh, mut end: Offset) -> Result<(), Ended> {
-        let Fresh { place, target, ids, given } = fresh;
+        let Fresh { place, target, ids, rules } = fresh;
         let first = self.from.offset(&place, OffsetSpec::Earliest).await?;
         let goal = self.from.offset(&place, OffsetSpec::Latest).await?;
         if end > goal {
@@ -154,7 +162,7 @@ impl Copier {
             self.compare(&place, &target, end.plus(-1)).await?;
         }
         if end == Offset::ZERO && first > Offset::ZERO {
-            self.skip(&target, given, first).await?;
+            self.skip(&target, rules, first).await?;
             end = first;
         }
         if end < first {
@@ -162,7 +170,7 @@ impl Copier {
         }
         tracing::info!(%place, %target, offset = %end.max(first), "mirroring");
         self.reader.seek(place.clone(), end.max(first));
-        self.partitions.insert(place, PartitionCopy { target, ids, given, end, acknowledged: end, goal });
+        self.partitions.insert(place, PartitionCopy { target, ids, rules, end, acknowledged: end, goal });
         Ok(())
     }
 
@@ -200,7 +208,7 @@ impl Copier {
     }
 
     /// Has an empty partition begin where the source begins: offsets before it are filled, and deleted at once.
-    async fn skip(&self, target: &TopicPartition, given: bool, first: Offset) -> Result<(), Ended> {
+    async fn skip(&self, target: &TopicPartition, rules: TargetRules, first: Offset) -> Result<(), Ended> {
         if first.raw() > GAP_LIMIT {
             return Err(Ended::Never(format!(
                 "the source of {target} begins at {first}: offsets can be kept where no more than {GAP_LIMIT} are \
@@ -209,7 +217,7 @@ impl Copier {
         }
         let mut last = None;
         for offset in 0..first.raw() {
-            last = Some(self.queue(target, given, Offset::new(offset), filler(None)).await?);
+            last = Some(self.queue(target, rules, Offset::new(offset), filler(None, rules)).await?);
         }
         if let Some(last) = last {
             let written = last.await.map_err(refused)?;
@@ -217,18 +225,21 @@ impl Copier {
                 return Err(another_writer(target, first.plus(-1), written.offset));
             }
         }
-        Admin::new(self.producer.cluster().clone()).delete_records(target, first).await?;
-        Ok(())
+        match Admin::new(self.producer.cluster().clone()).delete_records(target, first).await {
+            // A topic that is only compacted refuses; its fillers are tombstones.
+            Err(error) if error.code() != Some(ErrorCode::POLICY_VIOLATION) => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     async fn queue(
         &self,
         target: &TopicPartition,
-        given: bool,
+        rules: TargetRules,
         offset: Offset,
         message: Message,
     ) -> Result<Delivery, ClientError> {
-        if given {
+        if rules.given_offsets {
             return self.producer.queue_at(target, offset, message).await;
         }
         self.producer.queue(&target.topic, Some(target.partition), message).await
@@ -285,11 +296,11 @@ impl Copier {
                     )));
                 }
             };
-            let (target, given) = (copy.target.clone(), copy.given);
+            let (target, rules) = (copy.target.clone(), copy.rules);
             let mut offset = copy.end;
             copy.end = record.offset.next();
             for _ in 0..gap {
-                self.send(place, (&target, given), filler(Some(&record)), offset).await?;
+                self.send(place, (&target, rules), filler(Some(&record), rules), offset).await?;
                 offset = offset.next();
             }
             let message = Message {
@@ -298,7 +309,7 @@ impl Copier {
                 headers: record.headers,
                 timestamp: Some(record.timestamp),
             };
-            self.send(place, (&target, given), message, offset).await?;
+            self.send(place, (&target, rules), message, offset).await?;
         }
         Ok(())
     }
@@ -306,7 +317,7 @@ impl Copier {
     async fn send(
         &mut self,
         place: &TopicPartition,
-        (target, given): (&TopicPartition, bool),
+        (target, rules): (&TopicPartition, TargetRules),
         message: Message,
         offset: Offset,
     ) -> Result<(), Ended> {
@@ -315,7 +326,7 @@ impl Copier {
             let outcome = sent.delivery.await;
             self.settled(&sent.place, sent.offset, outcome)?;
         }
-        let delivery = self.queue(target, given, offset, message).await?;
+        let delivery = self.queue(target, rules, offset, message).await?;
         self.sent.push_back(Sent { delivery, place: place.clone(), offset });
         Ok(())
     }
@@ -434,10 +445,10 @@ fn another_writer(target: &TopicPartition, expected: Offset, found: Offset) -> E
 }
 
 /// A record that stands for none, at the time of the one that follows.
-fn filler(before: Option<&Record>) -> Message {
+fn filler(before: Option<&Record>, rules: TargetRules) -> Message {
     let header = RecordHeader { key: GAP_HEADER.into(), value: None };
     let timestamp = before.map(|record| record.timestamp);
-    Message { key: None, value: None, headers: vec![header], timestamp }
+    Message { key: rules.compacted.then(|| GAP_HEADER.into()), value: None, headers: vec![header], timestamp }
 }
 
 fn is_filler(record: &Record) -> bool {

@@ -16,7 +16,7 @@ use loggos_protocol::kafka::ErrorCode;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::copier::{Copier, Fresh, PartitionCopy};
+use super::copier::{Copier, Fresh, PartitionCopy, TargetRules};
 use super::error::Ended;
 use super::groups::{Committed, Groups, Offsets};
 use super::plan::{GIVEN, ORIGINS_GROUP, Origin, Selection, Share};
@@ -232,7 +232,7 @@ impl Session<'_> {
                 Some(_) => {}
             }
             targets.insert(target.clone());
-            let mut given = None;
+            let mut rules = None;
             for partition in metadata.partitions.keys() {
                 let place = TopicPartition { topic: topic.clone(), partition: *partition };
                 let target = TopicPartition { topic: target.clone(), partition: *partition };
@@ -244,12 +244,12 @@ impl Session<'_> {
                 if !mine || self.copier.has(&place) {
                     continue;
                 }
-                let given = match given {
-                    Some(given) => given,
-                    None => *given.insert(gives_offsets(&to, &target.topic).await?),
+                let rules = match rules {
+                    Some(rules) => rules,
+                    None => *rules.insert(target_rules(&to, &target.topic).await?),
                 };
                 let ids = TopicIds::of(metadata, &self.copier.producer.cluster().topic(&target.topic).await?);
-                fresh.push(Fresh { place, target, ids, given });
+                fresh.push(Fresh { place, target, ids, rules });
             }
         }
         if !fresh.is_empty() {
@@ -366,11 +366,13 @@ impl Session<'_> {
     }
 }
 
-/// Whether a topic takes records only at the offsets that their producer names.
-async fn gives_offsets(to: &Admin, target: &TopicName) -> Result<bool, ClientError> {
+async fn target_rules(to: &Admin, target: &TopicName) -> Result<TargetRules, ClientError> {
     let configs = to.describe_configs(&ConfigOwner::Topic(target.clone())).await?;
-    let is_given = |name: &str, value: Option<&str>| name == GIVEN.0 && value == Some(GIVEN.1);
-    Ok(configs.iter().any(|config| is_given(&config.name, config.value.as_deref())))
+    let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
+    Ok(TargetRules {
+        given_offsets: value(GIVEN.0) == Some(GIVEN.1),
+        compacted: value("cleanup.policy").is_some_and(|policy| policy.contains("compact")),
+    })
 }
 
 /// Makes a topic to mirror to; where the target can do it, one that takes records at their own offsets only.

@@ -2,7 +2,6 @@
 //! their offsets; no loops; Apache Kafka on either side (`make interop`).
 
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -11,8 +10,8 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{Offset, TopicPartitionList};
-use tempfile::TempDir;
 
+use crate::support::apache_kafka::Kafka;
 use crate::support::process::{
     DEADLINE, Server, binary, child_log, eventually, free_port, loggos, loggos_ok,
 };
@@ -148,20 +147,51 @@ fn a_mirror_that_is_killed_leaves_no_gap_and_no_record_twice() {
     same(&from, "orders", &to, "orders");
 }
 
-#[test]
-fn a_source_that_begins_late_is_mirrored_at_its_offsets() {
-    let (here, there) = (Server::start(&[]), Server::start(&[]));
-    let (from, to) = (here.bootstrap(), there.bootstrap());
-    loggos_ok(&["topic", "create", "late", "--partitions", "1", "--bootstrap", &from]);
-    produce(&from, "late", 1, 0..1_000);
+/// Creates the topic `late` with records at the offsets 700 to 999.
+fn create_late_topic(from: &str) {
+    loggos_ok(&["topic", "create", "late", "--partitions", "1", "--bootstrap", from]);
+    produce(from, "late", 1, 0..1_000);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
-        let cluster = loggos_client::Cluster::new(loggos_client::ClusterConfig::new(&from));
+        let cluster = loggos_client::Cluster::new(loggos_client::ClusterConfig::new(from));
         let place =
             loggos_protocol::ids::TopicPartition::new("late", loggos_protocol::ids::PartitionId::new(0));
         let admin = loggos_client::Admin::new(cluster);
         admin.delete_records(&place, loggos_protocol::ids::Offset::new(700)).await.expect("deleted");
     });
+}
+
+fn mirror_a_compacted_topic_with_a_gap(to: &str) {
+    let here = Server::start(&[]);
+    let from = here.bootstrap();
+    create_late_topic(&from);
+    loggos_ok(&["topic", "alter", "late", "--config", "cleanup.policy=compact", "--bootstrap", &from]);
+    loggos_ok(&["mirror", "--once", "--from", &from, "--to", to, "--topics", "late"]);
+    let mut copied = dump(to, "late");
+    copied.retain(|record| {
+        let record: serde_json::Value = serde_json::from_str(record).expect("JSON");
+        record["key"] != "loggos.mirror.gap" || !record["value"].is_null()
+    });
+    assert_eq!(copied, dump(&from, "late"));
+}
+
+#[test]
+fn gaps_of_a_compacted_topic_are_filled_with_tombstones() {
+    mirror_a_compacted_topic_with_a_gap(&Server::start(&[]).bootstrap());
+}
+
+#[test]
+#[ignore = "needs Apache Kafka: make interop"]
+fn apache_kafka_takes_the_gaps_of_a_compacted_topic() {
+    let Some(kafka) = Kafka::start() else { return };
+    mirror_a_compacted_topic_with_a_gap(&kafka.address.to_string());
+}
+
+#[test]
+fn a_source_that_begins_late_is_mirrored_at_its_offsets() {
+    let (here, there) = (Server::start(&[]), Server::start(&[]));
+    let (from, to) = (here.bootstrap(), there.bootstrap());
+    create_late_topic(&from);
     loggos_ok(&["mirror", "--once", "--from", &from, "--to", &to, "--topics", "late"]);
     same(&from, "late", &to, "late");
     assert!(dump(&to, "late")[0].contains("\"offset\":700"), "{}", dump(&to, "late")[0]);
@@ -208,85 +238,29 @@ fn a_target_with_another_writer_is_refused() {
     assert!(said.contains("another record at 9"), "{said}");
 }
 
-/// Apache Kafka on a free port; `None` where it can't be had.
-struct Kafka {
-    child: Child,
-    bootstrap: String,
-    _dir: TempDir,
-}
-
-impl Drop for Kafka {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn kafka() -> Option<Kafka> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
-    let libs = [target.join("peers/kafka-4.3.1/lib"), root.join("target/peers/kafka-4.3.1/lib")];
-    let Some(lib) = libs.iter().find(|lib| lib.join(".done").exists()) else {
-        eprintln!("skipped: no Apache Kafka (benches/peers/fetch fetches it)");
-        return None;
-    };
-    let dir = TempDir::with_prefix("loggos-kafka-").expect("a directory");
-    let (port, controller) = (free_port(), free_port());
-    let text = format!(
-        "process.roles=broker,controller\nnode.id=1\n\
-         listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}\n\
-         advertised.listeners=PLAINTEXT://127.0.0.1:{port}\ncontroller.listener.names=CONTROLLER\n\
-         controller.quorum.voters=1@127.0.0.1:{controller}\nlog.dirs={}\noffsets.topic.replication.factor=1\n\
-         transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n\
-         share.coordinator.state.topic.replication.factor=1\nshare.coordinator.state.topic.min.isr=1\n\
-         group.initial.rebalance.delay.ms=0\n",
-        dir.path().join("data").display()
-    );
-    let properties = dir.path().join("kafka.properties");
-    std::fs::write(&properties, text).expect("writable");
-    let classpath = format!("{}/*", lib.display());
-    let formatted = Command::new("java")
-        .args(["-cp", &classpath, "kafka.tools.StorageTool", "format", "-t", "AAAAAAAAQACAAAAAAAAAAQ", "-c"])
-        .arg(&properties)
-        .output()
-        .expect("Java starts");
-    assert!(formatted.status.success(), "{}", String::from_utf8_lossy(&formatted.stderr));
-    let child = Command::new("java")
-        .args(["-Xmx512m", "-cp", &classpath, "kafka.Kafka"])
-        .arg(&properties)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("Java starts");
-    let bootstrap = format!("127.0.0.1:{port}");
-    let kafka = Kafka { child, bootstrap, _dir: dir };
-    eventually("Kafka is up", || TcpStream::connect(&kafka.bootstrap).is_ok());
-    Some(kafka)
-}
-
 #[test]
 #[ignore = "needs Apache Kafka: make interop"]
 fn apache_kafka_is_mirrored_to_loggos_and_back() {
-    let Some(kafka) = kafka() else { return };
+    let Some(kafka) = Kafka::start() else { return };
+    let theirs = kafka.address.to_string();
     let here = Server::start(&[]);
     let ours = here.bootstrap();
-    loggos_ok(&["topic", "create", "orders", "--partitions", "3", "--bootstrap", &kafka.bootstrap]);
+    loggos_ok(&["topic", "create", "orders", "--partitions", "3", "--bootstrap", &theirs]);
     loggos_ok(&["topic", "create", "bills", "--partitions", "2", "--bootstrap", &ours]);
-    produce(&kafka.bootstrap, "orders", 3, 0..60_000);
+    produce(&theirs, "orders", 3, 0..60_000);
     produce(&ours, "bills", 2, 0..60_000);
-    commit(&kafka.bootstrap, "readers", "orders", 2, 1_234);
-    let forth = ["--from", &kafka.bootstrap, "--to", &ours, "--groups", "readers"];
+    commit(&theirs, "readers", "orders", 2, 1_234);
+    let forth = ["--from", &theirs, "--to", &ours, "--groups", "readers"];
     let mut mirror = Mirror::start(&forth);
     std::thread::sleep(Duration::from_millis(700));
     mirror.kill_and_restart();
-    same(&kafka.bootstrap, "orders", &ours, "orders");
+    same(&theirs, "orders", &ours, "orders");
     eventually("the group's offset is carried", || committed(&ours, "readers", "orders", 2) == Some(1_234));
-    let mut back = Mirror::start(&["--from", &ours, "--to", &kafka.bootstrap]);
+    let mut back = Mirror::start(&["--from", &ours, "--to", &theirs]);
     std::thread::sleep(Duration::from_millis(700));
     back.kill_and_restart();
-    same(&ours, "bills", &kafka.bootstrap, "bills");
-    same(&kafka.bootstrap, "orders", &ours, "orders");
+    same(&ours, "bills", &theirs, "bills");
+    same(&theirs, "orders", &ours, "orders");
 }
 
 /// How many partitions a mirror copies now, as its status says.
