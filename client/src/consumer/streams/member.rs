@@ -276,6 +276,11 @@ impl Member {
 
     async fn register(&mut self) -> Result<(), ConsumerError> {
         let group = &self.member.group;
+        // A former name left in this session would be assigned partitions that nobody reads.
+        while let Some(consumer) = self.former.last().cloned() {
+            self.registry.deregister_consumer(&Membership { group: group.clone(), consumer }).await?;
+            self.former.pop();
+        }
         let session = self.registry.session();
         self.watches.watch(session, &path::members(group), false).await?;
         self.watches.watch(session, path::BROKER_IDS, false).await?;
