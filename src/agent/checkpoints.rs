@@ -8,6 +8,7 @@ use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
@@ -81,8 +82,6 @@ pub struct Restored {
     pub logs: BTreeMap<Arc<str>, Saved>,
     /// Whether a run has completed its first scan.
     pub has_scanned: bool,
-    /// When the last checkpoint was written.
-    pub saved_at: Option<std::time::SystemTime>,
     /// The highest version.
     pub version: u64,
 }
@@ -116,8 +115,8 @@ impl Checkpoints {
         if index.damaged > 0 {
             tracing::warn!(path = %path.display(), lines = index.damaged, "damaged checkpoints are ignored; some lines may be sent again");
         }
-        let saved_at = fs::metadata(&path).and_then(|file| file.modified()).ok();
-        let mut restored = Restored { saved_at, version: index.version, ..Restored::default() };
+
+        let mut restored = Restored { version: index.version, ..Restored::default() };
         for_each_line(&path, |number, line| {
             if index.lines.binary_search(&number).is_ok() {
                 let unknown =
@@ -202,6 +201,17 @@ impl Checkpoints {
         self.live_bytes = index.bytes;
         Ok(())
     }
+}
+
+/// When the last checkpoint was written. The very first start creates the file, so that its time stands in if the agent is
+/// killed before any checkpoint.
+pub fn last_written(dir: &Path) -> io::Result<SystemTime> {
+    if let Ok(file) = File::options().create_new(true).write(true).mode(MODE).open(dir.join(FILE)) {
+        // The kernel's own timestamp lags by up to a tick, and would include files written just before.
+        file.set_modified(SystemTime::now())?;
+        file.sync_all()?;
+    }
+    fs::metadata(dir.join(FILE))?.modified()
 }
 
 fn index(path: &Path) -> io::Result<Index> {

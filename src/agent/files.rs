@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::checkpoints::{Checkpoint, Restored, State};
+use super::checkpoints::{Checkpoint, Restored, State, last_written};
 use super::config::Config;
 use super::directories::nanoseconds;
 use super::discovery::Discovery;
@@ -108,7 +108,8 @@ impl Follower {
         let rotated_wait = Duration::from_millis(config.rotated_wait_ms);
         let mut tail = Tail::new(FileSystem::new(run.descriptors), inputs, rotated_wait, restored.logs);
         tail.is_first_scan = !restored.has_scanned;
-        tail.unseen_since = nanoseconds(Ok(restored.saved_at.unwrap_or_else(SystemTime::now)));
+        tail.unseen_since =
+            nanoseconds(Ok(last_written(&config.state_dir).unwrap_or_else(|_| SystemTime::now())));
         Ok(Self {
             tail,
             discovery,

@@ -43,9 +43,7 @@ impl<D: Disk> Tail<D> {
                     cursor.add(at.clone(), print, Place::Live, self.now);
                 } else {
                     cursor.add(at.clone(), Fingerprint::default(), Place::Live, self.now);
-                    if !self.is_first_scan {
-                        cursor.cutoff = Some(self.unseen_since);
-                    }
+                    cursor.cutoff = Some(self.unseen_since);
                 }
             }
         }

@@ -176,6 +176,14 @@ fn a_log_that_began_and_was_rotated_while_the_agent_was_down_is_read_whole() {
 }
 
 #[test]
+fn a_kill_before_the_first_checkpoint_loses_no_rotated_file() {
+    let mut site = Site::new("*.log");
+    site.sh("sed -i 's/^commit-ms.*/commit-ms = 60000/' ../agent.toml; touch a.log").start().agent.kill();
+    site.sh("sleep 0.05; echo 1 >>a.log; mv a.log a.log.1; echo 2 >a.log").once();
+    assert_eq!(site.records(&site.topic).len(), 2);
+}
+
+#[test]
 fn from_end_applies_to_the_very_first_start_only() {
     let mut site = Site::with("[[files]]\npaths = ['*.log']\nfrom = 'end'", &[]);
     site.sh("echo old >a.log")
