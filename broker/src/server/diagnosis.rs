@@ -143,8 +143,9 @@ mod tests {
         let old = said(&[0, 19, 0, 0, 0, 0, 0, 1, 0, 2, b'g', b'o']);
         assert_eq!(old.kind, Kind::Version);
         assert!(old.text.contains("CreateTopics in version 0"), "{}", old.text);
-        assert_eq!(said(&[0, 17, 0, 1, 0, 0, 0, 1, 0xff, 0xff]).kind, Kind::Sasl);
-        assert!(said(&[0, 24, 0, 0, 0, 0, 0, 1, 0xff, 0xff]).text.contains("transaction"));
+        let unserved = |key| request(&[], &WireError::UnknownKey { key });
+        assert_eq!(unserved(17).kind, Kind::Sasl);
+        assert!(unserved(24).text.contains("transaction"));
         let mut zookeeper = vec![0; 45];
         zookeeper[27] = 16;
         assert!(said(&zookeeper).text.contains("ZooKeeper"));

@@ -623,8 +623,11 @@ fn apache_kafka_says_of_configs_what_is_kept() {
     let server = Server::start(&["--broker-id", "1"]);
     let ours = told(server.addresses().kafka, Duration::ZERO);
     let (ours, theirs) = (answers(&ours), told(kafka.address, SETTLING));
-    // Configs that Loggos doesn't have are nobody's question.
-    let is_asked = |line: &&str| line.split_once(" -> ").is_some_and(|(asked, _)| ours.contains_key(asked));
+    // Leave out configs that Loggos lacks, and the listeners, whose ports change with each run.
+    let is_asked = |line: &&str| {
+        line.split_once(" -> ")
+            .is_some_and(|(asked, _)| ours.contains_key(asked) && asked != "a broker's listeners")
+    };
     let theirs: String = theirs.lines().filter(is_asked).flat_map(|line| [line, "\n"]).collect();
     if std::env::var("LOGGOS_CONFIGS").is_ok_and(|wish| wish == "write") {
         std::fs::write(kept(), &theirs).expect("a file");
