@@ -287,9 +287,8 @@ impl Asked {
             let found = self.describe(kind, owner, Some(&[key])).expect("described");
             found.iter().any(|config| config.config_source == source)
         });
-        if kind == BROKER {
-            std::thread::sleep(self.settling);
-        }
+        // A second change of a key leaves its source as it is. Kafka applies a topic's sooner than a broker's.
+        std::thread::sleep(if kind == BROKER { self.settling } else { self.settling / 3 });
         let found = self.describe(kind, owner, Some(&[key])).expect("described");
         format!("{:?}", found[0].value.as_deref())
     }

@@ -100,7 +100,8 @@ fn check(answer: &MetadataResponse, epochs: &mut BTreeMap<i32, i32>, said: &mut 
             };
             let (replicas, isr) = (ids(&partition.replica_nodes), ids(&partition.isr_nodes));
             let (id, leader) = (partition.partition_index, partition.leader_id.0);
-            assert!(!isr.is_empty() && isr.is_subset(&replicas), "an impossible ISR: {partition:?}");
+            // The ISR is empty, with no leader, while its last member runs on another directory (decision 0015).
+            assert!(isr.is_subset(&replicas), "an impossible ISR: {partition:?}");
             let offline = ids(&partition.offline_replicas);
             assert!(
                 offline.is_disjoint(&alive) && offline.is_subset(&replicas),
