@@ -207,9 +207,10 @@ impl World {
         }
     }
 
-    /// A server may end by itself only when its coordinator's disk is full. It is started again when there is room.
+    /// A server may end by itself only when its coordinator's disk is full, or when a twin registered before it. It is
+    /// started again when that fault is over.
     fn look_after(&mut self, at: usize) {
-        if self.full.contains(&at) {
+        if self.full.contains(&at) || self.twins.contains_key(&at) {
             return;
         }
         if let Some(status) = self.servers[at].has_ended() {
@@ -261,6 +262,9 @@ impl World {
                 self.exchange(event.victim);
             }
             Fault::Twin => {
+                if !server.is_up() {
+                    self.ended.insert(event.victim, "it was still starting when its twin came".to_owned());
+                }
                 let twin = self.twin(event.victim);
                 self.twins.insert(event.victim, twin);
             }
@@ -354,6 +358,7 @@ impl World {
                     }
                     Some(status) => assert_eq!(status.code(), Some(2), "a twin is refused"),
                 }
+                self.look_after(event.victim);
             }
             Fault::KillAll => self.servers.iter_mut().for_each(|server| drop(server.spawn())),
         }
