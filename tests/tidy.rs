@@ -11,25 +11,30 @@ const LINES_LIMIT: usize = 600;
 const EMPTY_NAMES: [&str; 7] = ["utils", "util", "common", "helpers", "helper", "manager", "misc"];
 
 /// Crates that a crate may name among ours, and what it may never name at all.
-const CRATES: [(&str, &[&str], &[&str]); 6] = [
+const CRATES: [(&str, &[&str], &[&str]); 7] = [
     ("protocol", &[], &["tokio", "std::fs", "std::net", "std::thread", "Instant::now", "SystemTime::now"]),
     ("storage", &[], &["tokio", "std::net", "loggos_protocol"]),
-    ("coordinator", &["loggos_protocol", "loggos_storage"], &["loggos_client", "loggos_broker"]),
-    ("client/registry", &["loggos_protocol"], &["loggos_client"]),
+    ("trust", &[], &["loggos_protocol"]),
+    (
+        "coordinator",
+        &["loggos_protocol", "loggos_trust", "loggos_storage"],
+        &["loggos_client", "loggos_broker"],
+    ),
+    ("client/registry", &["loggos_protocol", "loggos_trust"], &["loggos_client"]),
     (
         "client",
-        &["loggos_protocol", "loggos_registry"],
+        &["loggos_protocol", "loggos_trust", "loggos_registry"],
         &["loggos_coordinator", "loggos_broker", "loggos_storage"],
     ),
     (
         "broker",
-        &["loggos_protocol", "loggos_storage", "loggos_registry", "loggos_client"],
+        &["loggos_protocol", "loggos_storage", "loggos_trust", "loggos_registry", "loggos_client"],
         &["loggos_coordinator"],
     ),
 ];
 
 /// Edges between rooms of one crate that must not exist: no file under the first path names the second.
-const FORBIDDEN_EDGES: [(&str, &str, &str); 34] = [
+const FORBIDDEN_EDGES: &[(&str, &str, &str)] = &[
     ("coordinator/src/paxos", "crate::tree", "votes are opaque bytes"),
     ("coordinator/src/tree", "crate::paxos", "the tree knows no ballot"),
     ("coordinator/src/tree", "crate::server", "the tree knows no connection"),
@@ -202,6 +207,7 @@ fn crates_name_only_those_below_them() {
         "loggos_protocol",
         "loggos_registry",
         "loggos_storage",
+        "loggos_trust",
         "loggos_coordinator",
         "loggos_client",
         "loggos_broker",
@@ -224,7 +230,7 @@ fn crates_name_only_those_below_them() {
 #[test]
 fn rooms_name_only_what_they_may() {
     let mut broken = Vec::new();
-    for (room, word, why) in FORBIDDEN_EDGES {
+    for &(room, word, why) in FORBIDDEN_EDGES {
         broken.extend(places_naming(room, word).into_iter().map(|place| format!("{place}   ({why})")));
     }
     assert!(broken.is_empty(), "imports that the rooms forbid:\n{}", broken.join("\n"));
@@ -233,7 +239,7 @@ fn rooms_name_only_what_they_may() {
 #[test]
 fn pure_rooms_touch_nothing() {
     let mut broken = Vec::new();
-    for room in PURE {
+    for &room in PURE {
         for word in IMPURE {
             broken.extend(places_naming(room, word));
         }
@@ -247,6 +253,7 @@ fn only_one_file_names_each_foreign_wire() {
         [
             "protocol/src",
             "storage/src",
+            "trust/src",
             "coordinator/src",
             "client/src",
             "client/registry/src",
@@ -269,6 +276,7 @@ fn files_have_names_that_say_something_and_stay_short() {
     for under in [
         "protocol/src",
         "storage/src",
+        "trust/src",
         "coordinator/src",
         "client/src",
         "client/registry/src",
@@ -347,8 +355,19 @@ fn links_lead_somewhere() {
 
 /// Paths in backticks that start with a top-level folder and don't exist. Patterns and commands aren't paths.
 fn missing_paths(text: &str) -> Vec<&str> {
-    let folders =
-        [".ci", "benches", "broker", "client", "coordinator", "docs", "protocol", "src", "storage", "tests"];
+    let folders = [
+        ".ci",
+        "benches",
+        "broker",
+        "client",
+        "coordinator",
+        "docs",
+        "protocol",
+        "src",
+        "storage",
+        "tests",
+        "trust",
+    ];
     text.split('`')
         .skip(1)
         .step_by(2)
@@ -387,7 +406,8 @@ fn a_rule_for_a_path_that_is_not_there_fails() {
 
 /// Every Rust file of the repository, with its text.
 fn all_sources() -> impl Iterator<Item = (PathBuf, String)> {
-    let folders = ["protocol", "storage", "coordinator", "client", "broker", "src", "tests", "benches"];
+    let folders =
+        ["protocol", "storage", "trust", "coordinator", "client", "broker", "src", "tests", "benches"];
     let files = folders.into_iter().flat_map(|folder| sources(&root().join(folder)));
     files
         .filter(|file| !file.strip_prefix(root()).is_ok_and(|path| path.iter().any(|part| part == "target")))

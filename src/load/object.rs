@@ -30,7 +30,7 @@ impl Bucket {
     /// a sentence.
     pub fn open(url: &str) -> Result<Self, String> {
         // The one provider that is built in; a second call finds it there.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let failed = |error: &dyn std::fmt::Display| format!("--to {url}: {error}");
         let parsed = url::Url::parse(url).map_err(|error| failed(&error))?;
         let environment = store_options(std::env::vars_os());

@@ -1,0 +1,1 @@
+//! TLS, SASL and the cluster secret, for servers and clients alike.
