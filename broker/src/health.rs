@@ -238,7 +238,19 @@ mod tests {
         let broker = |id| {
             let (host, replication) = ("h".to_owned(), "h:9092".to_owned());
             let epoch = BrokerEpoch::new(1);
-            (id, BrokerView { host, port: 9092, replication, rack: None, epoch, lives: 1, held: Vec::new() })
+            (
+                id,
+                BrokerView {
+                    host,
+                    port: 9092,
+                    replication,
+                    rack: None,
+                    features: Default::default(),
+                    epoch,
+                    lives: 1,
+                    held: Vec::new(),
+                },
+            )
         };
         let name = TopicName::new("pay");
         let partitions = partitions.iter().zip(0..).map(|((leader, replicas, isr), id)| {

@@ -18,6 +18,7 @@
 //! | `replaced_directory` | a number on another data directory than before |
 //! | `last_life` | which session a restart after a kill may end |
 //! | `registration` | presence in the ensemble, and the lease that it gives |
+//! | `features` | what this broker supports and older ones lack |
 //! | `health` | partition health: metrics and messages |
 //! | `lag` | consumer lag metrics |
 //! | `refusal_log` | rate-limited logging of refused clients |
@@ -30,6 +31,7 @@ pub mod config;
 pub mod controller;
 mod duplicate_id;
 pub mod error;
+mod features;
 pub mod group;
 mod health;
 mod identity;

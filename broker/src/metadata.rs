@@ -31,6 +31,8 @@ pub struct BrokerView {
     pub replication: String,
     /// Its rack.
     pub rack: Option<String>,
+    /// The features that it supports.
+    pub features: BTreeSet<String>,
     /// Which life of it.
     pub epoch: BrokerEpoch,
     /// How many lives it has begun.
@@ -287,9 +289,10 @@ async fn read(
             Subject::Brokers => {
                 let brokers = registry.brokers().await?.into_iter().map(|(id, stored)| {
                     let (record, epoch, lives) = (stored.record, stored.epoch, stored.lives);
+                    let features = record.features().map(str::to_owned).collect();
                     let replication = record.replication_address();
                     let (host, port, rack, held) = (record.host, record.port, record.rack, record.lives);
-                    (id, BrokerView { host, port, replication, rack, epoch, lives, held })
+                    (id, BrokerView { host, port, replication, rack, features, epoch, lives, held })
                 });
                 view.brokers = brokers.collect();
             }

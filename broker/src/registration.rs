@@ -109,6 +109,7 @@ impl Registration {
 
     fn record(&self) -> BrokerRecord {
         let record = BrokerRecord::plaintext(&self.host, self.port, self.rack.clone(), clock::now().raw())
+            .with_features(crate::features::SUPPORTED)
             .with_lives(self.identity.lives.names());
         match &self.replication {
             Some((host, port)) => record.with_replication(host, *port),

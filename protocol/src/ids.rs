@@ -223,6 +223,10 @@ name_id! {
     GroupId
 }
 name_id! {
+    /// The name that a transactional producer keeps across restarts (KIP-98).
+    TransactionalId
+}
+name_id! {
     /// A member of a consumer group, as the group's broker or the member itself named it.
     MemberId
 }

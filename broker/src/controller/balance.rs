@@ -55,6 +55,7 @@ mod tests {
                 port: 1,
                 replication: String::new(),
                 rack: None,
+                features: Default::default(),
                 epoch: BrokerEpoch::new(1),
                 lives: 1,
                 held: Vec::new(),

@@ -92,6 +92,20 @@ impl BrokerRecord {
         self
     }
 
+    /// The same broker, supporting these features up to these levels (KIP-584).
+    pub fn with_features(mut self, features: &[(&str, i16)]) -> Self {
+        for (name, level) in features {
+            let range = serde_json::json!({"min_version": 1, "max_version": level});
+            self.features.insert((*name).to_owned(), range);
+        }
+        self
+    }
+
+    /// The names of the features that it supports.
+    pub fn features(&self) -> impl Iterator<Item = &str> {
+        self.features.keys().map(String::as_str)
+    }
+
     /// The same broker, reached by other brokers at an address of its own.
     pub fn with_replication(mut self, host: &str, port: u16) -> Self {
         let shown = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
