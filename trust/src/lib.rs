@@ -1,5 +1,11 @@
 //! TLS, SASL and the cluster secret, for servers and clients alike.
 
+pub mod client;
+pub mod https;
+pub mod jaas;
+pub mod keystore;
+pub mod password;
 pub mod principal;
 pub mod sasl;
 pub mod stream;
+pub mod text;

@@ -1,0 +1,133 @@
+//! How a client secures its connections, configured in Java's or librdkafka's words.
+//!
+//! | file | job |
+//! |---|---|
+//! | `properties`, `settings` | the syntax of a configuration file; its meaning |
+//! | `reload` | follows changes of the file and its stores |
+//! | `tls`, `verifier` | the handshake; the check of the server's certificate |
+//! | `login`, `token` | SASL; OAuth tokens |
+
+mod login;
+pub mod properties;
+mod reload;
+mod settings;
+mod tls;
+mod token;
+mod verifier;
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+pub use self::login::{Exchange, Sasl};
+use self::properties::Properties;
+use self::reload::{Origin, Reloader};
+pub use self::settings::Settings;
+pub use self::tls::explain;
+use crate::keystore::certificate_to_pem;
+
+/// Why a client's configuration can't be used. The text names the setting to change.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ConfigError(String);
+
+/// TLS and login of a client. The default is neither. Clones share tokens and TLS sessions.
+#[derive(Clone)]
+pub struct Security(Arc<dyn Fn() -> Settings + Send + Sync>);
+
+impl Security {
+    /// No TLS and no login.
+    pub fn plaintext() -> Self {
+        Self(Arc::new(Settings::default))
+    }
+
+    /// As a file for Java's clients or for librdkafka says. New connections follow changes of the file and its stores.
+    ///
+    /// # Errors
+    /// The file or a store can't be read, or a setting is missing or invalid.
+    pub fn from_file(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
+        ClientConfigFile::read(path.as_ref()).map(|file| file.security)
+    }
+
+    /// As [`from_file`](Self::from_file), from keys and values.
+    pub fn from_properties(pairs: &[(&str, &str)]) -> Result<Self, ConfigError> {
+        let mut properties = Properties::default();
+        pairs.iter().for_each(|(key, value)| properties.set(key, value));
+        Reloader::load(Origin::Given(properties)).map(Self::reloading).map_err(ConfigError)
+    }
+
+    /// TLS with this configuration.
+    pub fn tls(config: Arc<rustls::ClientConfig>) -> Self {
+        Self::tls_with(move || Some(Arc::clone(&config)))
+    }
+
+    /// TLS with a configuration that is chosen for each connection; `None` stands for plain TCP.
+    pub fn tls_with(config: impl Fn() -> Option<Arc<rustls::ClientConfig>> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(move || Settings { tls: config(), sasl: None }))
+    }
+
+    /// The same TLS with this login.
+    #[must_use]
+    pub fn with_sasl(self, sasl: Sasl) -> Self {
+        Self(Arc::new(move || Settings { sasl: Some(sasl.clone()), ..self.settings() }))
+    }
+
+    /// The settings for a connection made now.
+    pub fn settings(&self) -> Settings {
+        (self.0)()
+    }
+
+    fn reloading(reloader: Reloader) -> Self {
+        let reloader = Mutex::new(reloader);
+        Self(Arc::new(move || reloader.lock().current()))
+    }
+}
+
+impl Default for Security {
+    fn default() -> Self {
+        Self::plaintext()
+    }
+}
+
+impl fmt::Debug for Security {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Security").finish_non_exhaustive()
+    }
+}
+
+/// A client's configuration file.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ClientConfigFile {
+    /// TLS and login.
+    pub security: Security,
+    /// Everything that the file said when it was read.
+    pub properties: Properties,
+}
+
+impl ClientConfigFile {
+    /// Reads the file and its stores; errors as [`Security::from_file`].
+    pub fn read(path: &Path) -> Result<Self, ConfigError> {
+        let loaded = Reloader::load(Origin::File(path.to_owned()));
+        let loaded = loaded.map_err(|error| ConfigError(format!("{}: {error}", path.display())))?;
+        Ok(Self { properties: loaded.properties.clone(), security: Security::reloading(loaded) })
+    }
+
+    /// `bootstrap.servers` as `a:9092,b:9092`, without protocols.
+    pub fn bootstrap(&self) -> Option<String> {
+        let servers = self.properties.any(&["bootstrap.servers", "metadata.broker.list"])?;
+        let addresses = servers.split([',', ' ']).filter_map(|server| server.rsplit("://").next());
+        Some(addresses.filter(|address| !address.is_empty()).collect::<Vec<_>>().join(","))
+    }
+
+    /// The truststore as PEM; `None` if the system's authorities are trusted.
+    ///
+    /// # Errors
+    /// The store can't be read.
+    pub fn trusted_pem(&self) -> Result<Option<String>, ConfigError> {
+        let certificates = tls::truststore(&self.properties).map_err(ConfigError)?;
+        Ok(certificates.map(|all| all.iter().map(|certificate| certificate_to_pem(certificate)).collect()))
+    }
+}

@@ -1,0 +1,150 @@
+//! Where a client gets its OAuth token: a fixed text, a file, or an issuer's token endpoint (RFC 6749, section 4.4).
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use parking_lot::Mutex;
+use rustls::pki_types::CertificateDer;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::keystore::read_file;
+use crate::password::Password;
+use crate::{https, text};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_LIMIT: u64 = 1 << 20;
+/// A token is replaced after this share of its lifetime, so that a re-authentication always gets a new one.
+const REFRESH_SHARE: f64 = 0.5;
+/// The pause after a failed request.
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+/// Assumed if the issuer does not send `expires_in`.
+const DEFAULT_LIFETIME_SECONDS: u32 = 60;
+
+#[derive(Clone, Debug)]
+pub enum TokenSource {
+    Fixed(Password),
+    /// Read at every login, as another program renews it.
+    File(PathBuf),
+    Endpoint(Arc<TokenEndpoint>),
+}
+
+impl TokenSource {
+    pub async fn token(&self) -> Result<Password, String> {
+        match self {
+            Self::Fixed(token) => Ok(token.clone()),
+            Self::File(path) => {
+                let text =
+                    read_file(path).map_err(|error| error.to_string()).and_then(|bytes| text::decode(&bytes));
+                text.map(|token| token.trim().into())
+                    .map_err(|error| format!("no token in {}: {error}", path.display()))
+            }
+            Self::Endpoint(endpoint) => Arc::clone(endpoint).token().await,
+        }
+    }
+
+    /// Has the token replaced soon, after a server has refused it.
+    pub fn rejected(&self) {
+        if let Self::Endpoint(endpoint) = self {
+            let mut cache = endpoint.cache.lock();
+            cache.refresh_at = cache.refresh_at.min(Instant::now() + RETRY_BACKOFF);
+        }
+    }
+}
+
+/// The client credentials grant.
+#[derive(Debug)]
+pub struct Grant {
+    pub url: String,
+    pub client_id: String,
+    pub client_secret: Password,
+    pub scope: Option<String>,
+    /// The issuer's authorities; the system's if empty.
+    pub roots: Vec<CertificateDer<'static>>,
+}
+
+/// Shares one token among all connections of a client.
+#[derive(Debug)]
+pub struct TokenEndpoint {
+    grant: Grant,
+    cache: Mutex<Cache>,
+    /// Held for the one request in flight.
+    requesting: Arc<tokio::sync::Mutex<()>>,
+}
+
+#[derive(Debug)]
+struct Cache {
+    token: Result<Password, String>,
+    refresh_at: Instant,
+    expires_at: Instant,
+}
+
+impl TokenEndpoint {
+    pub fn new(grant: Grant) -> Self {
+        let now = Instant::now();
+        let cache = Cache { token: Err(String::new()), refresh_at: now, expires_at: now };
+        Self { grant, cache: Mutex::new(cache), requesting: Arc::default() }
+    }
+
+    async fn token(self: Arc<Self>) -> Result<Password, String> {
+        let turn = Arc::clone(&self.requesting).lock_owned().await;
+        if self.cache.lock().refresh_at <= Instant::now() {
+            let endpoint = Arc::clone(&self);
+            // The task outlives a caller that times out, so the next attempt finds a slow issuer's token.
+            let refresh = tokio::task::spawn_blocking(move || {
+                endpoint.refresh();
+                drop(turn);
+            });
+            refresh.await.map_err(|error| error.to_string())?;
+        }
+        self.cache.lock().token.clone()
+    }
+
+    fn refresh(&self) {
+        let asked = Instant::now();
+        let outcome =
+            self.grant.request().map_err(|error| format!("no token from {}: {error}", self.grant.url));
+        let (mut cache, now) = (self.cache.lock(), Instant::now());
+        cache.refresh_at = now + RETRY_BACKOFF;
+        match outcome {
+            Ok((token, lifetime)) => {
+                let refresh_at = asked + lifetime.mul_f64(REFRESH_SHARE);
+                *cache = Cache { token: Ok(token), refresh_at, expires_at: asked + lifetime };
+            }
+            Err(error) if now < cache.expires_at => tracing::warn!("{error}; the current token stays in use"),
+            Err(error) => cache.token = Err(error),
+        }
+    }
+}
+
+impl Grant {
+    /// A token and its lifetime.
+    fn request(&self) -> Result<(Password, Duration), String> {
+        let basic = BASE64_STANDARD.encode(format!("{}:{}", self.client_id, self.client_secret.expose()));
+        let scope = self.scope.as_deref().map(|scope| ("scope", scope));
+        let mut response = https::agent(&self.roots, REQUEST_TIMEOUT)
+            .post(&self.url)
+            .header("Authorization", format!("Basic {basic}"))
+            .header("Accept", "application/json")
+            .send_form([("grant_type", "client_credentials")].into_iter().chain(scope))
+            .map_err(|error| error.to_string())?;
+        let body = response.body_mut().with_config().limit(RESPONSE_LIMIT).read_to_vec();
+        let body: Value =
+            serde_json::from_slice(&body.map_err(|error| error.to_string())?).unwrap_or_default();
+        let Some(token) = body["access_token"].as_str().filter(|_| response.status().is_success()) else {
+            let reason =
+                body["error_description"].as_str().or(body["error"].as_str()).unwrap_or("no access_token");
+            return Err(format!(
+                "{}, {reason:?}; check the client's id, secret and scope",
+                response.status()
+            ));
+        };
+        // Some issuers send the number as a string.
+        let seconds =
+            body["expires_in"].to_string().trim_matches('"').parse().unwrap_or(DEFAULT_LIFETIME_SECONDS);
+        Ok((token.into(), Duration::from_secs(seconds.into())))
+    }
+}

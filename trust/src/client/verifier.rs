@@ -1,0 +1,97 @@
+//! Checks a server's certificate as Java's and OpenSSL's clients do. Beyond webpki, they accept a certificate that is
+//! itself in the truststore, and the common name of one that has no alternative names.
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use x509_parser::prelude::X509Certificate;
+
+use crate::keystore::root_store;
+
+#[derive(Debug)]
+pub struct Verifier {
+    trusted: Vec<CertificateDer<'static>>,
+    roots: RootCertStore,
+    checks_name: bool,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Verifier {
+    pub fn new(
+        trusted: Vec<CertificateDer<'static>>,
+        checks_name: bool,
+        algorithms: WebPkiSupportedAlgorithms,
+    ) -> Self {
+        Self { roots: root_store(&trusted), trusted, checks_name, algorithms }
+    }
+
+    /// webpki applies an authority's name constraints to alternative names only.
+    fn constrains_names(&self, intermediates: &[CertificateDer<'_>]) -> bool {
+        let intermediates = root_store(intermediates);
+        self.roots.roots.iter().chain(&intermediates.roots).any(|issuer| issuer.name_constraints.is_some())
+    }
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        let (_, x509) =
+            x509_parser::parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;
+        let validity = x509.validity().not_before.timestamp()..=x509.validity().not_after.timestamp();
+        if !(self.trusted.iter().any(|trusted| trusted == leaf)
+            && validity.contains(&now.as_secs().cast_signed()))
+        {
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &self.roots,
+                intermediates,
+                now,
+                self.algorithms.all,
+            )?;
+        }
+        let named_by_subject = has_only_common_name(&x509, name) && !self.constrains_names(intermediates);
+        if self.checks_name && !named_by_subject {
+            verify_server_name(&parsed, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+fn has_only_common_name(certificate: &X509Certificate<'_>, name: &ServerName<'_>) -> bool {
+    let ServerName::DnsName(name) = name else { return false };
+    let common_name = certificate.subject().iter_common_name().last().and_then(|common| common.as_str().ok());
+    matches!(certificate.subject_alternative_name(), Ok(None))
+        && common_name.is_some_and(|common| common.eq_ignore_ascii_case(name.as_ref()))
+}

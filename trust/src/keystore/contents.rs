@@ -1,0 +1,45 @@
+//! What every store format is decoded into, and with what (P).
+
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+/// The keys and certificates of a store, in the order of the file.
+#[derive(Debug, Default)]
+pub struct Contents {
+    /// The private keys, decrypted.
+    pub keys: Vec<PrivateKeyDer<'static>>,
+    /// The certificates.
+    pub certificates: Vec<CertificateDer<'static>>,
+}
+
+/// How to open a store.
+#[derive(Clone, Copy)]
+pub struct Unlock<'a> {
+    /// The password of the store as a whole.
+    pub store_password: Option<&'a str>,
+    /// The password of its keys, if that is another.
+    pub key_password: Option<&'a str>,
+    /// False for a truststore, whose keys are skipped.
+    pub with_keys: bool,
+}
+
+impl Unlock<'_> {
+    pub(super) fn key_password(&self) -> Result<&str, String> {
+        let password = self.key_password.or(self.store_password);
+        password.ok_or_else(|| "the private key is encrypted: set ssl.key.password".to_owned())
+    }
+
+    pub(super) fn wrong_store_password(&self) -> String {
+        let setting = if self.with_keys { "ssl.keystore.password" } else { "ssl.truststore.password" };
+        match self.store_password {
+            Some(_) => format!("{setting} is wrong, or the file is damaged"),
+            None => format!("the store has a password: set {setting}"),
+        }
+    }
+
+    pub(super) fn wrong_key_password(&self) -> String {
+        match self.key_password {
+            Some(_) => "ssl.key.password is wrong".to_owned(),
+            None => "the private key has a password of its own: set ssl.key.password".to_owned(),
+        }
+    }
+}
