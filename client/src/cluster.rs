@@ -13,6 +13,7 @@ use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::{self, MetadataRequest};
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
+use loggos_trust::client::Security;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -54,6 +55,7 @@ pub struct Cluster {
 #[derive(Debug)]
 struct Inner {
     config: ClusterConfig,
+    security: Security,
     metadata: Mutex<Arc<Metadata>>,
     refreshed: Mutex<BTreeMap<TopicName, Instant>>,
     /// One refresh at a time.
@@ -81,8 +83,14 @@ struct SlotState {
 impl Cluster {
     /// A cluster that nothing has been asked of: no connection is made yet.
     pub fn new(config: ClusterConfig) -> Self {
+        Self::with_security(config, Security::plaintext())
+    }
+
+    /// As [`new`](Self::new), with TLS and a login as `security` says.
+    pub fn with_security(config: ClusterConfig, security: Security) -> Self {
         let inner = Inner {
             config,
+            security,
             metadata: Mutex::default(),
             refreshed: Mutex::default(),
             refreshing: Semaphore::new(1),
@@ -95,6 +103,11 @@ impl Cluster {
     /// The settings.
     pub fn config(&self) -> &ClusterConfig {
         &self.inner.config
+    }
+
+    /// How its connections are secured.
+    pub fn security(&self) -> &Security {
+        &self.inner.security
     }
 
     /// The cached metadata.
@@ -343,14 +356,14 @@ impl Cluster {
     /// A connection to some broker: one that is there already, or else the first that comes about.
     ///
     /// # Errors
-    /// `Unreachable` with the last failure.
+    /// `Unreachable` with the last failure; `Refused` if the first login fails.
     pub async fn any(&self) -> Result<Arc<Connection>, ClientError> {
         let addresses = self.addresses();
         if let Some(open) = addresses.iter().find_map(|address| self.open_connection(address, Lane::Control))
         {
             return Ok(open);
         }
-        let mut last = "no address is given".to_owned();
+        let mut last = ClientError::Unreachable { last: "no address is given".to_owned() };
         let mut attempts = FuturesUnordered::new();
         let mut next = addresses.iter();
         loop {
@@ -364,11 +377,13 @@ impl Cluster {
             tokio::select! {
                 Some(outcome) = attempts.next() => match outcome {
                     Ok(connection) => return Ok(connection),
-                    Err(error) => last = error.to_string(),
+                    Err(_) if last.is_login_failure() => {}
+                    Err(error) if error.is_login_failure() => last = error,
+                    Err(error) => last = ClientError::Unreachable { last: error.to_string() },
                 },
                 // It may be stalled, so the next one is tried in parallel.
                 () = sleep(CONNECT_PATIENCE), if has_more => {}
-                else => return Err(ClientError::Unreachable { last }),
+                else => return Err(last),
             }
         }
     }
@@ -416,8 +431,10 @@ impl Cluster {
             sleep_until(at).await;
         }
         let config = &self.inner.config;
+        let deadline = Instant::now() + config.connect_timeout;
         let opened =
-            Connection::open(address, &config.client_id, Instant::now() + config.connect_timeout).await;
+            Connection::open_with_security(address, &config.client_id, self.security(), deadline).await;
+        let opened = opened.map_err(|error| self.retry_later_logins(address, error));
         let mut state = slot.state.lock();
         match opened {
             Ok(connection) => {
@@ -430,6 +447,14 @@ impl Cluster {
                 state.not_before = Some(Instant::now() + self.backoff(state.failures));
                 Err(error)
             }
+        }
+    }
+
+    /// Once the cluster has answered, a failed login is retriable, so that queued records outlast a change of password.
+    fn retry_later_logins(&self, address: &str, error: ClientError) -> ClientError {
+        match error.is_login_failure() && self.inner.answered.lock().is_some() {
+            true => ClientError::Connect { address: address.to_owned(), reason: error.to_string() },
+            false => error,
         }
     }
 

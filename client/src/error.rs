@@ -149,6 +149,29 @@ impl ClientError {
         Self::Refused { what: what.into(), code, message: None }
     }
 
+    /// The refusal of a client that has tried no login.
+    pub(crate) fn login_required(address: &str) -> Self {
+        let message = "the cluster requires TLS and a login: use a client config with security.protocol=SASL_SSL, \
+                       as `loggos user create` writes it";
+        Self::Refused {
+            what: format!("connecting to {address}"),
+            code: ErrorCode::SASL_AUTHENTICATION_FAILED,
+            message: Some(message.to_owned()),
+        }
+    }
+
+    /// Whether a broker refused the login, or the lack of one.
+    pub const fn is_login_failure(&self) -> bool {
+        matches!(
+            self.code(),
+            Some(
+                ErrorCode::SASL_AUTHENTICATION_FAILED
+                    | ErrorCode::UNSUPPORTED_SASL_MECHANISM
+                    | ErrorCode::ILLEGAL_SASL_STATE
+            )
+        )
+    }
+
     /// The broker's code, if it was the broker that said no.
     pub const fn code(&self) -> Option<ErrorCode> {
         match self {

@@ -57,6 +57,7 @@ pub use loggos_protocol::ids::{
 pub use loggos_protocol::kafka::ErrorCode;
 pub use loggos_protocol::registry::group::RunBy;
 pub use loggos_registry::{Op, RegistryError, Session};
+pub use loggos_trust::client::{ConfigError, Sasl, Security};
 
 /// Any error of this crate, for a program that uses several clients. New kinds of errors are added here.
 #[derive(Debug, thiserror::Error)]
@@ -77,6 +78,9 @@ pub enum AnyError {
     /// A request to the coordinator failed.
     #[error(transparent)]
     Registry(#[from] RegistryError),
+    /// The settings for TLS or the login are invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
 }
 
 /// The former path of the crate `loggos-registry`.

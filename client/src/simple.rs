@@ -14,6 +14,7 @@ use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
 use loggos_protocol::kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use loggos_protocol::kafka::messages::{self, FetchRequest, ListOffsetsRequest};
+use loggos_trust::client::Security;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::cluster::{Cluster, Lane, wire_name};
@@ -83,7 +84,12 @@ pub struct SimpleConsumer {
 impl SimpleConsumer {
     /// A consumer of its own cluster; nothing is connected before it's asked for something.
     pub fn new(config: ConsumerConfig) -> Self {
-        Self { cluster: Cluster::new(config.cluster.clone()), config }
+        Self::with_security(config, Security::plaintext())
+    }
+
+    /// As [`new`](Self::new), with TLS and a login as `security` says.
+    pub fn with_security(config: ConsumerConfig, security: Security) -> Self {
+        Self { cluster: Cluster::with_security(config.cluster.clone(), security), config }
     }
 
     /// A consumer of a cluster that others use too.

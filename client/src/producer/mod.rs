@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
 use loggos_registry::clock;
+use loggos_trust::client::Security;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -109,6 +110,11 @@ impl Producer {
     /// A producer of its own cluster; nothing is connected before the first record. Must be called within a tokio
     /// runtime, whose tasks do the sending.
     pub fn new(config: ProducerConfig) -> Self {
+        Self::with_security(config, Security::plaintext())
+    }
+
+    /// As [`new`](Self::new), with TLS and a login as `security` says.
+    pub fn with_security(config: ProducerConfig, security: Security) -> Self {
         let idempotent = config.is_idempotent();
         let max_in_flight = config.max_in_flight.clamp(1, IDEMPOTENT_IN_FLIGHT);
         let settings = Settings {
@@ -129,7 +135,8 @@ impl Producer {
             metadata: Arc::default(),
             topics: BTreeMap::new(),
         };
-        let shared = Arc::new(Shared::new(Cluster::new(config.cluster.clone()), config, settings));
+        let cluster = Cluster::with_security(config.cluster.clone(), security);
+        let shared = Arc::new(Shared::new(cluster, config, settings));
         let supervisor = tokio::spawn(sender::supervise(Arc::clone(&shared))).abort_handle();
         Self { shared, routing: Mutex::new(routing), closed: AtomicBool::new(false), supervisor }
     }

@@ -161,9 +161,12 @@ pub fn decode_response<T: KafkaRequest>(frame: Bytes, version: i16) -> Result<(i
     messages::ResponseHeader::decode(&mut guarded, api.response_header_version(version))
         .map_err(|error| malformed(WHAT, &error))?;
     let body = guarded.into_rest();
-    // A broker that doesn't know our version of ApiVersions says so in version 0 (KIP-511).
-    let refused =
-        api.key == ApiKey::ApiVersions && error_code_in_front(&body) == Some(ErrorCode::UNSUPPORTED_VERSION);
+    // A broker that doesn't know our version of ApiVersions says so in version 0 (KIP-511). So does a port that wants TLS.
+    let refused = api.key == ApiKey::ApiVersions
+        && matches!(
+            error_code_in_front(&body),
+            Some(ErrorCode::UNSUPPORTED_VERSION | ErrorCode::SASL_AUTHENTICATION_FAILED)
+        );
     let version = if refused { 0 } else { version };
     let response = decode_guarded(api.name, &body, version, api.is_flexible(version), RESPONSE_FIELDS)?;
     Ok((correlation_id, response))

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use futures::Stream;
 use loggos_protocol::ids::{Offset, TopicPartition};
+use loggos_trust::client::Security;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -65,16 +66,30 @@ pub struct GroupConsumer {
 impl GroupConsumer {
     /// A consumer that has joined nothing yet. Must be called within a tokio runtime, whose tasks do the work.
     pub fn new(config: GroupConfig) -> Self {
-        Self::start(config, None)
+        Self::with_security(config, Security::plaintext())
+    }
+
+    /// As [`new`](Self::new), with TLS and a login as `security` says.
+    pub fn with_security(config: GroupConfig, security: Security) -> Self {
+        Self::start(config, None, security)
     }
 
     /// A static member (KIP-345): if it returns under this name in time, it keeps its partitions without a rebalance.
     pub fn with_instance(config: GroupConfig, instance: impl Into<String>) -> Self {
-        Self::start(config, Some(instance.into()))
+        Self::with_instance_and_security(config, instance, Security::plaintext())
     }
 
-    fn start(config: GroupConfig, instance: Option<String>) -> Self {
-        let prefetch = Prefetch::start(&config);
+    /// As [`with_instance`](Self::with_instance), with TLS and a login as `security` says.
+    pub fn with_instance_and_security(
+        config: GroupConfig,
+        instance: impl Into<String>,
+        security: Security,
+    ) -> Self {
+        Self::start(config, Some(instance.into()), security)
+    }
+
+    fn start(config: GroupConfig, instance: Option<String>, security: Security) -> Self {
+        let prefetch = Prefetch::start(&config, security);
         let receiver = prefetch.receiver();
         let (sender, assignment) = watch::channel(BTreeSet::new());
         let reconciler = Reconciler::new(Arc::clone(&prefetch), Arc::clone(&receiver.queue), sender);

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, TopicPartition};
+use loggos_trust::client::Security;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -48,8 +49,8 @@ pub struct Prefetch {
 }
 
 impl Prefetch {
-    pub fn start(config: &GroupConfig) -> Arc<Self> {
-        let consumer = SimpleConsumer::new(config.fetch.clone());
+    pub fn start(config: &GroupConfig, security: Security) -> Arc<Self> {
+        let consumer = SimpleConsumer::with_security(config.fetch.clone(), security);
         let (cursors, wake, mut task) = (Cursors::default(), Arc::default(), JoinSet::new());
         task.spawn(fetch_ahead(consumer.clone(), config.clone(), Arc::clone(&cursors), Arc::clone(&wake)));
         Arc::new(Self { consumer, config: config.clone(), cursors, wake, _task: task })

@@ -20,6 +20,7 @@ use futures::Stream;
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_protocol::registry::group::RunBy;
 use loggos_registry::Registry;
+use loggos_trust::client::Security;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -72,12 +73,21 @@ impl ConsumerConnector {
     /// `OtherKind` when brokers run the group; `Registry` when there's no coordinator.
     pub async fn connect(config: StreamsConfig) -> Result<Self, ConsumerError> {
         let registry = Registry::connect(&config.coordinator, config.session_timeout).await?;
+        Self::with_security(config, registry, Security::plaintext()).await
+    }
+
+    /// As [`connect`](Self::connect), on a registry that is connected already, and with `security` towards brokers.
+    pub async fn with_security(
+        config: StreamsConfig,
+        registry: Registry,
+        security: Security,
+    ) -> Result<Self, ConsumerError> {
         let group = config.group.group.clone();
         let run_by = registry.mark_group(&group, RunBy::Members).await?;
         if run_by != RunBy::Members {
             return Err(ConsumerError::OtherKind { group, run_by });
         }
-        let prefetch = Prefetch::start(&config.group);
+        let prefetch = Prefetch::start(&config.group, security);
         let (sender, commands) = Mailbox::new();
         let (publisher, status) = watch::channel(Status::default());
         let member = Member::new(config, registry, Arc::clone(&prefetch), publisher);

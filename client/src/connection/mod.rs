@@ -4,6 +4,9 @@
 //! see [`Lane`](crate::cluster::Lane). A connection that breaks, or on which an answer is late, fails everything in
 //! flight and is never used again. Called by `cluster`.
 
+mod login;
+mod open;
+
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -11,15 +14,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use loggos_protocol::frame::{FrameDecoder, make_room};
-use loggos_protocol::kafka::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use loggos_protocol::kafka::{
-    self, ApiKey, ErrorCode, KafkaRequest, StrBytes, VersionRange, api, decode_response, encode_request,
+    self, ApiKey, KafkaRequest, VersionRange, api, decode_response, encode_request,
 };
+use loggos_trust::client::explain;
+use loggos_trust::stream::{ReadHalf, Stream, WriteHalf};
 use parking_lot::Mutex;
-use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -39,13 +40,8 @@ const READ_ROOM_LIMIT: usize = 1024 * 1024;
 /// A connection that nobody used for so long is closed: a minute before brokers do it, and before something on the way
 /// forgets it without a word.
 const IDLE_LIMIT: Duration = Duration::from_secs(9 * 60);
-/// After so long without a byte the system asks whether the other side is there, which keeps the line known to firewalls
-/// that forget silent ones after a few minutes.
-const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
-/// Between such questions without an answer.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// The version of ApiVersions asked with first; brokers that don't know it say so (KIP-511).
-const API_VERSIONS_FIRST: i16 = 3;
+/// The first bytes of a TLS alert, which is how Kafka's TLS ports answer a plain request.
+const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 /// From version 13 on, Produce and Fetch name topics by id alone; names are enough for a client that holds no
 /// identity over a topic's deletion.
 const LAST_VERSION_WITH_NAMES: i16 = 12;
@@ -58,6 +54,7 @@ pub struct Connection {
     permits: Arc<Semaphore>,
     versions: BTreeMap<i16, VersionRange>,
     reader: AbortHandle,
+    session: Option<login::Session>,
 }
 
 #[derive(Debug)]
@@ -103,30 +100,7 @@ pub struct Pending<T> {
 }
 
 impl Connection {
-    /// Connects to `address` (`host:port`) and agrees on versions, all of it before `deadline`.
-    ///
-    /// # Errors
-    /// `Connect` when there's no connection, anything else when the broker's answer isn't one.
-    pub async fn open(address: &str, client_id: &str, deadline: Instant) -> Result<Self, ClientError> {
-        let refused = |reason: String| ClientError::Connect { address: address.to_owned(), reason };
-        let connecting = timeout_at(deadline, TcpStream::connect(address)).await;
-        let stream = connecting
-            .map_err(|_| refused("no answer in time".to_owned()))?
-            .map_err(|error| refused(error.to_string()))?;
-        stream.set_nodelay(true).map_err(|error| refused(error.to_string()))?;
-        let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(KEEPALIVE_INTERVAL);
-        SockRef::from(&stream).set_tcp_keepalive(&keepalive).map_err(|error| refused(error.to_string()))?;
-        let mut connection = Self::start(stream, address, client_id, IDLE_LIMIT);
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        connection.versions = connection.negotiate(remaining).await.map_err(|error| match error {
-            ClientError::Timeout { .. } => refused("it accepts, and answers nothing".to_owned()),
-            ClientError::Disconnected { reason, .. } => refused(reason),
-            other => other,
-        })?;
-        Ok(connection)
-    }
-
-    fn start(stream: TcpStream, address: &str, client_id: &str, idle_limit: Duration) -> Self {
+    fn start(stream: Stream, address: &str, client_id: &str, idle_limit: Duration) -> Self {
         let shared = Arc::new(Shared {
             address: address.to_owned(),
             client_id: client_id.to_owned(),
@@ -144,20 +118,7 @@ impl Connection {
         // The writer ends by itself when the queue's sender is dropped, after what was queued is out.
         tokio::spawn(write_requests(Arc::clone(&shared), write_half, queue));
         let permits = Arc::new(Semaphore::new(IN_FLIGHT_LIMIT));
-        Self { shared, outgoing, permits, versions: BTreeMap::new(), reader }
-    }
-
-    async fn negotiate(&self, patience: Duration) -> Result<BTreeMap<i16, VersionRange>, ClientError> {
-        let request = ApiVersionsRequest::default()
-            .with_client_software_name(StrBytes::from_static_str("loggos"))
-            .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")));
-        let mut response = self.call_at(&request, API_VERSIONS_FIRST, patience).await?;
-        if ErrorCode::new(response.error_code) == ErrorCode::UNSUPPORTED_VERSION {
-            response = self.call_at(&ApiVersionsRequest::default(), 0, patience).await?;
-        }
-        let code = ErrorCode::new(response.error_code);
-        code.ok().map_err(|code| ClientError::refused("asking for API versions", code))?;
-        Ok(ranges(&response))
+        Self { shared, outgoing, permits, versions: BTreeMap::new(), reader, session: None }
     }
 
     /// The broker's `host:port`.
@@ -225,6 +186,16 @@ impl Connection {
         version: i16,
         timeout: Duration,
     ) -> Result<Pending<T>, ClientError> {
+        let _session = self.hold_session(timeout).await?;
+        self.enqueue(request, version, timeout).await
+    }
+
+    async fn enqueue<T: KafkaRequest>(
+        &self,
+        request: &T,
+        version: i16,
+        timeout: Duration,
+    ) -> Result<Pending<T>, ClientError> {
         let deadline = Instant::now() + timeout;
         let late = |_| self.shared.late(timeout);
         let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await.map_err(late)?;
@@ -254,6 +225,7 @@ impl Connection {
         timeout: Duration,
     ) -> Result<(), ClientError> {
         let version = self.agreed::<T>()?;
+        let _session = self.hold_session(timeout).await?;
         let correlation = self.shared.next_correlation()?;
         let frame = encode_request(version, correlation, Some(&self.shared.client_id), request)?;
         let (written, done) = oneshot::channel();
@@ -362,6 +334,16 @@ impl Shared {
 }
 
 impl State {
+    fn why_closed(&self) -> &'static str {
+        // Request 0 is ApiVersions, the only one that brokers answer before a login.
+        match self.waiting.contains_key(&1) {
+            true => {
+                "the broker closed it at the first request; if it wants a login, set security.protocol=SASL_SSL"
+            }
+            false => "the broker closed it",
+        }
+    }
+
     fn take_correlation(&mut self) -> i32 {
         self.used = Instant::now();
         let correlation = self.next_correlation;
@@ -370,14 +352,7 @@ impl State {
     }
 }
 
-fn ranges(response: &ApiVersionsResponse) -> BTreeMap<i16, VersionRange> {
-    let range = |key: &kafka::messages::api_versions_response::ApiVersion| {
-        (key.api_key, VersionRange { min: key.min_version, max: key.max_version })
-    };
-    response.api_keys.iter().map(range).collect()
-}
-
-async fn read_answers(shared: Arc<Shared>, mut socket: OwnedReadHalf, idle_limit: Duration) {
+async fn read_answers(shared: Arc<Shared>, mut socket: ReadHalf, idle_limit: Duration) {
     let retired = async {
         let mut at = Instant::now() + idle_limit;
         loop {
@@ -390,7 +365,7 @@ async fn read_answers(shared: Arc<Shared>, mut socket: OwnedReadHalf, idle_limit
     };
     let reason = tokio::select! {
         read = read_until_broken(&shared, &mut socket) => match read {
-            Ok(()) => "the broker closed it".to_owned(),
+            Ok(()) => shared.state.lock().why_closed().to_owned(),
             Err(reason) => reason,
         },
         () = retired => "nobody used it".to_owned(),
@@ -399,7 +374,7 @@ async fn read_answers(shared: Arc<Shared>, mut socket: OwnedReadHalf, idle_limit
     shared.ended.notify_one();
 }
 
-async fn read_until_broken(shared: &Shared, socket: &mut OwnedReadHalf) -> Result<(), String> {
+async fn read_until_broken(shared: &Shared, socket: &mut ReadHalf) -> Result<(), String> {
     let decoder = FrameDecoder::default();
     let mut buffer = BytesMut::new();
     loop {
@@ -420,17 +395,16 @@ async fn read_until_broken(shared: &Shared, socket: &mut OwnedReadHalf) -> Resul
         }
         let missing = decoder.missing(&buffer).map_err(|error| error.to_string())?;
         make_room(&mut buffer, missing.min(READ_ROOM_LIMIT), READ_ROOM);
-        if socket.read_buf(&mut buffer).await.map_err(|error| error.to_string())? == 0 {
+        if socket.read_buf(&mut buffer).await.map_err(|error| explain(&error))? == 0 {
             return Ok(());
+        }
+        if buffer.starts_with(&TLS_ALERT) {
+            return Err("the broker speaks TLS: set security.protocol to SASL_SSL or SSL".to_owned());
         }
     }
 }
 
-async fn write_requests(
-    shared: Arc<Shared>,
-    mut socket: OwnedWriteHalf,
-    mut queue: mpsc::Receiver<Outgoing>,
-) {
+async fn write_requests(shared: Arc<Shared>, mut socket: WriteHalf, mut queue: mpsc::Receiver<Outgoing>) {
     loop {
         let outgoing = tokio::select! {
             outgoing = queue.recv() => outgoing,
@@ -438,7 +412,11 @@ async fn write_requests(
             () = shared.ended.notified() => return,
         };
         let Some(outgoing) = outgoing else { return };
-        let reason = match timeout(WRITE_TIMEOUT, socket.write_all(&outgoing.frame)).await {
+        let writing = async {
+            socket.write_all(&outgoing.frame).await?;
+            socket.flush().await
+        };
+        let reason = match timeout(WRITE_TIMEOUT, writing).await {
             Ok(Ok(())) => {
                 if let Some(written) = outgoing.written {
                     // The caller may have stopped waiting.
@@ -446,7 +424,7 @@ async fn write_requests(
                 }
                 continue;
             }
-            Ok(Err(error)) => error.to_string(),
+            Ok(Err(error)) => explain(&error),
             Err(_) => format!("it took no bytes for {} s", WRITE_TIMEOUT.as_secs()),
         };
         shared.fail(shared.disconnected(&reason));
@@ -462,9 +440,9 @@ mod tests {
     async fn a_connection_that_nobody_uses_is_closed() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
-        let stream = TcpStream::connect(&address).await.expect("a connection");
+        let stream = tokio::net::TcpStream::connect(&address).await.expect("a connection");
         let (mut other, _) = listener.accept().await.expect("its other end");
-        let connection = Connection::start(stream, &address, "test", Duration::from_millis(20));
+        let connection = Connection::start(stream.into(), &address, "test", Duration::from_millis(20));
         let mut byte = [0];
         let read = timeout(Duration::from_secs(60), other.read(&mut byte)).await;
         assert_eq!(read.expect("in time").expect("a clean end"), 0);

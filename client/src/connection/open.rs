@@ -1,0 +1,109 @@
+//! From an address to a usable connection: TCP, TLS, API versions, login.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use loggos_protocol::kafka::messages::ApiVersionsRequest;
+use loggos_protocol::kafka::{ErrorCode, StrBytes, VersionRange};
+use loggos_trust::client::Security;
+use loggos_trust::stream::Stream;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Connection, IDLE_LIMIT};
+use crate::error::ClientError;
+
+/// After so long without a byte the system asks whether the other side is there, which keeps the line known to firewalls
+/// that forget silent ones after a few minutes.
+const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
+/// Between such questions without an answer.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// The version of ApiVersions asked with first; brokers that don't know it say so (KIP-511).
+const API_VERSIONS_FIRST: i16 = 3;
+
+impl Connection {
+    /// Connects to `address` (`host:port`) and agrees on versions, all of it before `deadline`.
+    ///
+    /// # Errors
+    /// `Connect` when there's no connection, anything else when the broker's answer isn't one.
+    pub async fn open(address: &str, client_id: &str, deadline: Instant) -> Result<Self, ClientError> {
+        Self::open_with_security(address, client_id, &Security::plaintext(), deadline).await
+    }
+
+    /// As [`open`](Self::open), with TLS and a login as `security` says.
+    ///
+    /// # Errors
+    /// Also `Refused` when the login fails.
+    pub async fn open_with_security(
+        address: &str,
+        client_id: &str,
+        security: &Security,
+        deadline: Instant,
+    ) -> Result<Self, ClientError> {
+        let settings = security.settings();
+        let dialing =
+            async { settings.wrap(dial(address).await.map_err(|error| error.to_string())?, address).await };
+        let stream = timeout_at(deadline, dialing)
+            .await
+            .unwrap_or_else(|_| Err("no answer in time".to_owned()))
+            .map_err(|reason| ClientError::Connect { address: address.to_owned(), reason })?;
+        let mut connection = Self::over(stream, address, client_id, deadline).await?;
+        if let Some(sasl) = &settings.sasl {
+            let login = Box::pin(connection.log_in(security, sasl, deadline));
+            login.await.map_err(|error| not_connected(address, error))?;
+        }
+        Ok(connection)
+    }
+
+    /// As [`open`](Self::open), on a stream that is connected already.
+    pub async fn over(
+        stream: Stream,
+        address: &str,
+        client_id: &str,
+        deadline: Instant,
+    ) -> Result<Self, ClientError> {
+        let mut connection = Self::start(stream, address, client_id, IDLE_LIMIT);
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        connection.versions =
+            connection.negotiate(remaining).await.map_err(|error| not_connected(address, error))?;
+        Ok(connection)
+    }
+
+    async fn negotiate(&self, patience: Duration) -> Result<BTreeMap<i16, VersionRange>, ClientError> {
+        let request = ApiVersionsRequest::default()
+            .with_client_software_name(StrBytes::from_static_str("loggos"))
+            .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")));
+        let mut response = self.call_at(&request, API_VERSIONS_FIRST, patience).await?;
+        if ErrorCode::new(response.error_code) == ErrorCode::UNSUPPORTED_VERSION {
+            response = self.call_at(&ApiVersionsRequest::default(), 0, patience).await?;
+        }
+        ErrorCode::new(response.error_code).ok().map_err(|code| match code {
+            ErrorCode::SASL_AUTHENTICATION_FAILED => ClientError::login_required(self.address()),
+            _ => ClientError::refused("asking for API versions", code),
+        })?;
+        let keys = response.api_keys.iter();
+        Ok(keys
+            .map(|key| (key.api_key, VersionRange { min: key.min_version, max: key.max_version }))
+            .collect())
+    }
+}
+
+async fn dial(address: &str) -> io::Result<TcpStream> {
+    let socket = TcpStream::connect(address).await?;
+    socket.set_nodelay(true)?;
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(KEEPALIVE_INTERVAL);
+    SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
+    Ok(socket)
+}
+
+/// No request of the caller's has been sent yet, so no outcome is in doubt.
+fn not_connected(address: &str, error: ClientError) -> ClientError {
+    let reason = match error {
+        ClientError::Timeout { .. } => "it accepts, and answers nothing".to_owned(),
+        ClientError::Disconnected { reason, .. } => reason,
+        other => return other,
+    };
+    ClientError::Connect { address: address.to_owned(), reason }
+}
