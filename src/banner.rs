@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use loggos_broker::BrokerOptions;
+use loggos_trust::{Mode, Trust};
 use serde::Serialize;
 
 use crate::endpoints::shown;
@@ -104,7 +105,7 @@ pub fn name_foreign_variables() {
 
 /// The first lines of stdout: where we are, where the data is, what to type next.
 #[expect(clippy::print_stdout, reason = "a server's greeting goes to whoever started it")]
-pub fn announce(dir: &Path, addresses: &Addresses, told: Option<&str>, elapsed: Duration) {
+pub fn announce(dir: &Path, addresses: &Addresses, told: Option<&str>, trust: &Trust, elapsed: Duration) {
     println!("Loggos {} is up, {} ms after its start", env!("CARGO_PKG_VERSION"), elapsed.as_millis());
     if let Some(kafka) = addresses.kafka {
         println!("  kafka        {kafka}");
@@ -119,13 +120,50 @@ pub fn announce(dir: &Path, addresses: &Addresses, told: Option<&str>, elapsed: 
     }
     println!("  http         {}   (/metrics /healthz /readyz)", addresses.http);
     println!("  data         {}", dir.display());
+    let data_dir = if dir == Path::new("./loggos-data") {
+        String::new()
+    } else {
+        format!(" --data-dir {}", dir.display())
+    };
+    announce_security(trust, &data_dir);
     let Some(kafka) = addresses.kafka.map(from_here) else { return };
     let is_default = kafka == SocketAddr::from((Ipv4Addr::LOCALHOST, 9092));
-    let at = if is_default { String::new() } else { format!(" --bootstrap {kafka}") };
+    let mut at = if is_default { String::new() } else { format!(" --bootstrap {kafka}") };
+    if trust.mode() == Mode::Required {
+        at += &data_dir;
+        println!("Make a client:");
+        println!("  loggos user create NAME --produce TOPIC --consume TOPIC{at}");
+    }
     println!("Try, in another terminal:");
     println!("  loggos topic create orders --partitions 3{at}");
     println!("  echo hello | loggos produce orders{at}");
     println!("  loggos consume orders --from beginning{at}");
+}
+
+/// Says what clients need. An open cluster is also a warning in the log, where a service's operator looks.
+#[expect(clippy::print_stdout, reason = "a part of the greeting")]
+fn announce_security(trust: &Trust, data_dir: &str) {
+    match (trust.mode(), trust.credentials()) {
+        (Mode::Required, Some(own)) if own.secret().is_witness() => {
+            println!("  secured      the other servers need TLS and the cluster secret")
+        }
+        (Mode::Required, Some(own)) => {
+            println!("  secured      clients need TLS and a login");
+            println!("  authority    {}   (must be the same on every server)", own.authority().fingerprint());
+        }
+        (Mode::Open, _) => {
+            let flag = if trust.options().secure {
+                "--secure doesn't change an existing cluster"
+            } else {
+                "start a new cluster with --secure"
+            };
+            let risk = "anybody who can connect may read, write and delete everything";
+            let remedy = format!("{flag}; secure this one with `loggos security required{data_dir}`");
+            println!("  OPEN         {risk}:\n               {remedy}");
+            tracing::warn!("this cluster is open, {risk}: {remedy}");
+        }
+        _ => {}
+    }
 }
 
 /// How this machine itself reaches a listener.

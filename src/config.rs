@@ -127,6 +127,30 @@ pub struct CommonOptions {
     #[serde(default)]
     pub http_host: Vec<String>,
 
+    /// Require TLS and a login on every port. Takes effect in a new cluster or on a single server; a running cluster
+    /// changes with `loggos security`
+    #[arg(long, env = "LOGGOS_SECURE", value_parser = FalseyValueParser::new())]
+    #[serde(default)]
+    pub secure: bool,
+
+    /// A file with the cluster secret, from `loggos secret new` or another server's data directory; it is copied into
+    /// a data directory that has none
+    #[arg(
+        long,
+        env = "LOGGOS_SECRET",
+        value_name = "FILE",
+        default_value = "",
+        hide_default_value = true,
+        hide_env_values = true
+    )]
+    #[serde(default)]
+    pub secret: String,
+
+    /// More host names and addresses by which clients reach this server, for its certificate
+    #[arg(long, env = "LOGGOS_NAMES", value_name = "NAME,…", value_delimiter = ',')]
+    #[serde(default)]
+    pub names: Vec<String>,
+
     /// The log level on stderr: error, warn, info, debug, or a filter like warn,loggos_broker=debug; with
     /// json among these words a JSON object per line
     #[arg(long, env = "LOGGOS_LOG", value_name = "FILTER", default_value = telemetry::DEFAULT_FILTER)]
@@ -204,7 +228,7 @@ pub struct CellOptions {
 
     /// All servers of a new ensemble by their peer addresses, the same list on each machine: the cell forms once,
     /// when all of them are there. Without it (and without --join) a server is a cell of its own
-    #[arg(long, env = "LOGGOS_SERVERS", value_name = "HOST:PORT,…", value_delimiter = ',')]
+    #[arg(long, env = "LOGGOS_SERVERS", value_name = "HOST[:PORT],…", value_delimiter = ',')]
     #[serde(default)]
     pub servers: Vec<String>,
 
@@ -212,7 +236,7 @@ pub struct CellOptions {
     #[arg(
         long,
         env = "LOGGOS_JOIN",
-        value_name = "HOST:PORT",
+        value_name = "HOST[:PORT]",
         default_value = "",
         hide_default_value = true
     )]
@@ -282,6 +306,25 @@ pub struct CellOptions {
         hide_env_values = true
     )]
     pub super_digest: String,
+}
+
+impl CellOptions {
+    /// `--servers`, each with its port.
+    pub fn server_addresses(&self) -> Vec<String> {
+        self.servers.iter().map(|server| with_peer_port(server)).collect()
+    }
+
+    /// `--join`, with its port.
+    pub fn join_address(&self) -> Option<String> {
+        (!self.join.is_empty()).then(|| with_peer_port(&self.join))
+    }
+}
+
+/// Adds the default peer port to a host that has no port.
+fn with_peer_port(server: &str) -> String {
+    let server = server.trim();
+    let lacks_port = !server.is_empty() && (!server.contains(':') || server.ends_with(']'));
+    if lacks_port { format!("{server}:2888") } else { server.to_owned() }
 }
 
 /// Options as text that `Display` and the file share.

@@ -26,8 +26,17 @@ fn leading_to(server: &str) -> Option<IpAddr> {
     (!own.is_loopback() && !own.is_unspecified() && own != at.ip()).then_some(own)
 }
 
+/// The addresses of this machine's interfaces, without loopback and link-local ones.
+pub fn all() -> Vec<IpAddr> {
+    let v4 = own(&read("/proc/net/fib_trie")).into_iter().map(IpAddr::from);
+    v4.chain(read("/proc/net/if_inet6").lines().filter_map(global).map(IpAddr::from)).collect()
+}
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
+}
+
 fn of_default_route() -> Option<IpAddr> {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let routed = routed(&read("/proc/net/route"), &read("/proc/net/fib_trie")).map(IpAddr::from);
     routed.or_else(|| global(&read("/proc/net/if_inet6")).map(IpAddr::from))
 }

@@ -14,6 +14,7 @@ mod json_log;
 mod load;
 mod mirror;
 mod roles;
+mod security_options;
 mod signals;
 mod telemetry;
 mod tools;

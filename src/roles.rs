@@ -11,11 +11,13 @@ use loggos_broker::{Beside, Broker, BrokerHandle, BrokerOptions};
 use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
 use loggos_protocol::ids::BrokerId;
 use loggos_storage::disk::{Disk, FsDisk};
+use loggos_trust::Trust;
 use tokio::runtime::Runtime;
 
 use crate::banner::{self, Addresses};
 use crate::config::{CellOptions, CommonOptions, CoordinatorRoleOptions, ServeOptions, settings_map};
 use crate::http::{Names, Port, coordinator_routes};
+use crate::security_options::{self, Reach};
 use crate::signals::Shutdown;
 use crate::{endpoints, host_address, telemetry};
 
@@ -47,6 +49,7 @@ pub fn serve(options: ServeOptions) -> Result<ExitCode, String> {
 
 /// The running parts of a server.
 struct Up {
+    trust: Trust,
     port: Port,
     coordinator: Option<CoordinatorHandle>,
     /// The broker and its options.
@@ -80,6 +83,7 @@ fn live(
 /// Starts a broker, and the coordination server beside it if there is to be one.
 async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Result<Up, String> {
     let external = !options.coordinator.is_empty();
+    let trust = security_options::open(&options.common, reach(&options.cell, Some(&broker_options))?)?;
     let advertised = broker_options.advertise.iter().map(|(host, _)| host.clone());
     let port = open_http(&options.common, &options.cell, advertised).await?;
     let coordinator = if external {
@@ -94,7 +98,7 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
             cell.zone.clone_from(&options.rack);
         }
         port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cell yet");
-        let handle = start_coordinator(&options.common.data_dir, &cell, false).await?;
+        let handle = start_coordinator(&options.common.data_dir, &cell, false, &trust).await?;
         if !handle.takes_clients() {
             handle.shutdown().await;
             return Err(String::from(
@@ -114,13 +118,15 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
         }
     };
     port.readiness().wait("the broker recovers its logs and joins its cluster");
+    trust.secure_if_asked().map_err(|error| error.to_string())?;
     let given = broker_options.clone();
-    let broker = Broker::start(broker_options).await.map_err(|error| error.to_string())?;
+    let broker =
+        Broker::start_with(broker_options, trust.clone()).await.map_err(|error| error.to_string())?;
     let cell = coordinator_options(&options.common.data_dir, &options.cell)?;
     if cell.spans_machines() || host_address::towards(&options.coordinator).is_some() {
         warn_of_itself(&given, broker.kafka_addr());
     }
-    Ok(Up { port, coordinator, broker: Some((broker, given)) })
+    Ok(Up { trust, port, coordinator, broker: Some((broker, given)) })
 }
 
 /// Runs `loggos coordinator` until a signal ends it.
@@ -130,13 +136,37 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, String> {
     let _lock = claim_data_dir(&options.common.data_dir)?;
     let common = options.common.clone();
     let starting = async {
+        let trust = security_options::open(&options.common, reach(&options.cell, None)?)?;
         let port = open_http(&options.common, &options.cell, None).await?;
         port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cell yet");
-        let coordinator = start_coordinator(&options.common.data_dir, &options.cell, options.witness).await?;
-        Ok(Up { port, coordinator: Some(coordinator), broker: None })
+        let coordinator =
+            start_coordinator(&options.common.data_dir, &options.cell, options.witness, &trust).await?;
+        Ok(Up { trust, port, coordinator: Some(coordinator), broker: None })
     };
     // All decisions are one task's: a second thread mostly hands it to and fro.
     live(common.threads.max(1), common, started, starting)
+}
+
+fn server_hosts(cell: &CellOptions) -> impl Iterator<Item = String> {
+    cell.server_addresses().into_iter().filter_map(|server| host_and_port(&server)).map(|(host, _)| host)
+}
+
+/// The listeners and hosts that the options name.
+fn reach(cell: &CellOptions, broker: Option<&BrokerOptions>) -> Result<Reach, String> {
+    let mut reach = Reach::default();
+    if broker.is_none_or(|broker| broker.coordinator.is_empty()) {
+        let own = coordinator_options(Path::new(""), cell)?;
+        reach.listeners.extend([own.client_listen, own.peer_listen].into_iter().chain(own.bulk_listen));
+        reach.hosts.extend(server_hosts(cell));
+        reach.spans_machines = own.spans_machines();
+    }
+    if let Some(broker) = broker {
+        reach.listeners.push(broker.listen);
+        reach.hosts.extend(
+            broker.advertise.iter().chain(&broker.replication_advertise).map(|(host, _)| host.clone()),
+        );
+    }
+    Ok(reach)
 }
 
 /// The HTTP port, under all names that this server is known by.
@@ -145,7 +175,7 @@ async fn open_http(
     cell: &CellOptions,
     advertised: impl IntoIterator<Item = String>,
 ) -> Result<Port, String> {
-    let servers = cell.servers.iter().filter_map(|server| host_and_port(server)).map(|(host, _)| host);
+    let servers = server_hosts(cell);
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let own = servers.chain(advertised).chain([machine]).collect();
     let names = Names { own, given: common.http_host.clone() };
@@ -155,7 +185,7 @@ async fn open_http(
 /// After start-up: prints the banner, waits for a signal, and stops in reverse order.
 async fn run(
     common: CommonOptions,
-    Up { port, coordinator, broker }: Up,
+    Up { trust, port, coordinator, broker }: Up,
     mut shutdown: Shutdown,
     started: Instant,
 ) -> Result<ExitCode, String> {
@@ -176,7 +206,7 @@ async fn run(
     );
     addresses.keep(&common.data_dir)?;
     let told = broker.as_ref().map(|(broker, given)| banner::told(given, broker.kafka_addr()));
-    banner::announce(&common.data_dir, &addresses, told.as_deref(), started.elapsed());
+    banner::announce(&common.data_dir, &addresses, told.as_deref(), &trust, started.elapsed());
     let mut coordinator = coordinator;
     let signal = tokio::select! {
         signal = shutdown.signal() => signal,
@@ -318,8 +348,8 @@ fn coordinator_options(data_dir: &Path, cell: &CellOptions) -> Result<Coordinato
         client_listen: cell.coordinator_listen,
         peer_listen: cell.peer_listen,
         bulk_listen,
-        servers: cell.servers.clone(),
-        join: (!cell.join.is_empty()).then(|| cell.join.clone()),
+        servers: cell.server_addresses(),
+        join: cell.join_address(),
         zone: cell.zone.clone(),
         heartbeat: Duration::from_millis(cell.heartbeat_ms),
         lease: Duration::from_millis(cell.lease_ms),
@@ -341,10 +371,15 @@ async fn start_coordinator(
     data_dir: &Path,
     cell: &CellOptions,
     witness: bool,
+    trust: &Trust,
 ) -> Result<CoordinatorHandle, String> {
     let mut options = CoordinatorOptions { witness, ..coordinator_options(data_dir, cell)? };
     let usual = options.peer_listen;
     let is_alone = cell.servers.is_empty() && cell.join.is_empty();
+    trust.secure_if_asked().map_err(|error| error.to_string())?;
+    if is_alone && trust.mode() != loggos_trust::Mode::Local {
+        trust.generate_secret().map_err(|error| error.to_string())?;
+    }
     let may_move = is_alone && usual.port() == CoordinatorOptions::default().peer_listen.port();
     if may_move
         && let Some(before) = banner::peer_instead(data_dir).filter(|before| is_beside(usual, *before))

@@ -10,6 +10,7 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_registry::clock;
 use loggos_registry::{Registry, RegistryError};
 use loggos_storage::disk::FsDisk;
+use loggos_trust::Trust;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -76,11 +77,22 @@ impl Broker {
     /// # Errors
     /// One sentence that names the option and the fix.
     pub fn start(options: BrokerOptions) -> BoxFuture<'static, Result<BrokerHandle, BrokerError>> {
-        Box::pin(start(options))
+        Self::start_with(options, Trust::default())
+    }
+
+    /// As [`Broker::start`], with the security mode and the secret of its server.
+    ///
+    /// # Errors
+    /// One sentence that names the option and the fix.
+    pub fn start_with(
+        options: BrokerOptions,
+        trust: Trust,
+    ) -> BoxFuture<'static, Result<BrokerHandle, BrokerError>> {
+        Box::pin(start(options, trust))
     }
 }
 
-async fn start(options: BrokerOptions) -> Result<BrokerHandle, BrokerError> {
+async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, BrokerError> {
     let configs = BrokerConfigs::from_start(options.configs.clone()).map_err(BrokerError::Config)?;
     let failed = |source| BrokerError::Listen { address: options.listen, source };
     let listener = Listener::bind(options.listen).map_err(failed)?;
@@ -121,6 +133,7 @@ async fn start(options: BrokerOptions) -> Result<BrokerHandle, BrokerError> {
     tasks.push(tokio::spawn(lag::keep(Arc::clone(&groups), Arc::clone(&table))));
     let context = Arc::new(Context {
         me: id,
+        trust: trust.clone(),
         metadata: metadata.clone(),
         registry: registry.clone(),
         admin: admin.clone(),

@@ -9,3 +9,7 @@ pub mod principal;
 pub mod sasl;
 pub mod stream;
 pub mod text;
+
+mod cluster;
+
+pub use cluster::*;

@@ -118,6 +118,8 @@ const MAX_WAIT: Duration = Duration::from_secs(60);
 pub struct Context {
     /// This broker.
     pub me: BrokerId,
+    /// Its security mode and credentials.
+    pub trust: loggos_trust::Trust,
     /// Its view of the cluster.
     pub metadata: Metadata,
     /// Its session with the ensemble.

@@ -20,6 +20,7 @@ pub mod register;
 pub mod replica_files;
 pub mod requests;
 pub mod scratch;
+pub mod secured;
 pub mod wire;
 pub mod zookeeper;
 pub mod zookeeper_proxy;

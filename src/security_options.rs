@@ -1,0 +1,59 @@
+//! Turns a server's options into its [`Trust`]: whether others can reach it, and the names for its certificate.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use loggos_trust::{Trust, TrustOptions};
+use rustls::pki_types::ServerName;
+
+use crate::config::CommonOptions;
+use crate::host_address;
+
+/// How a server is reached.
+#[derive(Default)]
+pub struct Reach {
+    /// The addresses that it listens on.
+    pub listeners: Vec<SocketAddr>,
+    /// The hosts that its options name.
+    pub hosts: Vec<String>,
+    /// Whether its cell has servers on other machines.
+    pub spans_machines: bool,
+}
+
+/// Opens the security state of the data directory.
+pub fn open(common: &CommonOptions, mut reach: Reach) -> Result<Trust, String> {
+    let given = || common.names.iter().map(|name| normalized(name)).filter(|name| !name.is_empty());
+    if let Some(bad) = given().find(|name| ServerName::try_from(name.as_str()).is_err()) {
+        return Err(format!(
+            "--names: '{bad}' is neither a host name nor an IP address; give it without a port or wildcard"
+        ));
+    }
+    reach.listeners.push(common.http_listen);
+    let listening = || reach.listeners.iter().map(SocketAddr::ip);
+    let is_exposed =
+        reach.spans_machines || given().next().is_some() || listening().any(|ip| !ip.is_loopback());
+    let addresses = listening().filter(|ip| !ip.is_unspecified()).chain(host_address::all());
+    let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let hosts = reach.hosts.iter().chain(&common.http_host).map(String::as_str);
+    let hosts = hosts.chain([&machine, "localhost", "127.0.0.1", "::1"]).map(normalized);
+    let names: BTreeSet<String> =
+        hosts.chain(given()).chain(addresses.map(|ip: IpAddr| ip.to_string())).collect();
+    let options = TrustOptions {
+        data_dir: Some(common.data_dir.clone()),
+        secret_file: (!common.secret.is_empty()).then(|| common.secret.clone().into()),
+        secure: common.secure,
+        is_exposed,
+        names: names.into_iter().collect(),
+    };
+    if common.secret.starts_with("loggos-") && common.secret.contains(':') {
+        return Err(
+            "--secret: give the path of a file that holds the secret, not the secret itself".to_owned()
+        );
+    }
+    Trust::open(options)
+        .map_err(|error| format!("can't load the cluster secret (--secret, --data-dir): {error}"))
+}
+
+fn normalized(host: &str) -> String {
+    host.trim().trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase()
+}

@@ -1,0 +1,233 @@
+//! A certificate authority whose P-256 key is derived from the cluster secret, and so is the same on every server.
+//!
+//! During a rotation the previous authority cross-signs the current one, and every chain includes that certificate.
+//! Whoever trusts either authority accepts the chain.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use rcgen::{
+    BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SerialNumber, date_time_ymd,
+};
+use rustls::RootCertStore;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::CertifiedKey;
+use x509_parser::extensions::GeneralName;
+use zeroize::Zeroizing;
+
+use super::error::TrustError;
+use super::sealing::{self, Key};
+
+/// The DNS name that marks a server's certificate. Users' certificates have no DNS names.
+pub(super) const SERVER_NAME: &str = "server.loggos.invalid";
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// Certificates are valid from this long before they are issued, for clocks that are behind.
+const BACKDATING: Duration = DAY.saturating_mul(30);
+/// Browsers refuse server certificates that live much longer.
+const SERVER_LIFETIME: Duration = DAY.saturating_mul(90);
+const CLIENT_LIFETIME: Duration = DAY.saturating_mul(365);
+
+/// The holder of a certificate of the cluster's authority.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Subject {
+    /// A server of the cluster, or a tool that has its secret.
+    Server,
+    /// A user.
+    User {
+        /// The name, without `User:`.
+        name: String,
+        /// When the certificate was issued, in seconds since 1970.
+        issued_at: i64,
+    },
+}
+
+/// A certificate with its private key.
+#[derive(Clone)]
+pub struct IssuedCertificate {
+    /// The certificate, followed by the cross-signed authority during a rotation.
+    pub chain_pem: String,
+    /// The key in PKCS#8.
+    pub key_pem: String,
+    pub(super) certified: Arc<CertifiedKey>,
+}
+
+impl fmt::Debug for IssuedCertificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("IssuedCertificate").finish_non_exhaustive()
+    }
+}
+
+/// Issues and verifies the certificates of one cluster.
+pub struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    cross_signed: Option<Certificate>,
+    roots: Vec<CertificateDer<'static>>,
+    pem: String,
+    fingerprint: String,
+    pub(super) root_store: Arc<RootCertStore>,
+    /// Accepts clients with a certificate of this authority, or without any.
+    pub(super) verifier: Arc<dyn ClientCertVerifier>,
+}
+
+impl fmt::Debug for Authority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.fingerprint)
+    }
+}
+
+impl Authority {
+    /// The authority of the first seed, which also trusts that of the second.
+    pub(super) fn new(seeds: &[Key]) -> Result<Self, TrustError> {
+        let key = key_from_seed(&seeds[0])?;
+        let params = root_params(&key);
+        let mut certificates = vec![params.self_signed(&key)?];
+        let mut cross_signed = None;
+        if let Some(seed) = seeds.get(1) {
+            let previous = key_from_seed(seed)?;
+            certificates.push(root_params(&previous).self_signed(&previous)?);
+            cross_signed = Some(params.signed_by(&key, &Issuer::new(root_params(&previous), previous))?);
+        }
+        let roots: Vec<_> = certificates.iter().map(|root| root.der().clone()).collect();
+        let mut root_store = RootCertStore::empty();
+        roots.iter().try_for_each(|root| root_store.add(root.clone()))?;
+        let root_store = Arc::new(root_store);
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&root_store), provider())
+            .allow_unauthenticated()
+            .build()
+            .expect("there is a root certificate");
+        Ok(Self {
+            fingerprint: format!("SHA256:{}", key_hash(&key)),
+            issuer: Issuer::new(params, key),
+            pem: certificates.iter().map(Certificate::pem).collect(),
+            cross_signed,
+            roots,
+            root_store,
+            verifier,
+        })
+    }
+
+    /// The root certificates as PEM: the content of `ca.pem`.
+    pub fn pem(&self) -> &str {
+        &self.pem
+    }
+
+    /// The root certificates: one, or two during a rotation.
+    pub fn roots(&self) -> &[CertificateDer<'static>] {
+        &self.roots
+    }
+
+    /// The hash of the current public key, as `SHA256:…`.
+    pub fn fingerprint(&self) -> &str {
+        &self.fingerprint
+    }
+
+    /// Issues a user's certificate for one year.
+    pub fn issue_client(&self, user: &str) -> Result<IssuedCertificate, TrustError> {
+        let mut params = expiring(named(user), CLIENT_LIFETIME);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        self.issue(params)
+    }
+
+    /// Verifies a client's chain; `None` unless it is valid now and from this authority. The TLS handshake must have
+    /// proved that the client has its key.
+    pub fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Subject> {
+        let (leaf, intermediates) = chain.split_first()?;
+        self.verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).ok()?;
+        let (_, leaf) = x509_parser::parse_x509_certificate(leaf).ok()?;
+        let names = leaf.subject_alternative_name().ok()?;
+        if names.is_some_and(|names| names.value.general_names.contains(&GeneralName::DNSName(SERVER_NAME))) {
+            return Some(Subject::Server);
+        }
+        let name = leaf.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
+        let issued_at = leaf.validity().not_before.timestamp().saturating_add_unsigned(BACKDATING.as_secs());
+        Some(Subject::User { name, issued_at })
+    }
+
+    /// The certificate that servers show each other. No wrong clock makes it invalid.
+    pub(super) fn issue_identity(&self) -> Result<IssuedCertificate, TrustError> {
+        let mut params = server_params(&[])?;
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+        self.issue(params)
+    }
+
+    /// The certificate that a server shows its clients.
+    pub(super) fn issue_server(&self, names: &[String]) -> Result<IssuedCertificate, TrustError> {
+        self.issue(expiring(server_params(names)?, SERVER_LIFETIME))
+    }
+
+    fn issue(&self, mut params: CertificateParams) -> Result<IssuedCertificate, TrustError> {
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        let key = KeyPair::generate()?;
+        let leaf = params.signed_by(&key, &self.issuer)?;
+        let chain = || std::iter::once(&leaf).chain(&self.cross_signed);
+        let certified = CertifiedKey::from_der(
+            chain().map(|certificate| certificate.der().clone()).collect(),
+            PrivateKeyDer::Pkcs8(key.serialize_der().into()),
+            &provider(),
+        )?;
+        let chain_pem = chain().map(Certificate::pem).collect();
+        Ok(IssuedCertificate { chain_pem, key_pem: key.serialize_pem(), certified: Arc::new(certified) })
+    }
+}
+
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+}
+
+/// The P-256 key whose scalar is the seed without its top bit, which keeps it below the order of the group.
+fn key_from_seed(seed: &Key) -> Result<KeyPair, rcgen::Error> {
+    // RFC 5915: a sequence of the version 1 and an octet string of 32 bytes.
+    const HEAD: [u8; 7] = [0x30, 0x25, 0x02, 0x01, 0x01, 0x04, 0x20];
+    let der = Zeroizing::new([&HEAD[..], &[seed[0] & 0x7f], &seed[1..]].concat());
+    let key = EcdsaKeyPair::from_private_key_der(&ECDSA_P256_SHA256_ASN1_SIGNING, &der).ok();
+    let pkcs8 = key.and_then(|key| key.to_pkcs8v1().ok()).ok_or(rcgen::Error::CouldNotParseKeyPair)?;
+    KeyPair::try_from(pkcs8.as_ref())
+}
+
+fn key_hash(key: &KeyPair) -> String {
+    STANDARD_NO_PAD.encode(digest(&SHA256, &key.subject_public_key_info()))
+}
+
+/// Parameters of a certificate that never expires.
+fn named(common_name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, common_name);
+    params.serial_number = Some(SerialNumber::from_slice(&sealing::random::<16>()));
+    params.use_authority_key_identifier_extension = true;
+    (params.not_before, params.not_after) = (date_time_ymd(1970, 1, 1), date_time_ymd(9999, 1, 1));
+    params
+}
+
+fn expiring(mut params: CertificateParams, lifetime: Duration) -> CertificateParams {
+    let now = SystemTime::now();
+    params.not_before = (now - BACKDATING).max(SystemTime::UNIX_EPOCH).into();
+    params.not_after = (now + lifetime).into();
+    params
+}
+
+/// Each key has its own subject, so that a truststore can hold the authorities of several clusters.
+fn root_params(key: &KeyPair) -> CertificateParams {
+    let id: String = key_hash(key).chars().filter(char::is_ascii_alphanumeric).take(12).collect();
+    let mut params = named(&format!("Loggos CA {id}"));
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+fn server_params(names: &[String]) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = named("Loggos server");
+    params.subject_alt_names =
+        CertificateParams::new([names, &[SERVER_NAME.to_owned()]].concat())?.subject_alt_names;
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    Ok(params)
+}

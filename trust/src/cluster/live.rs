@@ -1,0 +1,291 @@
+//! A server's current security policy, shared by its broker, its coordinator and its HTTP port.
+//!
+//! Every change is on disk before it is visible, so a server that restarts is never more open than it was.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::credentials::Credentials;
+use super::error::TrustError;
+use super::files::{AUTHORITY_FILE, SECRET_FILE, STATE_FILE, write_private, write_public};
+use super::policy::{Mode, Policy};
+use super::secret::ClusterSecret;
+
+/// How far a server is in the change to mutual TLS on the peer ports. It only moves forward.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PeerTls {
+    /// It connects without TLS: some server may lack the secret.
+    #[default]
+    Off,
+    /// It connects with TLS, and still accepts plain connections.
+    Outgoing,
+    /// It accepts only TLS.
+    Required,
+}
+
+/// How a server got its secret.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SecretOrigin {
+    /// From the operator. The server never gives it to another.
+    #[default]
+    Supplied,
+    /// It made the secret itself.
+    Generated,
+    /// From another server.
+    Received,
+}
+
+/// The security options of a server.
+#[derive(Clone, Debug, Default)]
+pub struct TrustOptions {
+    /// The data directory; `None` stores nothing.
+    pub data_dir: Option<PathBuf>,
+    /// The secret for a data directory that has none.
+    pub secret_file: Option<PathBuf>,
+    /// Whether a new cluster is to require TLS and logins.
+    pub secure: bool,
+    /// Whether other machines can connect.
+    pub is_exposed: bool,
+    /// The host names and addresses for the server's certificate.
+    pub names: Vec<String>,
+}
+
+/// The content of the state file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Stored {
+    epoch: u64,
+    mode: Mode,
+    peer_tls: PeerTls,
+    origin: SecretOrigin,
+}
+
+#[derive(Clone, Debug, Default)]
+struct State {
+    stored: Stored,
+    credentials: Option<Arc<Credentials>>,
+    peer_credentials: Option<Arc<Credentials>>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    options: TrustOptions,
+    state: RwLock<State>,
+    /// A copy of the state's mode, for the request path.
+    mode: AtomicU8,
+    /// Held during a change, which waits for the disk.
+    changing: Mutex<()>,
+    changes: watch::Sender<()>,
+}
+
+/// The handle on a server's mode and credentials. Clones share them; the default is mode `Local`.
+///
+/// The methods that change something block on the disk.
+#[derive(Clone, Debug, Default)]
+pub struct Trust(Arc<Shared>);
+
+impl Trust {
+    /// Reads the data directory, and stores a supplied secret there.
+    pub fn open(options: TrustOptions) -> Result<Self, TrustError> {
+        let supplied = options.secret_file.as_deref().map(ClusterSecret::read).transpose()?;
+        let (mut stored, own) =
+            options.data_dir.as_deref().map(read_directory).transpose()?.unwrap_or_default();
+        if stored.mode == Mode::Local
+            && (options.is_exposed || options.secure || own.is_some() || supplied.is_some())
+        {
+            stored.mode = Mode::Open;
+        }
+        if let (Some(own), Some(supplied)) = (&own, &supplied)
+            && own.ids()[0] != supplied.ids()[0]
+        {
+            tracing::warn!(
+                "--secret differs from the secret in the data directory, which is used; after a rotation, update that file"
+            );
+        }
+        let trust = Self(Arc::new(Shared { options, ..Shared::default() }));
+        let state = trust.state_of(stored, own)?;
+        trust.write_authority(&state);
+        trust.publish(state);
+        if let Some(supplied) = supplied {
+            trust.change(&|stored, secret| {
+                stored.origin = SecretOrigin::Supplied;
+                secret.get_or_insert_with(|| supplied.clone());
+            })?;
+        }
+        Ok(trust)
+    }
+
+    /// A handle without a data directory, for tools and tests.
+    pub fn fixed(mode: Mode, secret: ClusterSecret) -> Self {
+        let options = TrustOptions {
+            names: vec!["localhost".to_owned(), "127.0.0.1".to_owned()],
+            ..TrustOptions::default()
+        };
+        let trust = Self(Arc::new(Shared { options, ..Shared::default() }));
+        trust.apply(&Policy { epoch: 0, mode, secret }).expect("nothing is written, and the names are valid");
+        trust
+    }
+
+    /// The options that it was opened with.
+    pub fn options(&self) -> &TrustOptions {
+        &self.0.options
+    }
+
+    /// The current mode.
+    pub fn mode(&self) -> Mode {
+        [Mode::Local, Mode::Open, Mode::Required][usize::from(self.0.mode.load(Ordering::Acquire))]
+    }
+
+    /// The credentials for all ports but the peer ports; `None` until the server has the secret.
+    pub fn credentials(&self) -> Option<Arc<Credentials>> {
+        self.0.state.read().credentials.clone()
+    }
+
+    /// The credentials for the peer ports. They have their own authority, which is all that a witness knows.
+    pub fn peer_credentials(&self) -> Option<Arc<Credentials>> {
+        self.0.state.read().peer_credentials.clone()
+    }
+
+    /// The state of TLS on the peer ports.
+    pub fn peer_tls(&self) -> PeerTls {
+        self.0.state.read().stored.peer_tls
+    }
+
+    /// How the server got its secret.
+    pub fn origin(&self) -> SecretOrigin {
+        self.0.state.read().stored.origin
+    }
+
+    /// The policy in force; `None` until the server has the secret.
+    pub fn policy(&self) -> Option<Policy> {
+        let State { stored, credentials, .. } = &*self.0.state.read();
+        Some(Policy {
+            epoch: stored.epoch,
+            mode: stored.mode,
+            secret: credentials.as_ref()?.secret().clone(),
+        })
+    }
+
+    /// Signals each later change.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.0.changes.subscribe()
+    }
+
+    /// Puts `--secure` into effect, unless an operator has changed the cluster's policy since.
+    pub fn secure_if_asked(&self) -> Result<(), TrustError> {
+        self.change(&|stored, _| {
+            if self.0.options.secure && stored.epoch == 0 {
+                stored.mode = Mode::Required;
+            }
+        })
+    }
+
+    /// Makes the cluster's secret, unless this server has one.
+    pub fn generate_secret(&self) -> Result<(), TrustError> {
+        self.change(&|stored, secret| {
+            if secret.is_none() {
+                (stored.origin, *secret) = (SecretOrigin::Generated, Some(ClusterSecret::generate()));
+            }
+        })
+    }
+
+    /// Takes over the cluster's policy, unless it is older than the one in force.
+    pub fn apply(&self, policy: &Policy) -> Result<(), TrustError> {
+        self.change(&|stored, secret| {
+            if policy.epoch >= stored.epoch {
+                (stored.epoch, stored.mode) = (policy.epoch, policy.mode);
+                if secret.replace(policy.secret.clone()).is_none() {
+                    stored.origin = SecretOrigin::Received;
+                }
+            }
+        })
+    }
+
+    /// Moves the peer ports forward to this state.
+    pub fn raise_peer_tls(&self, peer_tls: PeerTls) -> Result<(), TrustError> {
+        self.change(&|stored, _| stored.peer_tls = stored.peer_tls.max(peer_tls))
+    }
+
+    fn change(&self, edit: &dyn Fn(&mut Stored, &mut Option<ClusterSecret>)) -> Result<(), TrustError> {
+        let _changing = self.0.changing.lock();
+        let before = self.0.state.read().clone();
+        let old_secret = before.credentials.as_deref().map(Credentials::secret);
+        let (mut stored, mut secret) = (before.stored, old_secret.cloned());
+        edit(&mut stored, &mut secret);
+        if stored.mode == Mode::Required {
+            stored.peer_tls = PeerTls::Required;
+        }
+        let new_secret = secret.filter(|secret| Some(secret) != old_secret);
+        if stored == before.stored && new_secret.is_none() {
+            return Ok(());
+        }
+        // The mode goes first: a crash between the two files must not leave the secret on an open server.
+        self.write(STATE_FILE, &serde_json::to_vec(&stored).expect("the state is valid JSON"))?;
+        let mut state = State { stored, ..before };
+        if let Some(secret) = new_secret {
+            self.write(SECRET_FILE, secret.to_text().as_bytes())?;
+            state = self.state_of(stored, Some(secret))?;
+            self.write_authority(&state);
+        }
+        let authority = state.credentials.as_ref().map(|own| own.authority().fingerprint());
+        tracing::info!(mode = %stored.mode, peer_tls = ?stored.peer_tls, authority, "the security settings have changed");
+        self.publish(state);
+        Ok(())
+    }
+
+    fn state_of(&self, stored: Stored, secret: Option<ClusterSecret>) -> Result<State, TrustError> {
+        let Some(secret) = secret else { return Ok(State { stored, ..State::default() }) };
+        let peer_credentials = Some(Arc::new(Credentials::new(secret.for_witness(), &[])?));
+        let credentials = Some(Arc::new(Credentials::new(secret, &self.0.options.names)?));
+        Ok(State { stored, credentials, peer_credentials })
+    }
+
+    fn publish(&self, state: State) {
+        let mode = state.stored.mode;
+        *self.0.state.write() = state;
+        self.0.mode.store(mode as u8, Ordering::Release);
+        self.0.changes.send_replace(());
+    }
+
+    fn write(&self, name: &str, bytes: &[u8]) -> Result<(), TrustError> {
+        let Some(path) = self.0.options.data_dir.as_ref().map(|dir| dir.join(name)) else { return Ok(()) };
+        write_private(&path, bytes).map_err(|error| TrustError::file(&path, error))
+    }
+
+    /// The server doesn't need this file, so a full disk doesn't stop its start.
+    fn write_authority(&self, state: &State) {
+        if let (Some(dir), Some(credentials)) = (&self.0.options.data_dir, &state.credentials)
+            && let Err(error) =
+                write_public(&dir.join(AUTHORITY_FILE), credentials.authority().pem().as_bytes())
+        {
+            tracing::warn!(%error, "can't write {AUTHORITY_FILE} in the data directory; the next start tries again");
+        }
+    }
+}
+
+fn read_directory(dir: &Path) -> Result<(Stored, Option<ClusterSecret>), TrustError> {
+    let (state, secret) = (dir.join(STATE_FILE), dir.join(SECRET_FILE));
+    let stored = match std::fs::read(&state) {
+        Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
+            TrustError::file(&state, format!("{error}; copy this file from another server"))
+        })?,
+        Err(error) if error.kind() == ErrorKind::NotFound => Stored::default(),
+        Err(error) => return Err(TrustError::file(&state, error)),
+    };
+    match secret.metadata() {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok((stored, None)),
+        Ok(metadata) if metadata.permissions().mode() & 0o004 != 0 => {
+            tracing::warn!("every user can read the cluster secret; run: chmod 600 {}", secret.display());
+        }
+        _ => {}
+    }
+    Ok((stored, Some(ClusterSecret::read(&secret)?)))
+}
