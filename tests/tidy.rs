@@ -95,6 +95,8 @@ const PURE: &[&str] = &[
     "client/registry/src/stalls.rs",
     "broker/src/partition/throttle.rs",
     "broker/src/partition/refusals.rs",
+    "broker/src/security/token_bucket.rs",
+    "broker/src/security/audit/chain.rs",
     "broker/src/group/classic",
     "broker/src/group/consumer",
     "broker/src/group/assignor.rs",

@@ -29,6 +29,7 @@ use crate::options::BrokerOptions;
 use crate::partition::{Table, follower, isr};
 use crate::registration::Presence;
 use crate::repair;
+use crate::security::Security;
 use crate::server::Listener;
 
 /// How long a start waits for its partitions to have their leaders.
@@ -61,6 +62,7 @@ pub struct BrokerHandle {
     registry: Registry,
     metadata: Metadata,
     admin: Admin,
+    security: Arc<Security>,
     table: Arc<Table>,
     dir: Arc<LogDir>,
     stop: watch::Sender<bool>,
@@ -107,6 +109,9 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let Joined { registration, epoch, session, metadata } = joining::join(&beginning, &registry).await?;
     let identity = registration.identity.clone();
     let id = identity.broker_id;
+    let cluster_id = metadata.view().cluster_id.clone();
+    let (security, securing) =
+        Security::start(id, registry.clone(), cluster_id, &configs, trust.clone()).await?;
     let start = configs.start.clone();
     let table = Arc::new(Table::new(id, Arc::clone(&dir), configs, epoch));
     let admin = Admin::new(id, registry.clone(), metadata.clone());
@@ -114,6 +119,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let controlling = tokio::spawn(Controller::new(id, registry.clone(), metadata.clone(), start).run());
     let mut tasks = vec![
         tokio::spawn(presence.keep(session)),
+        tokio::spawn(securing),
         tokio::spawn(follow(metadata.clone(), Arc::clone(&table))),
         tokio::spawn(expire(Arc::clone(&table))),
         tokio::spawn(repair::scrub(Arc::clone(&table))),
@@ -137,6 +143,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         metadata: metadata.clone(),
         registry: registry.clone(),
         admin: admin.clone(),
+        security: Arc::clone(&security),
         table: Arc::clone(&table),
         backpressure: dir.backpressure(),
         groups,
@@ -155,6 +162,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         registry,
         metadata,
         admin,
+        security,
         table,
         dir,
         stop,
@@ -173,6 +181,11 @@ impl BrokerHandle {
     /// Its id.
     pub const fn broker_id(&self) -> BrokerId {
         self.id
+    }
+
+    /// Its ACLs, users and audit log.
+    pub fn security(&self) -> Arc<Security> {
+        Arc::clone(&self.security)
     }
 
     /// How many partitions it keeps.
@@ -206,7 +219,7 @@ impl BrokerHandle {
         if let Err(error) = self.registry.deregister_broker(self.id).await {
             tracing::debug!(%error, "the registration is left to expire");
         }
-        drop((self.metadata, self.admin, self.table));
+        drop((self.metadata, self.admin, self.security, self.table));
         self.registry.end(GOODBYE_DEADLINE).await;
         let (dir, identity) = (self.dir, self.identity);
         let closed = tokio::task::spawn_blocking(move || close(&dir, &identity)).await;

@@ -9,6 +9,7 @@
 //! | [`group`] | consumer groups |
 //! | [`api`] | one handler per API key |
 //! | `server` | sockets, frames in, answers out in order |
+//! | [`security`] | ACLs, quotas, the audit log |
 //! | [`config`] | Kafka's configs, as far as they are known |
 //! | `repair` | finds and repairs corrupt batches |
 //! | `joining` | how this broker joins its cluster |
@@ -47,6 +48,7 @@ mod refusal_log;
 mod registration;
 mod repair;
 mod replaced_directory;
+pub mod security;
 mod server;
 
 pub use broker::{Broker, BrokerHandle};

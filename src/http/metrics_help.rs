@@ -21,6 +21,12 @@ const MEANINGS: &[(&str, &str)] = &[
     ("loggos_agent_records_spooled", "Records that went through the spool"),
     ("loggos_agent_spool_bytes", "Bytes in the spool"),
     ("loggos_agent_unclean_start", "1 when the run before this one was killed"),
+    ("loggos_audit_dropped_total", "Audit events that the audit topic will not get"),
+    ("loggos_authorization_denials_total", "Operations that were denied"),
+    (
+        "loggos_authorization_unenforced_denials_total",
+        "Requests that open mode served and required mode would deny",
+    ),
     ("loggos_broker_log_bytes", "Bytes of all logs that this broker keeps"),
     ("loggos_broker_log_dir_offline", "1 when the disk has failed and nothing is written until a restart"),
     ("loggos_broker_mended", "Damaged batches that were copied anew from another replica"),
@@ -50,6 +56,7 @@ const MEANINGS: &[(&str, &str)] = &[
         "Partitions by state: those that this broker leads, to be summed; no_leader are the cluster's, of which each \
          broker tells",
     ),
+    ("loggos_quota_throttles_total", "Requests after which a client was over its quota"),
     ("loggos_records_in_total", "Records that were appended to partitions led here"),
     ("loggos_request_bytes_total", "Bytes of requests of Kafka clients and other brokers"),
     (

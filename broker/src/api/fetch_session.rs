@@ -19,6 +19,7 @@ use super::replicas::Topic;
 use crate::group::Presence;
 use crate::partition::Partition;
 use crate::partition::waiters::FetchWatch;
+use crate::security::{Identity, Throttle};
 
 /// Sessions of one connection: clients have one.
 const SESSIONS_MAX: usize = 4;
@@ -198,12 +199,31 @@ pub struct Sessions {
     peer: SocketAddr,
     reached: Reached,
     gone: watch::Sender<bool>,
+    identity: parking_lot::Mutex<Arc<Identity>>,
+    pub(super) throttle: parking_lot::Mutex<Throttle>,
 }
 
 impl Sessions {
     /// No sessions yet of a client at this address, that reached us by that one of ours.
     pub fn of(peer: SocketAddr, reached: Reached) -> Self {
-        Self { open: Mutex::default(), peer, reached, gone: watch::Sender::default() }
+        Self {
+            open: Mutex::default(),
+            peer,
+            reached,
+            gone: watch::Sender::default(),
+            identity: parking_lot::Mutex::default(),
+            throttle: parking_lot::Mutex::default(),
+        }
+    }
+
+    /// Who the client is.
+    pub fn identity(&self) -> Arc<Identity> {
+        Arc::clone(&self.identity.lock())
+    }
+
+    /// Sets who the client is, for the requests that begin from now on.
+    pub fn set_identity(&self, identity: Identity) {
+        *self.identity.lock() = Arc::new(identity);
     }
 
     /// Where the client is.

@@ -66,6 +66,7 @@ use crate::group::ownership::table::Groups;
 use crate::log::{Backpressure, LogSlice};
 use crate::metadata::Metadata;
 use crate::partition::{Partition, Table};
+use crate::security::Security;
 
 pub use addresses::Reached;
 pub use fetch_session::Sessions;
@@ -126,6 +127,8 @@ pub struct Context {
     pub registry: Registry,
     /// Requests on the registry.
     pub admin: Admin,
+    /// ACLs, users, quotas and the audit log.
+    pub security: Arc<Security>,
     /// Its partitions.
     pub table: Arc<Table>,
     /// Holds producers back while the disk is behind.

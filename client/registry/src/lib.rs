@@ -10,11 +10,13 @@
 //! | `topics` | topics, their partitions, configs |
 //! | `states` | partition leaders and in-sync replicas, written in batches |
 //! | `controller` | election, producer ids |
+//! | `access` | ACLs, users, quotas |
 //! | `groups` | consumer groups: kind, members, partition owners, offsets |
 //! | `consumers`, `owners`, `offsets` | member-run groups: members, partition owners, committed offsets |
 //!
 //! The ensemble may be Loggos' coordinator or a ZooKeeper. Brokers, message streams and locks use this crate.
 
+mod access;
 mod brokers;
 pub mod clock;
 mod consumers;

@@ -366,7 +366,7 @@ impl Registry {
         let change = ConfigChangeRecord::new(entity).to_bytes();
         // Kafka's own tools look here; our brokers watch the node itself.
         self.session().create_numbered(&format!("{}/config_change_", path::CONFIG_CHANGES), &change).await?;
-        if let Err(error) = self.forget_old_changes().await {
+        if let Err(error) = self.forget_old_changes(path::CONFIG_CHANGES).await {
             // The next change finds them.
             tracing::debug!(%error, "old config changes are not removed yet");
         }
@@ -375,12 +375,12 @@ impl Registry {
 
     /// Removes the announcements that everybody has seen, as Kafka's brokers do in ZooKeeper mode: nobody else would, and
     /// in the end there would be more of them than ZooKeeper's tools can list.
-    async fn forget_old_changes(&self) -> Result<(), RegistryError> {
+    pub(crate) async fn forget_old_changes(&self, parent: &str) -> Result<(), RegistryError> {
         let session = self.session();
         // Their numbers have leading zeros.
-        let names = session.children(path::CONFIG_CHANGES).await?;
+        let names = session.children(parent).await?;
         let Some((newest, others)) = names.split_last() else { return Ok(()) };
-        let path = |name: &String| format!("{}/{name}", path::CONFIG_CHANGES);
+        let path = |name: &String| format!("{parent}/{name}");
         // By the ensemble's clock, whatever ours says.
         let Some(now) = session.created_at(&path(newest)).await? else { return Ok(()) };
         for name in others.iter().take(CHANGES_FORGOTTEN) {

@@ -3,6 +3,8 @@
 //! Requests go to any broker; one that isn't the controller and minds says so, and the controller is asked then.
 //! Called by the tools.
 
+mod acls;
+mod quotas;
 mod reassignment;
 
 use std::collections::BTreeMap;

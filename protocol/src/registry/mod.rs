@@ -5,10 +5,12 @@
 //! |---|---|
 //! | [`path`] | every node's path, built and taken apart |
 //! | [`record`] | every node's value, to JSON and back |
+//! | [`access`] | paths and values of ACLs, users and quotas |
 //! | [`group`] | values of consumer groups |
 //!
 //! Called by the client's registry.
 
+pub mod access;
 pub mod group;
 pub mod path;
 pub mod record;

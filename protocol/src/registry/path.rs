@@ -146,7 +146,7 @@ fn encoded(text: &str) -> String {
     name
 }
 
-fn decoded(name: &str) -> Option<String> {
+pub(super) fn decoded(name: &str) -> Option<String> {
     let (mut bytes, mut rest) = (Vec::new(), name.as_bytes());
     while let Some((first, tail)) = rest.split_first() {
         if *first == b'%' {

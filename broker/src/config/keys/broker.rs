@@ -7,6 +7,24 @@ use crate::config::value::{ANY, Kind, at_least, between};
 /// All broker configs.
 pub const BROKER_KEYS: &[Key] = &[
     Key::new(
+        "allow.everyone.if.no.acl.found",
+        Kind::Boolean,
+        "false",
+        "Whether a resource without any ACL is open to every principal.",
+    )
+    .only(Set::AtStart),
+    Key::new(
+        "authorizer.class.name",
+        Kind::Word(&[
+            "",
+            "kafka.security.authorizer.AclAuthorizer",
+            "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        ]),
+        "",
+        "Either of Kafka's classes enforces ACLs even where security is not required.",
+    )
+    .only(Set::AtStart),
+    Key::new(
         "auto.create.topics.enable",
         Kind::Boolean,
         "true",
@@ -225,6 +243,13 @@ pub const BROKER_KEYS: &[Key] = &[
         "Default file.delete.delay.ms of topics.",
     ),
     Key::new(
+        "loggos.audit",
+        Kind::Word(&["auto", "off", "on", "all"]),
+        "auto",
+        "The audit log: auto is on while ACLs are enforced; all adds allowed requests.",
+    )
+    .only(Set::AtStart),
+    Key::new(
         "loggos.checkpoint.interval.ms",
         Kind::Long(at_least(10)),
         "60000",
@@ -287,6 +312,15 @@ pub const BROKER_KEYS: &[Key] = &[
         "How long an idle producer's sequence is remembered.",
     ),
     Key::new(
+        "quota.window.num",
+        Kind::Int(at_least(1)),
+        "11",
+        "A client may save up its quota of this many windows for a burst.",
+    )
+    .only(Set::AtStart),
+    Key::new("quota.window.size.seconds", Kind::Int(at_least(1)), "1", "The length of a quota window.")
+        .only(Set::AtStart),
+    Key::new(
         "replica.lag.time.max.ms",
         Kind::Long(at_least(1)),
         "30000",
@@ -299,6 +333,8 @@ pub const BROKER_KEYS: &[Key] = &[
         "Stored only; each request carries its own timeout.",
     ),
     Key::new("socket.request.max.bytes", Kind::Int(at_least(1)), "104857600", "The largest request."),
+    Key::new("super.users", Kind::Text, "", "Principals that ACLs do not apply to, as User:a;User:b.")
+        .only(Set::AtStart),
     Key::new(
         "unclean.leader.election.enable",
         Kind::Boolean,

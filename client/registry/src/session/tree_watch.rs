@@ -15,6 +15,11 @@ pub struct TreeWatch {
 }
 
 impl TreeWatch {
+    /// Whether the server is too old to report changes.
+    pub const fn is_polling(&self) -> bool {
+        self.watcher.is_none()
+    }
+
     /// The path that changed next. `None` when the watch has ended, with its session or with its connection: what
     /// changed while there was none is told by nobody, and `zookeeper_client` doesn't set persistent watches again.
     /// Watch anew, and then read everything.

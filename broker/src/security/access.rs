@@ -1,0 +1,242 @@
+//! One client's rights in the cluster's current mode, and the reporting of what it is denied.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use loggos_protocol::acl::{Operation, Resource, ResourceType};
+use loggos_protocol::kafka::{ErrorCode, StrBytes};
+use loggos_protocol::registry::access::Refusal;
+use loggos_trust::Mode;
+
+use super::Security;
+use super::audit::{self, Event, EventKind, printable};
+use super::authorizer::{Action, Authorizer, Decision, allow_command};
+use super::identity::{Identity, Principal};
+use crate::refusal_log::{self, Kind, Reason};
+
+/// What becomes of the decisions about a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Enforcement {
+    /// None are made.
+    Off,
+    /// Denials are counted and reported, and the request is served.
+    DryRun,
+    /// Denials are enforced.
+    On,
+}
+
+/// The ground for a decision.
+#[derive(Clone, Copy)]
+enum Ground<'a> {
+    Unchecked,
+    NoLogin,
+    AuditTopic,
+    Acls(Decision<'a>),
+}
+
+impl Ground<'_> {
+    fn is_allowed(self) -> bool {
+        match self {
+            Self::Unchecked => true,
+            Self::NoLogin | Self::AuditTopic => false,
+            Self::Acls(decision) => decision.is_allowed(),
+        }
+    }
+}
+
+impl fmt::Display for Ground<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unchecked => f.write_str("not subject to ACLs"),
+            Self::NoLogin => f.write_str("the client has not logged in"),
+            Self::AuditTopic => f.write_str(audit::TOPIC_RULE),
+            Self::Acls(decision) => decision.fmt(f),
+        }
+    }
+}
+
+/// A decision in words, for the logs.
+pub(crate) struct Ruling {
+    pub is_allowed: bool,
+    /// The error of a denial.
+    pub code: ErrorCode,
+    /// Such as `write topic orders`.
+    pub action: String,
+    pub reason: String,
+    remedy: String,
+}
+
+/// The sender of a request, and its rights.
+#[derive(Clone)]
+pub(crate) struct Access {
+    security: Arc<Security>,
+    identity: Arc<Identity>,
+    peer: SocketAddr,
+    client_id: Option<StrBytes>,
+}
+
+impl Access {
+    pub(crate) fn new(
+        security: &Arc<Security>,
+        identity: Arc<Identity>,
+        peer: SocketAddr,
+        client_id: Option<StrBytes>,
+    ) -> Self {
+        Self { security: Arc::clone(security), identity, peer, client_id }
+    }
+
+    pub(crate) fn principal(&self) -> &Principal {
+        &self.identity.principal
+    }
+
+    pub(crate) fn client_id(&self) -> &str {
+        self.client_id.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn enforcement(&self) -> Enforcement {
+        match self.principal() {
+            Principal::Server => Enforcement::Off,
+            Principal::Unauthenticated => Enforcement::On,
+            _ if self.security.is_enforcing() => Enforcement::On,
+            Principal::User(_) if self.security.trust.mode() == Mode::Open => Enforcement::DryRun,
+            _ => Enforcement::Off,
+        }
+    }
+
+    /// Whether the client has to log in before it gets anything.
+    pub(crate) fn lacks_login(&self) -> bool {
+        match self.principal() {
+            Principal::Unauthenticated => true,
+            Principal::Guest => self.security.trust.mode() == Mode::Required,
+            Principal::User(_) | Principal::Server => false,
+        }
+    }
+
+    /// Whether the operation is served. Nothing is logged.
+    pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.enforcement() != Enforcement::On || self.is_granted(operation, resource)
+    }
+
+    /// The same, but a dry run's denial is a no.
+    pub(crate) fn is_granted(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.ground(&self.security.store.state().authorizer, operation, resource).is_allowed()
+    }
+
+    /// Whether the ACLs grant the operation on some topic.
+    pub(crate) fn is_granted_any_topic(&self, operation: Operation) -> bool {
+        !self.lacks_login()
+            && self.security.store.state().authorizer.allows_any(self.action(operation), ResourceType::Topic)
+    }
+
+    fn action(&self, operation: Operation) -> Action<'_> {
+        Action { user: self.principal().name(), host: self.peer.ip(), operation }
+    }
+
+    fn ground<'a>(
+        &self,
+        authorizer: &'a Authorizer,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Ground<'a> {
+        if self.enforcement() == Enforcement::Off {
+            Ground::Unchecked
+        } else if self.lacks_login() {
+            Ground::NoLogin
+        } else if audit::protects(authorizer, self.action(operation), resource) {
+            Ground::AuditTopic
+        } else {
+            Ground::Acls(authorizer.decide(self.action(operation), resource))
+        }
+    }
+
+    /// Decides, and says why.
+    pub(crate) fn ruling(&self, operation: Operation, resource: Resource<'_>) -> Ruling {
+        let state = self.security.store.state();
+        let ground = self.ground(&state.authorizer, operation, resource);
+        let resource = Resource { name: &printable(resource.name), ..resource };
+        let remedy = match ground {
+            Ground::NoLogin => LOGIN_REMEDY.to_owned(),
+            Ground::AuditTopic => "use another topic".to_owned(),
+            Ground::Acls(Decision::Acl(..)) => {
+                "to allow it, remove that ACL with `loggos acl delete`".to_owned()
+            }
+            _ if operation == Operation::IdempotentWrite => "allow it to write a topic".to_owned(),
+            _ => allow_command(&printable(self.principal().name()), operation, resource),
+        };
+        let code = match resource.resource_type {
+            ResourceType::Topic => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            ResourceType::Group => ErrorCode::GROUP_AUTHORIZATION_FAILED,
+            ResourceType::TransactionalId => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+            _ => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
+        };
+        let action = format!("{} {resource}", operation.word());
+        Ruling {
+            is_allowed: ground.is_allowed(),
+            code,
+            action,
+            reason: printable(&ground.to_string()),
+            remedy,
+        }
+    }
+
+    /// Logs, counts and audits a decision, as far as each applies.
+    pub(crate) fn report(&self, api: &str, ruling: &Ruling) {
+        let Ruling { is_allowed, code, action, reason, remedy } = ruling;
+        let event = |kind| Event {
+            actions: vec![action.clone()],
+            reasons: vec![reason.clone()],
+            ..self.event(kind, api)
+        };
+        match self.enforcement() {
+            Enforcement::Off => {}
+            _ if *is_allowed => self.security.audit.record(event(EventKind::Allowed)),
+            Enforcement::DryRun => self.would_refuse(&format!("may not {action} ({reason})"), remedy),
+            Enforcement::On => {
+                metrics::counter!("loggos_authorization_denials_total").increment(1);
+                let what =
+                    format!("{} may not {action} ({reason})", printable(&self.principal().to_string()));
+                refusal_log::tell(
+                    self.peer,
+                    self.client_id.as_deref(),
+                    &Reason::new(Kind::Answer(code.raw()), what, remedy),
+                );
+                self.security.audit.record(event(EventKind::Denied));
+            }
+        }
+    }
+
+    /// In open mode, notes a request of a client that has no login.
+    pub(crate) fn report_guest(&self) {
+        if *self.principal() == Principal::Guest && self.security.trust.mode() == Mode::Open {
+            let reason =
+                if self.identity.is_encrypted { "has no login" } else { "has neither TLS nor a login" };
+            self.would_refuse(reason, LOGIN_REMEDY);
+        }
+    }
+
+    /// Notes that the client would be refused if security were required.
+    pub(crate) fn would_refuse(&self, reason: &str, remedy: &str) {
+        let key = (self.principal(), self.peer.ip(), self.client_id(), reason);
+        self.security.refusals.count(key, || Refusal {
+            principal: printable(&self.principal().to_string()),
+            host: self.peer.ip().to_canonical().to_string(),
+            client_id: printable(self.client_id()),
+            reason: reason.to_owned(),
+            remedy: remedy.to_owned(),
+            count: 0,
+            last_seen_ms: 0,
+        });
+    }
+
+    /// An audit event about this client.
+    pub(crate) fn event(&self, kind: EventKind, api: &str) -> Event {
+        Event {
+            client_id: printable(self.client_id()),
+            api: api.to_owned(),
+            ..Event::new(kind, &self.identity, self.peer)
+        }
+    }
+}
+
+const LOGIN_REMEDY: &str = "give it the file that `loggos user create` writes";

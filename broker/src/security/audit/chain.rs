@@ -1,0 +1,169 @@
+//! The hash chain of audit entries, and its verification (pure). Each run of a broker has a chain of its own.
+//!
+//! An entry is one line of JSON. Its last field, `hash`, is the SHA-256 of the text before that field, which
+//! includes the `previous` entry's hash.
+
+use std::collections::BTreeMap;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+const HASH_FIELD: &str = r#","hash":""#;
+
+fn hash(text: &str) -> String {
+    digest(&SHA256, text.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// An entry's place in its chain.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Link {
+    broker: i32,
+    started_ms: i64,
+    sequence: u64,
+    previous: String,
+}
+
+#[derive(Serialize)]
+struct Entry<'a, E> {
+    time_ms: i64,
+    #[serde(flatten)]
+    event: &'a E,
+    count: u64,
+    #[serde(flatten)]
+    link: &'a Link,
+}
+
+impl Link {
+    pub(super) const fn first(broker: i32, started_ms: i64) -> Self {
+        Self { broker, started_ms, sequence: 0, previous: String::new() }
+    }
+
+    /// Writes the entry for `count` equal events at this place, and moves on.
+    pub(super) fn append(&mut self, time_ms: i64, event: &impl Serialize, count: u64) -> String {
+        let mut text = serde_json::to_string(&Entry { time_ms, event, count, link: self })
+            .expect("an event is a plain struct");
+        text.pop();
+        self.sequence += 1;
+        self.previous = hash(&text);
+        format!("{text}{HASH_FIELD}{}\"}}", self.previous)
+    }
+}
+
+/// The part of a chain that has been verified.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Chain {
+    /// The broker that wrote it.
+    pub broker: i32,
+    /// When that broker started.
+    pub started_ms: i64,
+    /// The first sequence number seen. Above 0 if retention has removed the beginning.
+    pub first: u64,
+    /// The last one.
+    pub last: u64,
+    /// The last entry's hash.
+    pub hash: String,
+    /// The latest hashes, to recognise entries that were sent twice.
+    #[serde(skip)]
+    recent: BTreeMap<u64, String>,
+}
+
+/// The most entries that a broker sends, and so may repeat, at once.
+pub(super) const BATCH_ENTRIES: usize = 256;
+
+/// Checks entries in the order in which they were written.
+#[derive(Debug, Default)]
+pub struct Verifier {
+    chains: BTreeMap<(i32, i64), Chain>,
+}
+
+impl Verifier {
+    /// Checks the next entry. Verification goes on after an error.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn check(&mut self, entry: &[u8]) -> Result<(), String> {
+        let (Link { broker, started_ms, sequence, previous }, own, stated) =
+            parse(entry).ok_or("not an audit entry")?;
+        let chain = self.chains.entry((broker, started_ms)).or_insert_with(|| Chain {
+            broker,
+            started_ms,
+            first: sequence,
+            last: sequence,
+            hash: previous.clone(),
+            recent: BTreeMap::new(),
+        });
+        if chain.recent.get(&sequence) == Some(&own) {
+            return Ok(());
+        }
+        if !chain.recent.is_empty() && sequence <= chain.last {
+            return Err(format!("entry {sequence} of broker {broker} is out of place"));
+        }
+        let result = if own != stated {
+            Err(format!("entry {sequence} of broker {broker} was altered"))
+        } else if sequence - chain.last > 1 {
+            Err(format!("entries {} to {} of broker {broker} are missing", chain.last + 1, sequence - 1))
+        } else if previous != chain.hash {
+            Err(format!("entry {sequence} of broker {broker} does not follow the one before it"))
+        } else {
+            Ok(())
+        };
+        (chain.last, chain.hash) = (sequence, stated.to_owned());
+        chain.recent.insert(sequence, own);
+        if chain.recent.len() > 2 * BATCH_ENTRIES {
+            chain.recent.pop_first();
+        }
+        result
+    }
+
+    /// The chains seen, by broker and start.
+    pub fn chains(&self) -> impl Iterator<Item = &Chain> {
+        self.chains.values()
+    }
+}
+
+/// An entry's link, its true hash and the hash that it states.
+fn parse(entry: &[u8]) -> Option<(Link, String, &str)> {
+    let text = std::str::from_utf8(entry).ok()?;
+    let (body, stated) = text.strip_suffix("\"}")?.rsplit_once(HASH_FIELD)?;
+    let link = serde_json::from_str(text).ok()?;
+    stated.bytes().all(|byte| byte.is_ascii_hexdigit()).then(|| (link, hash(body), stated))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(broker: i32, name: &str) -> Vec<Vec<u8>> {
+        let mut link = Link::first(broker, 7);
+        (0..4).map(|time| link.append(time, &BTreeMap::from([("name", name)]), 1).into_bytes()).collect()
+    }
+
+    fn problems(entries: &[&Vec<u8>]) -> Vec<String> {
+        let mut verifier = Verifier::default();
+        entries.iter().filter_map(|entry| verifier.check(entry).err()).collect()
+    }
+
+    #[test]
+    fn interleaved_repeated_and_expired_entries_are_no_problem() {
+        let (a, b) = (entries(1, HASH_FIELD), entries(2, "b"));
+        assert_eq!(problems(&[&a[0], &b[2], &a[1], &a[0], &a[1], &b[3], &a[2]]), [""; 0]);
+    }
+
+    #[test]
+    fn removed_and_replaced_entries_are_found() {
+        let (a, other) = (entries(1, "a"), entries(1, "other"));
+        assert_eq!(problems(&[&a[0], &a[3]]), ["entries 1 to 2 of broker 1 are missing"]);
+        assert_eq!(problems(&[&other[0], &a[1]]), ["entry 1 of broker 1 does not follow the one before it"]);
+        assert_eq!(problems(&[&a[0], &a[1], &other[0]]), ["entry 0 of broker 1 is out of place"]);
+    }
+
+    #[test]
+    fn every_changed_byte_is_found() {
+        let a = entries(1, "a");
+        for at in 0..a[1].len() {
+            let mut changed = a[1].clone();
+            changed[at] ^= 1;
+            assert!(!problems(&[&a[0], &changed]).is_empty(), "byte {at}");
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! The audit log: administrative changes, denials and failed logins, as JSON in the log target `audit` and in a
+//! topic. Recording never waits: an entry that finds the topic's queue full is only logged, and counted.
+
+mod chain;
+mod event;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use loggos_protocol::acl::{Operation, Resource};
+use loggos_protocol::ids::BrokerId;
+use loggos_registry::clock;
+use loggos_trust::{Mode, Trust};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::authorizer::{Action, Authorizer};
+use super::identity::{Identity, Principal};
+use chain::Link;
+pub use chain::{Chain, Verifier};
+pub(crate) use event::{Event, EventKind, printable};
+
+/// The topic of audit entries. It has one partition.
+pub const TOPIC: &str = "__loggos_audit";
+/// What [`protects`] enforces.
+pub const TOPIC_RULE: &str =
+    "only servers write or delete the audit topic, and anything else also needs alter on the cluster";
+
+/// Repeats of an event within this time become one entry.
+const MERGE_INTERVAL: Duration = Duration::from_secs(60);
+/// Distinct events of one kind that are recorded in that time. Changes have no limit.
+const DISTINCT_MAX: usize = 1000;
+/// Bytes of entries that wait for the topic.
+const QUEUE_BYTES: usize = 8 << 20;
+/// Actions, reasons and errors in one entry. A larger change has several entries.
+const ITEMS_MAX: usize = 100;
+
+/// Whether the action is denied because it is on the audit topic, whatever that topic's ACLs say.
+pub fn protects(authorizer: &Authorizer, action: Action<'_>, resource: Resource<'_>) -> bool {
+    resource == Resource::topic(TOPIC)
+        && (!matches!(
+            action.operation,
+            Operation::Read | Operation::Describe | Operation::DescribeConfigs | Operation::AlterConfigs
+        ) || !authorizer
+            .decide(Action { operation: Operation::Alter, ..action }, Resource::CLUSTER)
+            .is_allowed())
+}
+
+/// How much is recorded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Level {
+    Off,
+    IfRequired,
+    On,
+    All,
+}
+
+impl Level {
+    /// From the config `loggos.audit`.
+    pub(super) fn new(config: &str, has_authorizer: bool) -> Self {
+        match config {
+            "off" => Self::Off,
+            "all" => Self::All,
+            "auto" if !has_authorizer => Self::IfRequired,
+            _ => Self::On,
+        }
+    }
+}
+
+/// Entries that the topic doesn't have yet.
+#[derive(Default)]
+struct Queue {
+    entries: VecDeque<String>,
+    bytes: usize,
+}
+
+/// A broker's audit log.
+pub struct Audit {
+    level: Level,
+    trust: Trust,
+    next: Mutex<Link>,
+    /// The events of this interval, and how often each has happened since its entry.
+    repeats: Mutex<BTreeMap<EventKind, BTreeMap<Event, u64>>>,
+    queue: watch::Sender<Queue>,
+}
+
+impl Audit {
+    pub(super) fn new(me: BrokerId, level: Level, trust: Trust) -> Self {
+        let next = Mutex::new(Link::first(me.raw(), clock::now().raw()));
+        Self { level, trust, next, repeats: Mutex::default(), queue: watch::Sender::default() }
+    }
+
+    /// Whether events of this kind are recorded.
+    pub(crate) fn records(&self, kind: EventKind) -> bool {
+        match self.level {
+            Level::All => true,
+            _ if kind == EventKind::Allowed => false,
+            Level::On => true,
+            Level::IfRequired => self.trust.mode() == Mode::Required,
+            Level::Off => false,
+        }
+    }
+
+    /// Records a failed login.
+    pub fn login_failed(&self, peer: SocketAddr, listener: &str, mechanism: &str, user: Option<&str>) {
+        let principal = user.map_or(Principal::Unauthenticated, Principal::user);
+        let identity = Identity { principal, listener: listener.into(), ..Identity::default() };
+        self.record(Event {
+            mechanism: printable(mechanism),
+            ..Event::new(EventKind::LoginFailed, &identity, peer)
+        });
+    }
+
+    /// Records a command that came through the HTTP port.
+    pub fn http_command(&self, identity: &Identity, peer: SocketAddr, command: &str, error: Option<String>) {
+        let (api, actions, errors) = ("HTTP".to_owned(), vec![printable(command)], Vec::from_iter(error));
+        self.record(Event { api, actions, errors, ..Event::new(EventKind::Change, identity, peer) });
+    }
+
+    pub(crate) fn record(&self, event: Event) {
+        match event.event {
+            kind if !self.records(kind) => {}
+            EventKind::Change => self.record_change(event),
+            kind => {
+                let mut repeats = self.repeats.lock();
+                let seen = repeats.entry(kind).or_default();
+                if let Some(count) = seen.get_mut(&event) {
+                    *count += 1;
+                } else if seen.len() < DISTINCT_MAX {
+                    self.append(&event, 1);
+                    seen.insert(event, 0);
+                } else {
+                    count_dropped("too_many_events");
+                }
+            }
+        }
+    }
+
+    fn record_change(&self, mut event: Event) {
+        let mut lists = [&mut event.actions, &mut event.reasons, &mut event.errors]
+            .map(|list| std::mem::take(list).into_iter());
+        while lists.iter().any(|list| !list.as_slice().is_empty()) {
+            [event.actions, event.reasons, event.errors] =
+                lists.each_mut().map(|list| list.take(ITEMS_MAX).map(|item| printable(&item)).collect());
+            self.append(&event, 1);
+        }
+    }
+
+    fn append(&self, event: &Event, count: u64) {
+        // Held to the end, so that the log and the queue are in the chain's order.
+        let mut next = self.next.lock();
+        let entry = next.append(clock::now().raw(), event, count);
+        tracing::info!(target: "audit", "{entry}");
+        self.queue.send_modify(|queue| {
+            if queue.bytes + entry.len() > QUEUE_BYTES {
+                return count_dropped("queue_full");
+            }
+            queue.bytes += entry.len();
+            queue.entries.push_back(entry);
+        });
+    }
+
+    /// Writes an entry for each repeated event, once in each interval.
+    pub(super) async fn merge_repeats(&self) {
+        loop {
+            tokio::time::sleep(MERGE_INTERVAL).await;
+            self.append_repeats();
+        }
+    }
+
+    fn append_repeats(&self) {
+        for seen in self.repeats.lock().values_mut() {
+            seen.retain(|_, count| *count > 0);
+            for (event, count) in seen {
+                self.append(event, std::mem::take(count));
+            }
+        }
+    }
+}
+
+fn count_dropped(reason: &'static str) {
+    metrics::counter!("loggos_audit_dropped_total", "reason" => reason).increment(1);
+}

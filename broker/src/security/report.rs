@@ -1,0 +1,89 @@
+//! Publishes in the registry who is throttled and who would be refused, for `loggos quota top` and
+//! `loggos security required`. A broker with nothing to report writes nothing.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, Hash};
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::registry::access::{ClientReport, Refusal};
+use loggos_protocol::registry::record::Record;
+use loggos_registry::{Registry, clock};
+use parking_lot::Mutex;
+
+use super::quotas::Quotas;
+
+/// How soon a new client is reported.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How soon new counts of known clients are.
+const COUNTS_INTERVAL: Duration = Duration::from_secs(15);
+/// Refusals that are kept.
+const REFUSALS_MAX: usize = 500;
+/// The largest report.
+const REPORT_BYTES_MAX: usize = 256 << 10;
+
+/// The refusals of the last hour that open mode did not enforce.
+#[derive(Default)]
+pub(super) struct Refusals(Mutex<Tally>);
+
+#[derive(Default)]
+struct Tally {
+    /// By the hash of what makes them equal, so that a repeat allocates nothing.
+    refusals: HashMap<u64, Refusal>,
+    /// When one was last left out for lack of room.
+    overflow_ms: i64,
+    /// Those that the metric doesn't have yet.
+    uncounted: u64,
+}
+
+impl Refusals {
+    pub(super) fn count(&self, key: impl Hash, new: impl FnOnce() -> Refusal) {
+        let now = clock::now().raw();
+        let mut tally = self.0.lock();
+        tally.uncounted += 1;
+        let key = tally.refusals.hasher().hash_one(key);
+        if tally.refusals.len() >= REFUSALS_MAX && !tally.refusals.contains_key(&key) {
+            tally.overflow_ms = now;
+            return;
+        }
+        let refusal = tally.refusals.entry(key).or_insert_with(new);
+        refusal.count += 1;
+        refusal.last_seen_ms = now;
+    }
+
+    fn sweep(&self) -> ClientReport {
+        let since = clock::now().raw() - ClientReport::REFUSALS_KEPT_MS;
+        let mut tally = self.0.lock();
+        metrics::counter!("loggos_authorization_unenforced_denials_total")
+            .increment(std::mem::take(&mut tally.uncounted));
+        tally.refusals.retain(|_, refusal| refusal.last_seen_ms > since);
+        let refusals = tally.refusals.values().cloned().collect();
+        ClientReport { refusals, is_truncated: tally.overflow_ms > since, throttled: Vec::new() }
+    }
+}
+
+/// Keeps this broker's report current.
+pub(super) async fn publish(me: BrokerId, registry: Registry, refusals: &Refusals, quotas: &Quotas) {
+    let (mut published, mut published_at) = (ClientReport::default(), Instant::now());
+    let clients = |report: &ClientReport| (report.refusals.len(), report.throttled.len());
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let report = ClientReport { throttled: quotas.sweep(), ..refusals.sweep() };
+        let is_due = clients(&report) != clients(&published) || published_at.elapsed() >= COUNTS_INTERVAL;
+        if is_due && report != published {
+            match registry.set_client_report(me, &bounded(report.clone())).await {
+                Ok(()) => (published, published_at) = (report, Instant::now()),
+                Err(error) => tracing::debug!(%error, "can't publish the client report; retrying"),
+            }
+        }
+    }
+}
+
+fn bounded(mut report: ClientReport) -> ClientReport {
+    while report.to_bytes().len() > REPORT_BYTES_MAX {
+        report.is_truncated = true;
+        report.refusals.truncate(report.refusals.len() / 2);
+        report.throttled.truncate(report.throttled.len() / 2);
+    }
+    report
+}

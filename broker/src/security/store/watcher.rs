@@ -1,0 +1,116 @@
+//! The task that keeps the store current.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
+use loggos_protocol::registry::access;
+use loggos_registry::{Registry, RegistryError, TreeWatch};
+use tokio::time::Instant;
+
+use super::Shared;
+use super::state::{Nodes, State};
+
+/// Pause before the registry is read again after a failure.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The least time between two syncs that denied clients cause.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The watches on the store's subtrees.
+pub(super) struct Watches {
+    /// Changed paths, and `None` when a watch has ended.
+    events: Vec<BoxStream<'static, Option<String>>>,
+    /// Whether the ensemble is too old to report changes.
+    is_polling: bool,
+}
+
+/// Sets the watches, and then reads everything.
+pub(super) async fn load(registry: &Registry) -> Result<(Watches, Nodes), RegistryError> {
+    let session = registry.session();
+    session.sync().await?;
+    let mut watches = Watches { events: Vec::new(), is_polling: false };
+    for root in access::ROOTS {
+        let watch = session.watch_tree(root).await?;
+        watches.is_polling |= watch.is_polling();
+        let next = |mut watch: TreeWatch| async move { Some((watch.changed().await, watch)) };
+        watches.events.push(stream::unfold(watch, next).boxed());
+    }
+    Ok((watches, registry.nodes(registry.access_paths().await?).await?))
+}
+
+/// Follows changes and serves refreshes until it is aborted.
+pub(super) async fn run(shared: Arc<Shared>, registry: Registry, mut watches: Watches) {
+    loop {
+        follow(&shared, &registry, watches).await;
+        watches = reload(&shared, &registry).await;
+    }
+}
+
+/// Applies changes, and returns `None` when some may have been missed.
+async fn follow(shared: &Shared, registry: &Registry, mut watches: Watches) -> Option<()> {
+    let mut next_refresh = Instant::now();
+    loop {
+        let refresh = async {
+            tokio::time::sleep_until(next_refresh).await;
+            shared.refresh_wanted.notified().await;
+        };
+        let changed = tokio::select! {
+            (event, ..) = futures::future::select_all(watches.events.iter_mut().map(StreamExt::next)) => Some(event??),
+            () = refresh => None,
+            () = shared.catch_up_wanted.notified() => None,
+        };
+        let ticket = changed.is_none().then(|| shared.tickets.load(Ordering::SeqCst));
+        if ticket.is_some() {
+            if watches.is_polling {
+                tokio::time::sleep(REFRESH_INTERVAL).await;
+                return None;
+            }
+            // The events of all earlier writes arrive before the reply.
+            registry.session().sync().await.ok()?;
+            next_refresh = Instant::now() + REFRESH_INTERVAL;
+        }
+        let mut paths = BTreeSet::from_iter(changed);
+        for events in &mut watches.events {
+            while let Some(event) = tokio::task::unconstrained(events.next()).now_or_never() {
+                paths.insert(event??);
+            }
+        }
+        if !paths.is_empty() {
+            let nodes = registry.nodes(paths.into_iter().collect()).await.ok()?;
+            shared.update(|state| state.apply(nodes));
+        }
+        if let Some(ticket) = ticket {
+            shared.served.send_replace(ticket);
+        }
+    }
+}
+
+/// Reads everything again. The old state stays in force until that succeeds.
+async fn reload(shared: &Shared, registry: &Registry) -> Watches {
+    let mut is_logged = false;
+    loop {
+        let ticket = shared.tickets.load(Ordering::SeqCst);
+        // An ensemble that has lost its tree must not look like one without ACLs.
+        let loaded = async {
+            registry.check_cluster(&shared.cluster_id).await?;
+            load(registry).await
+        };
+        match loaded.await {
+            Ok((watches, nodes)) => {
+                let policy = shared.state.read().authorizer.policy().clone();
+                let mut other = State::new(policy, nodes);
+                shared.update(|state| std::mem::swap(state, &mut other));
+                shared.served.send_replace(ticket);
+                return watches;
+            }
+            Err(error) if !error.retriable() && !std::mem::replace(&mut is_logged, true) => {
+                tracing::warn!(%error, "can't read ACLs, users and quotas; keeping the known ones and retrying");
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}

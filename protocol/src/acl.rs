@@ -1,0 +1,365 @@
+//! Kafka's ACLs: resources, patterns, entries and filters, with their wire codes and names.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// The name that matches every resource, or every host.
+pub const WILDCARD: &str = "*";
+/// The principal that matches every principal.
+pub const ANY_USER: &str = "User:*";
+/// The only name of the cluster resource.
+pub const CLUSTER_NAME: &str = "kafka-cluster";
+/// The wire code of "any" in each enumerated field of a filter.
+pub const ANY_CODE: i8 = 1;
+
+/// An enum with Kafka's wire codes. It prints as the variant's name, and parses in any case, with `-` or `_`.
+macro_rules! coded_enum {
+    ($(#[$doc:meta])* $name:ident, $what:literal, { $($variant:ident = $code:literal),+ $(,)? }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[serde(try_from = "String")]
+        #[non_exhaustive]
+        pub enum $name {
+            $(#[doc = concat!("Kafka's `", stringify!($variant), "`.")] $variant = $code),+
+        }
+
+        impl $name {
+            /// Every value.
+            pub const VALUES: &[Self] = &[$(Self::$variant),+];
+
+            /// Its code on the wire.
+            pub const fn code(self) -> i8 {
+                self as i8
+            }
+
+            /// The value with that code.
+            ///
+            /// # Errors
+            /// A sentence that lists the values.
+            pub fn from_code(code: i8) -> Result<Self, String> {
+                let found = Self::VALUES.iter().find(|value| value.code() == code);
+                found.copied().ok_or_else(|| Self::invalid(&code.to_string()))
+            }
+
+            /// Its name on the command line, such as `describe-configs`.
+            pub fn word(self) -> String {
+                kebab_case(&self.to_string())
+            }
+
+            fn invalid(given: &str) -> String {
+                let words: Vec<String> = Self::VALUES.iter().map(|value| value.word()).collect();
+                format!("invalid {} {given}: expected one of {}", $what, words.join(", "))
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Debug::fmt(self, f)
+            }
+        }
+
+        impl FromStr for $name {
+            type Err = String;
+
+            fn from_str(text: &str) -> Result<Self, String> {
+                let bare = text.trim().replace(['-', '_'], "");
+                $(if bare.eq_ignore_ascii_case(stringify!($variant)) {
+                    return Ok(Self::$variant);
+                })+
+                Err(Self::invalid(text))
+            }
+        }
+
+        impl TryFrom<String> for $name {
+            type Error = String;
+
+            fn try_from(text: String) -> Result<Self, String> {
+                text.parse()
+            }
+        }
+    };
+}
+
+fn kebab_case(name: &str) -> String {
+    let mut word = String::new();
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && !word.is_empty() {
+            word.push('-');
+        }
+        word.push(letter.to_ascii_lowercase());
+    }
+    word
+}
+
+coded_enum! {
+    /// The kind of thing that an ACL protects.
+    ResourceType, "resource type",
+    { Topic = 2, Group = 3, Cluster = 4, TransactionalId = 5, DelegationToken = 6, User = 7 }
+}
+
+coded_enum! {
+    /// How a pattern's name is compared with a resource's.
+    PatternType, "pattern type", { Literal = 3, Prefixed = 4 }
+}
+
+coded_enum! {
+    /// Which patterns a filter selects. `Match` selects all that apply to the resource of the filter's name.
+    PatternFilter, "pattern type", { Match = 2, Literal = 3, Prefixed = 4 }
+}
+
+coded_enum! {
+    /// What a principal does to a resource.
+    Operation, "operation", {
+        All = 2, Read = 3, Write = 4, Create = 5, Delete = 6, Alter = 7, Describe = 8, ClusterAction = 9,
+        DescribeConfigs = 10, AlterConfigs = 11, IdempotentWrite = 12, CreateTokens = 13, DescribeTokens = 14,
+        TwoPhaseCommit = 15,
+    }
+}
+
+coded_enum! {
+    /// Whether an ACL allows or denies.
+    Permission, "permission", { Deny = 2, Allow = 3 }
+}
+
+impl ResourceType {
+    /// The operations that requests can need on this type.
+    pub const fn operations(self) -> &'static [Operation] {
+        use Operation::*;
+        match self {
+            Self::Topic => &[Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs],
+            Self::Group => &[Read, Delete, Describe, DescribeConfigs, AlterConfigs],
+            Self::Cluster => {
+                &[Create, Alter, Describe, ClusterAction, DescribeConfigs, AlterConfigs, IdempotentWrite]
+            }
+            Self::TransactionalId => &[Write, Describe, TwoPhaseCommit],
+            Self::DelegationToken => &[Describe],
+            Self::User => &[CreateTokens, DescribeTokens],
+        }
+    }
+}
+
+/// One resource that a request names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Resource<'a> {
+    /// Its type.
+    pub resource_type: ResourceType,
+    /// Its name.
+    pub name: &'a str,
+}
+
+impl<'a> Resource<'a> {
+    /// The cluster.
+    pub const CLUSTER: Self = Self { resource_type: ResourceType::Cluster, name: CLUSTER_NAME };
+
+    /// A topic.
+    pub const fn topic(name: &'a str) -> Self {
+        Self { resource_type: ResourceType::Topic, name }
+    }
+
+    /// A consumer group.
+    pub const fn group(name: &'a str) -> Self {
+        Self { resource_type: ResourceType::Group, name }
+    }
+
+    /// A transactional id.
+    pub const fn transactional_id(name: &'a str) -> Self {
+        Self { resource_type: ResourceType::TransactionalId, name }
+    }
+}
+
+impl fmt::Display for Resource<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::CLUSTER {
+            return f.write_str("cluster");
+        }
+        write!(f, "{} {}", self.resource_type.word(), self.name)
+    }
+}
+
+/// The resources that an ACL applies to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ResourcePattern {
+    /// Their type.
+    pub resource_type: ResourceType,
+    /// A name, a prefix, or the literal `*`.
+    pub name: String,
+    /// How the name is compared.
+    pub pattern_type: PatternType,
+}
+
+impl ResourcePattern {
+    /// From the fields of a message.
+    ///
+    /// # Errors
+    /// A sentence, for a code that is unknown or only for filters.
+    pub fn from_wire(resource_type: i8, name: &str, pattern_type: i8) -> Result<Self, String> {
+        Ok(Self {
+            resource_type: ResourceType::from_code(resource_type)?,
+            name: name.to_owned(),
+            pattern_type: PatternType::from_code(pattern_type)?,
+        })
+    }
+
+    /// Reads the command line's form: `orders`, the prefix `orders*`, or `*`.
+    pub fn parse(resource_type: ResourceType, text: &str) -> Self {
+        let (name, pattern_type) = match text.strip_suffix(WILDCARD) {
+            Some(prefix) if !prefix.is_empty() => (prefix, PatternType::Prefixed),
+            _ => (text, PatternType::Literal),
+        };
+        Self { resource_type, name: name.to_owned(), pattern_type }
+    }
+
+    /// The cluster.
+    pub fn cluster() -> Self {
+        Self::parse(ResourceType::Cluster, CLUSTER_NAME)
+    }
+
+    /// Whether it applies to the resource of its type with that name.
+    pub fn matches(&self, name: &str) -> bool {
+        match self.pattern_type {
+            PatternType::Literal => self.name == name || self.name == WILDCARD,
+            PatternType::Prefixed => name.starts_with(&self.name),
+        }
+    }
+}
+
+impl fmt::Display for ResourcePattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let suffix = match self.pattern_type {
+            PatternType::Prefixed => WILDCARD,
+            PatternType::Literal if self.name.len() > 1 && self.name.ends_with(WILDCARD) => " (literal)",
+            PatternType::Literal => "",
+        };
+        write!(f, "{}{suffix}", Resource { resource_type: self.resource_type, name: &self.name })
+    }
+}
+
+/// Who may or may not do what, from where. Serializes as Kafka stores it in ZooKeeper.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct AclEntry {
+    /// `User:name`, or [`ANY_USER`].
+    pub principal: String,
+    /// Allow or deny.
+    #[serde(rename = "permissionType")]
+    pub permission: Permission,
+    /// The operation.
+    pub operation: Operation,
+    /// An IP address, or [`WILDCARD`].
+    pub host: String,
+}
+
+impl AclEntry {
+    /// From the fields of a message.
+    ///
+    /// # Errors
+    /// A sentence, for a code that is unknown or only for filters.
+    pub fn from_wire(principal: &str, host: &str, operation: i8, permission: i8) -> Result<Self, String> {
+        Ok(Self {
+            principal: principal.to_owned(),
+            permission: Permission::from_code(permission)?,
+            operation: Operation::from_code(operation)?,
+            host: host.to_owned(),
+        })
+    }
+}
+
+/// An entry bound to a pattern.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Acl {
+    /// What it applies to.
+    pub pattern: ResourcePattern,
+    /// What it says.
+    pub entry: AclEntry,
+}
+
+impl Acl {
+    /// Allows `principal` an operation from any host.
+    pub fn allow(principal: &str, operation: Operation, pattern: ResourcePattern) -> Self {
+        let (principal, host) = (principal.to_owned(), WILDCARD.to_owned());
+        Self { pattern, entry: AclEntry { principal, permission: Permission::Allow, operation, host } }
+    }
+}
+
+impl fmt::Display for Acl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let AclEntry { principal, permission, operation, host } = &self.entry;
+        write!(f, "{} {principal} {} {}", permission.word(), operation.word(), self.pattern)?;
+        if host == WILDCARD { Ok(()) } else { write!(f, " from {host}") }
+    }
+}
+
+/// Selects ACLs. A field that is `None` matches anything; the others must be equal.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AclFilter {
+    /// The pattern's resource type.
+    pub resource_type: Option<ResourceType>,
+    /// The pattern's name.
+    pub name: Option<String>,
+    /// The pattern's type.
+    pub pattern_type: Option<PatternFilter>,
+    /// The entry's principal.
+    pub principal: Option<String>,
+    /// The entry's host.
+    pub host: Option<String>,
+    /// The entry's operation.
+    pub operation: Option<Operation>,
+    /// The entry's permission.
+    pub permission: Option<Permission>,
+}
+
+impl AclFilter {
+    /// All ACLs of one principal.
+    pub fn principal(principal: &str) -> Self {
+        Self { principal: Some(principal.to_owned()), ..Self::default() }
+    }
+
+    /// Whether it selects ACLs of this pattern.
+    pub fn matches_pattern(&self, pattern: &ResourcePattern) -> bool {
+        let name = self.name.as_deref();
+        self.resource_type.is_none_or(|wanted| wanted == pattern.resource_type)
+            && match self.pattern_type {
+                Some(PatternFilter::Match) => name.is_none_or(|name| pattern.matches(name)),
+                Some(wanted) if wanted.code() != pattern.pattern_type.code() => false,
+                _ => name.is_none_or(|name| name == pattern.name),
+            }
+    }
+
+    /// Whether it selects this entry.
+    pub fn matches_entry(&self, entry: &AclEntry) -> bool {
+        self.principal.as_ref().is_none_or(|wanted| *wanted == entry.principal)
+            && self.host.as_ref().is_none_or(|wanted| *wanted == entry.host)
+            && self.operation.is_none_or(|wanted| wanted == entry.operation)
+            && self.permission.is_none_or(|wanted| wanted == entry.permission)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_parse_in_every_spelling() {
+        for text in ["DescribeConfigs", "describe-configs", "DESCRIBE_CONFIGS"] {
+            assert_eq!(text.parse(), Ok(Operation::DescribeConfigs));
+        }
+        assert_eq!(
+            "x".parse::<Permission>().unwrap_err(),
+            "invalid permission x: expected one of deny, allow"
+        );
+    }
+
+    #[test]
+    fn only_a_match_filter_expands_wildcards_and_prefixes() {
+        let selected = |pattern_type| {
+            let filter = AclFilter { name: Some("ab".to_owned()), pattern_type, ..AclFilter::default() };
+            let all = ["ab", "ab*", "a*", "*", "abc*", "a"].into_iter();
+            all.filter(|text| filter.matches_pattern(&ResourcePattern::parse(ResourceType::Topic, text)))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(selected(Some(PatternFilter::Match)), ["ab", "ab*", "a*", "*"]);
+        assert_eq!(selected(Some(PatternFilter::Prefixed)), ["ab*"]);
+        assert_eq!(selected(None), ["ab", "ab*"]);
+    }
+}

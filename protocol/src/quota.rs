@@ -1,0 +1,133 @@
+//! Kafka's client quotas: what can be limited, and for whom.
+
+use std::fmt;
+
+/// The entity type of users.
+pub const USER: &str = "user";
+/// The entity type of client ids.
+pub const CLIENT_ID: &str = "client-id";
+/// The entity type of addresses.
+pub const IP: &str = "ip";
+/// How Kafka writes the default entity.
+pub const DEFAULT: &str = "<default>";
+
+/// What a quota limits, per broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum QuotaType {
+    /// Produced bytes per second.
+    Produce,
+    /// Fetched bytes per second.
+    Fetch,
+    /// Time spent in requests, in percent of one core.
+    Request,
+    /// Partitions created or deleted per second.
+    Mutation,
+    /// New connections per second from an address.
+    Connection,
+}
+
+impl QuotaType {
+    /// Every type.
+    pub const VALUES: &[Self] =
+        &[Self::Produce, Self::Fetch, Self::Request, Self::Mutation, Self::Connection];
+
+    /// Kafka's config name.
+    pub const fn key(self) -> &'static str {
+        match self {
+            Self::Produce => "producer_byte_rate",
+            Self::Fetch => "consumer_byte_rate",
+            Self::Request => "request_percentage",
+            Self::Mutation => "controller_mutation_rate",
+            Self::Connection => "connection_creation_rate",
+        }
+    }
+
+    /// The type with that config name.
+    pub fn from_key(key: &str) -> Option<Self> {
+        Self::VALUES.iter().copied().find(|quota| quota.key() == key)
+    }
+}
+
+/// One user, client id or address, or the default for each that has no quota of its own.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum EntityName {
+    /// The default.
+    Default,
+    /// This one.
+    Named(String),
+}
+
+impl EntityName {
+    /// From the wire, where null is the default.
+    pub fn new(name: Option<&str>) -> Self {
+        name.map_or(Self::Default, |name| Self::Named(name.to_owned()))
+    }
+
+    /// For the wire.
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::Default => None,
+            Self::Named(name) => Some(name),
+        }
+    }
+}
+
+/// Whom a quota or a credential belongs to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ClientEntity {
+    /// All clients of a user.
+    User(EntityName),
+    /// A user with a client id.
+    UserClient(EntityName, EntityName),
+    /// A client id, across users.
+    Client(EntityName),
+    /// An address.
+    Ip(EntityName),
+}
+
+impl ClientEntity {
+    /// One user.
+    pub fn user(name: &str) -> Self {
+        Self::User(EntityName::new(Some(name)))
+    }
+
+    /// From pairs of entity type and name, in any order.
+    ///
+    /// # Errors
+    /// A sentence, for an empty name or a combination that Kafka doesn't have.
+    pub fn from_components(components: &[(&str, Option<&str>)]) -> Result<Self, String> {
+        if let Some((entity_type, _)) = components.iter().find(|(_, name)| *name == Some("")) {
+            return Err(format!("an empty {entity_type} is not supported"));
+        }
+        Ok(match *components {
+            [(USER, user)] => Self::User(EntityName::new(user)),
+            [(CLIENT_ID, client)] => Self::Client(EntityName::new(client)),
+            [(IP, ip)] => Self::Ip(EntityName::new(ip)),
+            [(USER, user), (CLIENT_ID, client)] | [(CLIENT_ID, client), (USER, user)] => {
+                Self::UserClient(EntityName::new(user), EntityName::new(client))
+            }
+            _ => return Err("a quota is for a user, a client-id, both of them, or an ip alone".to_owned()),
+        })
+    }
+
+    /// Its pairs of entity type and name.
+    pub fn components(&self) -> Vec<(&'static str, Option<&str>)> {
+        match self {
+            Self::User(user) => vec![(USER, user.name())],
+            Self::UserClient(user, client) => vec![(USER, user.name()), (CLIENT_ID, client.name())],
+            Self::Client(client) => vec![(CLIENT_ID, client.name())],
+            Self::Ip(ip) => vec![(IP, ip.name())],
+        }
+    }
+}
+
+impl fmt::Display for ClientEntity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let parts = self
+            .components()
+            .into_iter()
+            .map(|(entity_type, name)| format!("{entity_type} {}", name.unwrap_or(DEFAULT)));
+        f.write_str(&parts.collect::<Vec<_>>().join(", "))
+    }
+}
