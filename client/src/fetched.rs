@@ -5,15 +5,12 @@
 //! consumers.
 
 use bytes::Bytes;
-use loggos_protocol::batch::{Batch, Record, Records, records, split};
+use loggos_protocol::batch::{Batch, Marker, Record, Records, records, split};
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_protocol::kafka::messages::fetch_response::{AbortedTransaction, PartitionData};
 
 use crate::config::{ConsumerConfig, Isolation};
 use crate::error::ClientError;
-
-/// The type of a control record that ends an aborted transaction.
-const ABORT_MARKER: i16 = 0;
 
 /// The batches of one partition's answer.
 #[derive(Debug)]
@@ -21,7 +18,7 @@ pub struct FetchedBatches {
     /// The offset to ask for next. It may be further than the last record: compaction leaves gaps, and markers of
     /// transactions are not shown.
     pub next: Offset,
-    /// The end of what consumers are shown.
+    /// The end of what consumers are shown: with `ReadCommitted`, the last stable offset.
     pub high_watermark: Offset,
     /// The first offset that is kept; -1 when the broker didn't say.
     pub log_start: Offset,
@@ -51,12 +48,16 @@ impl FetchedBatches {
             }
             Isolation::ReadUncommitted => Aborted::default(),
         };
+        let end = match config.isolation {
+            Isolation::ReadCommitted if data.last_stable_offset >= 0 => data.last_stable_offset,
+            _ => data.high_watermark,
+        };
         let bytes: Bytes = data.records.clone().unwrap_or_default();
         let batches: Vec<Batch> = split(bytes).collect::<Result<_, _>>()?;
         let next = batches.iter().map(|batch| batch.header.next_offset()).fold(offset, Offset::max);
         Ok(Self {
             next,
-            high_watermark: Offset::new(data.high_watermark),
+            high_watermark: Offset::new(end),
             log_start: Offset::new(data.log_start_offset),
             bytes: batches.iter().map(Batch::len).sum(),
             from: offset,
@@ -79,7 +80,7 @@ impl FetchedBatches {
             if self.check_crcs {
                 batch.check_crc()?;
             }
-            if self.aborted.hides(&batch)? {
+            if self.aborted.hides(&batch) {
                 continue;
             }
             self.leader_epoch = batch.header.leader_epoch;
@@ -138,7 +139,7 @@ impl Aborted {
     }
 
     /// Whether a batch is not to be shown: a marker, or part of an aborted transaction.
-    fn hides(&mut self, batch: &Batch) -> Result<bool, ClientError> {
+    fn hides(&mut self, batch: &Batch) -> bool {
         let header = &batch.header;
         while let Some((_, producer)) = self.coming.pop_if(|(first, _)| *first <= header.last_offset().raw())
         {
@@ -146,18 +147,11 @@ impl Aborted {
         }
         let producer = header.producer_id.raw();
         if header.is_control() {
-            if marker(batch)? == Some(ABORT_MARKER) {
+            if Marker::of(batch).is_some_and(|marker| !marker.committed) {
                 self.open.retain(|&open| open != producer);
             }
-            return Ok(true);
+            return true;
         }
-        Ok(header.is_transactional() && self.open.contains(&producer))
+        header.is_transactional() && self.open.contains(&producer)
     }
-}
-
-/// The type of a control batch: the second number in its record's key.
-fn marker(batch: &Batch) -> Result<Option<i16>, ClientError> {
-    let Some(record) = records(batch)?.next() else { return Ok(None) };
-    let key = record?.key.unwrap_or_default();
-    Ok(key.first_chunk::<4>().map(|raw| i16::from_be_bytes([raw[2], raw[3]])))
 }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use loggos_client::{ClientError, ConsumerConfig, OffsetSpec, Reader, SimpleConsumer};
+use loggos_client::{ClientError, ConsumerConfig, Isolation, OffsetSpec, Reader, SimpleConsumer};
 use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
 
 use super::Failure;
-use super::consume_group::{self, Member};
+use super::consume_group::{self, Member, Selection};
 use super::ends::{self, Ends};
 use super::instant::place;
 use super::options::{Bootstrap, topic_name};
@@ -49,6 +49,10 @@ pub struct Options {
     #[arg(long, value_name = "N")]
     max: Option<u64>,
 
+    /// Whether to print the records of open and aborted transactions: read_uncommitted, or read_committed
+    #[arg(long, value_name = "LEVEL", default_value = "read_uncommitted", value_parser = isolation)]
+    isolation_level: Isolation,
+
     /// How a record becomes a line
     #[arg(long, value_enum, default_value = "raw")]
     format: Format,
@@ -57,16 +61,26 @@ pub struct Options {
     bootstrap: Bootstrap,
 }
 
+fn isolation(text: &str) -> Result<Isolation, &'static str> {
+    match text.to_ascii_lowercase().replace('-', "_").as_str() {
+        "read_uncommitted" => Ok(Isolation::ReadUncommitted),
+        "read_committed" => Ok(Isolation::ReadCommitted),
+        _ => Err("use read_committed or read_uncommitted"),
+    }
+}
+
 /// Runs the command.
 pub async fn run(options: Options) -> Result<(), Failure> {
+    let isolation = options.isolation_level;
     if let Some(group) = options.member.group.clone() {
         let output = Output::new(options.format, options.max);
-        let place = (options.from, options.stop_at_end);
-        return consume_group::run(options.member, group, options.topic, place, options.bootstrap, output)
+        let wanted = Selection { from: options.from, stop_at_end: options.stop_at_end, isolation };
+        return consume_group::run(options.member, group, options.topic, wanted, options.bootstrap, output)
             .await;
     }
     let cluster = options.bootstrap.cluster().await?;
-    let config = ConsumerConfig { cluster: options.bootstrap.config(), ..ConsumerConfig::default() };
+    let config =
+        ConsumerConfig { cluster: options.bootstrap.config(), isolation, ..ConsumerConfig::default() };
     let consumer = SimpleConsumer::with_cluster(cluster, config);
     let partitions = chosen_partitions(&consumer, &options).await?;
     let ends = if options.stop_at_end {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use clap::Args;
 use futures::{FutureExt, StreamExt};
 use loggos_client::{
-    ConsumerConnector, ConsumerError, GroupConfig, GroupConsumer, MessageStream, OffsetReset, OffsetSpec,
-    Received, SimpleConsumer, StreamsConfig, Subscription,
+    ConsumerConnector, ConsumerError, GroupConfig, GroupConsumer, Isolation, MessageStream, OffsetReset,
+    OffsetSpec, Received, SimpleConsumer, StreamsConfig, Subscription,
 };
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
 use tokio::time::{Instant, timeout};
@@ -35,6 +35,13 @@ pub struct Member {
     /// The group is run by its members, over this coordinator or ZooKeeper (the 2011 algorithm), and not by the brokers
     #[arg(long, value_name = "HOST:PORT,...[/ROOT]", requires = "group")]
     pub registry: Option<String>,
+}
+
+/// Which records are printed.
+pub struct Selection {
+    pub from: OffsetSpec,
+    pub stop_at_end: bool,
+    pub isolation: Isolation,
 }
 
 impl From<ConsumerError> for Failure {
@@ -116,7 +123,7 @@ pub async fn run(
     member: Member,
     group: GroupId,
     topic: TopicName,
-    (from, stop_at_end): (OffsetSpec, bool),
+    Selection { from, stop_at_end, isolation }: Selection,
     bootstrap: Bootstrap,
     output: Output,
 ) -> Result<(), Failure> {
@@ -131,6 +138,7 @@ pub async fn run(
     let cluster = bootstrap.cluster().await?;
     let mut config = GroupConfig { reset, auto_commit: None, ..GroupConfig::new("", group) };
     config.fetch.cluster = bootstrap.config();
+    config.fetch.isolation = isolation;
     let mut missing = None;
     let ends = if stop_at_end {
         let consumer = SimpleConsumer::with_cluster(cluster, config.fetch.clone());

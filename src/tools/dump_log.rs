@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
-use loggos_protocol::batch::{Batch, BatchView, Record, records, scan};
+use loggos_protocol::batch::{Batch, BatchView, Marker, Record, records, scan};
 
 use super::Failure;
 
@@ -106,13 +106,18 @@ fn dump_batch(
     if header.is_control() {
         write!(out, " control")?;
     }
+    let batch = Batch::from_bytes(&file.slice_ref(view.bytes));
+    if let Some(marker) = batch.as_ref().ok().and_then(Marker::of) {
+        let outcome = if marker.committed { "COMMIT" } else { "ABORT" };
+        write!(out, " {outcome} coordinator epoch {}", marker.coordinator_epoch)?;
+    }
     match &crc {
         Ok(()) => writeln!(out, " crc ok")?,
         Err(error) => writeln!(out, " crc WRONG: {error}")?,
     }
     let mut damaged = usize::from(crc.is_err());
     if with_records {
-        let read = Batch::from_bytes(&file.slice_ref(view.bytes)).and_then(|batch| records(&batch));
+        let read = batch.and_then(|batch| records(&batch));
         match read {
             Ok(found) => {
                 for record in found {

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
-use loggos_protocol::kafka::fetch_response::{FetchAnswer, FetchedPartition, FetchedTopic, encode_fetch};
+use loggos_protocol::kafka::fetch_response::{
+    FetchAnswer, FetchedPartition, FetchedTopic, Transactions, encode_fetch_with_transactions,
+};
 use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_response::NodeEndpoint;
 use loggos_protocol::kafka::{ErrorCode, Request, RequestHeader};
@@ -14,7 +16,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::fetch_session::{Member, MemberKey, Session, Sessions, Wanted};
-use super::{Answer, Context, Outcome, leader_hints, names};
+use super::{Answer, Context, Outcome, READ_COMMITTED, leader_hints, names};
 use crate::log::LogSlice;
 use crate::partition::{self, Asker, Partition};
 
@@ -30,7 +32,17 @@ const DEBUGGER: i32 = -2;
 const MAX_WAIT: Duration = Duration::from_secs(120);
 
 /// The result of a fetch for one partition.
-type Found = FetchedPartition<LogSlice>;
+struct Found {
+    partition: PartitionId,
+    error: ErrorCode,
+    high_watermark: Offset,
+    log_start: Offset,
+    transactions: Transactions,
+    diverging: Option<(LeaderEpoch, Offset)>,
+    leader: Option<(BrokerId, LeaderEpoch)>,
+    preferred: Option<BrokerId>,
+    records: Option<LogSlice>,
+}
 
 pub(super) fn begin(context: Arc<Context>, sessions: Arc<Sessions>, request: Request) -> Answer {
     let arrived = Instant::now();
@@ -53,7 +65,7 @@ async fn handle(
         Ok(session) => session,
         Err(error) => {
             let (topics, endpoints) = (Vec::new(), Vec::new());
-            return answer(header, FetchAnswer { error, session_id: 0, topics, endpoints });
+            return answer(header, FetchAnswer { error, session_id: 0, topics, endpoints }, Vec::new());
         }
     };
     let mut session = session.lock().await;
@@ -76,6 +88,7 @@ async fn handle(
             usize::try_from(body.min_bytes).unwrap_or(0).min(max_bytes.max(1))
         },
         asker,
+        read_committed: body.isolation_level == READ_COMMITTED,
         rack,
         tells_marks: session.follows && context.has_rack(),
         is_full,
@@ -94,7 +107,8 @@ async fn handle(
             .with_rack(told.rack)
     });
     let (error, session_id) = (ErrorCode::NONE, session.id);
-    answer(header, FetchAnswer { error, session_id, topics: group(found), endpoints })
+    let (topics, transactions) = group(found);
+    answer(header, FetchAnswer { error, session_id, topics, endpoints }, transactions)
 }
 
 /// The limits of a response.
@@ -102,6 +116,7 @@ struct Limits {
     max_bytes: usize,
     min_bytes: usize,
     asker: Asker,
+    read_committed: bool,
     /// Where a consumer is that would rather read from near by.
     rack: Option<String>,
     /// Whether a follower is told at once how far the high watermark is: consumers near it wait for that.
@@ -229,7 +244,7 @@ async fn collect(
     found
 }
 
-/// The offsets that can change without new records.
+/// The offsets that can change without new records. The last stable offset moves only with one of them.
 const fn marks(one: &Found) -> (Offset, Offset) {
     (one.high_watermark, one.log_start)
 }
@@ -272,7 +287,7 @@ fn look(
         // so that busy partitions can't keep the others out of sync.
         let at_least_one = *bytes == 0 || is_follower && left > 0;
         let room = if throttled && !context.table.may_give() { (0, false) } else { (left, at_least_one) };
-        let mut one = read(context, member, room, limits.asker);
+        let mut one = read(context, member, room, limits);
         if throttled {
             context.table.gave(one.records.as_ref().map_or(0, LogSlice::len));
         }
@@ -307,7 +322,7 @@ fn read(
     context: &Context,
     Member { partition, wanted, .. }: &Member,
     (left, at_least_one): (usize, bool),
-    asker: Asker,
+    limits: &Limits,
 ) -> Found {
     let none = Offset::new(-1);
     let mut found = Found {
@@ -315,6 +330,7 @@ fn read(
         error: ErrorCode::NONE,
         high_watermark: none,
         log_start: none,
+        transactions: Transactions { last_stable_offset: none, aborted: None },
         diverging: None,
         leader: None,
         preferred: None,
@@ -331,7 +347,8 @@ fn read(
         log_start: wanted.log_start,
         max_bytes: wanted.max_bytes.min(left),
         at_least_one,
-        asker,
+        asker: limits.asker,
+        read_committed: limits.read_committed,
     };
     match partition.read(want, wanted.believed) {
         Ok(read) => {
@@ -339,11 +356,15 @@ fn read(
             found.log_start = read.log_start;
             found.diverging = read.diverging;
             found.records = read.slice;
+            let aborted = read.aborted.iter().map(|aborted| (aborted.producer_id, aborted.first_offset));
+            found.transactions.aborted = limits.read_committed.then(|| aborted.collect());
+            found.transactions.last_stable_offset = read.last_stable_offset;
         }
         Err(code) => {
             found.error = code;
             if code == ErrorCode::OFFSET_OUT_OF_RANGE {
                 found.log_start = partition.log().log_start();
+                found.transactions.last_stable_offset = partition.last_stable_offset();
                 found.high_watermark = partition.high_watermark();
             } else if code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
                 found.leader = leader_hints::successor(partition, context.me);
@@ -378,17 +399,32 @@ async fn check(session: &Session, found: &mut BTreeMap<MemberKey, Found>) -> Res
     Ok(())
 }
 
-fn group(found: BTreeMap<MemberKey, Found>) -> Vec<FetchedTopic<LogSlice>> {
+fn group(found: BTreeMap<MemberKey, Found>) -> (Vec<FetchedTopic<LogSlice>>, Vec<Transactions>) {
+    let mut transactions = Vec::with_capacity(found.len());
     let mut topics: Vec<FetchedTopic<LogSlice>> = Vec::new();
-    for ((name, id, _), partition) in found {
+    for ((name, id, _), one) in found {
+        let Found {
+            partition, error, high_watermark, log_start, diverging, leader, preferred, records, ..
+        } = one;
+        let partition = FetchedPartition {
+            partition,
+            error,
+            high_watermark,
+            log_start,
+            diverging,
+            leader,
+            preferred,
+            records,
+        };
+        transactions.push(one.transactions);
         match topics.last_mut().filter(|last| last.name == name && last.id == id) {
             Some(last) => last.partitions.push(partition),
             None => topics.push(FetchedTopic { name, id, partitions: vec![partition] }),
         }
     }
-    topics
+    (topics, transactions)
 }
 
-fn answer(header: &RequestHeader, answer: FetchAnswer<LogSlice>) -> Outcome {
-    Outcome::Reply(encode_fetch(header, answer))
+fn answer(header: &RequestHeader, answer: FetchAnswer<LogSlice>, transactions: Vec<Transactions>) -> Outcome {
+    Outcome::Reply(encode_fetch_with_transactions(header, answer, transactions))
 }

@@ -11,8 +11,8 @@ use loggos_protocol::kafka::messages::list_offsets_response::{
 use loggos_protocol::kafka::messages::{ListOffsetsRequest, ListOffsetsResponse};
 
 use super::replicas::Topic;
-use super::{Context, names};
-use crate::log::{LogError, TimedOffset};
+use super::{Context, READ_COMMITTED, names};
+use crate::log::{Log, LogError, TimedOffset};
 use crate::partition::{Partition, code_of};
 
 /// The first version that tells leader epochs.
@@ -35,13 +35,19 @@ pub(super) async fn handle(
     version: i16,
     request: ListOffsetsRequest,
 ) -> ListOffsetsResponse {
+    let read_committed = request.isolation_level == READ_COMMITTED;
     // A time is looked up in files: not on a thread of the network.
     let work = move || {
         let topics = request.topics.iter().map(|topic| {
             let name = names::topic(&topic.name);
             let partitions = topic.partitions.iter().map(|asked| {
                 let partition = context.replica(Topic::Name(&name), PartitionId::new(asked.partition_index));
-                let answer = answer(partition.as_deref().map_err(|absent| absent.code), asked, version);
+                let answer = answer(
+                    partition.as_deref().map_err(|absent| absent.code),
+                    asked,
+                    version,
+                    read_committed,
+                );
                 if version >= LEADER_EPOCHS { answer } else { answer.with_leader_epoch(-1) }
             });
             ListOffsetsTopicResponse::default()
@@ -57,6 +63,7 @@ fn answer(
     partition: Result<&Partition, ErrorCode>,
     asked: &ListOffsetsPartition,
     version: i16,
+    read_committed: bool,
 ) -> ListOffsetsPartitionResponse {
     let response = ListOffsetsPartitionResponse::default()
         .with_partition_index(asked.partition_index)
@@ -74,7 +81,8 @@ fn answer(
         let newer = version >= NOT_AVAILABLE;
         return failed(if newer { ErrorCode::OFFSET_NOT_AVAILABLE } else { ErrorCode::LEADER_NOT_AVAILABLE });
     }
-    match find(partition, asked.timestamp, epoch) {
+    let upto = if read_committed { partition.last_stable_offset() } else { partition.high_watermark() };
+    match find(partition.log(), asked.timestamp, upto, epoch) {
         Ok(Some(found)) => response
             .with_timestamp(found.timestamp.raw())
             .with_offset(found.offset.raw())
@@ -84,8 +92,12 @@ fn answer(
     }
 }
 
-fn find(partition: &Partition, timestamp: i64, epoch: LeaderEpoch) -> Result<Option<TimedOffset>, LogError> {
-    let (log, upto) = (partition.log(), partition.high_watermark());
+fn find(
+    log: &Log,
+    timestamp: i64,
+    upto: Offset,
+    epoch: LeaderEpoch,
+) -> Result<Option<TimedOffset>, LogError> {
     let at = |offset: Offset| {
         let leader_epoch = log.epoch_of(offset).unwrap_or(epoch);
         Some(TimedOffset { offset, timestamp: Timestamp::NONE, leader_epoch })

@@ -20,6 +20,7 @@ mod describe_cluster;
 mod describe_configs;
 mod describe_groups;
 mod describe_log_dirs;
+mod describe_producers;
 mod describe_quorum;
 mod describe_topic_partitions;
 mod elect_leaders;
@@ -45,8 +46,10 @@ mod offset_for_leader_epoch;
 mod operations;
 mod origin;
 mod produce;
+mod produce_transaction;
 mod replicas;
 mod sync_group;
+pub(crate) mod write_txn_markers;
 
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -93,6 +96,7 @@ pub const SERVED: &[ApiKey] = &[
     ApiKey::DeleteRecords,
     ApiKey::InitProducerId,
     ApiKey::OffsetForLeaderEpoch,
+    ApiKey::WriteTxnMarkers,
     ApiKey::DescribeConfigs,
     ApiKey::AlterConfigs,
     ApiKey::AlterReplicaLogDirs,
@@ -106,11 +110,15 @@ pub const SERVED: &[ApiKey] = &[
     ApiKey::OffsetDelete,
     ApiKey::DescribeQuorum,
     ApiKey::DescribeCluster,
+    ApiKey::DescribeProducers,
     ApiKey::ConsumerGroupHeartbeat,
     ApiKey::ConsumerGroupDescribe,
     ApiKey::ListConfigResources,
     ApiKey::DescribeTopicPartitions,
 ];
+
+/// The isolation level of consumers that want only committed records.
+const READ_COMMITTED: i8 = 1;
 
 /// No request of an administrator waits longer than this, whatever it says.
 const MAX_WAIT: Duration = Duration::from_secs(60);
@@ -302,6 +310,8 @@ pub fn begin(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Request)
         ApiKey::IncrementalAlterConfigs => {
             in_time(request, move |body| incremental_alter_configs::handle(context, body))
         }
+        ApiKey::WriteTxnMarkers => in_time(request, move |body| write_txn_markers::handle(context, body)),
+        ApiKey::DescribeProducers => at_once(&request, |body| describe_producers::handle(&context, body)),
         ApiKey::DescribeLogDirs => at_once(&request, |body| describe_log_dirs::handle(&context, body)),
         ApiKey::CreatePartitions => in_time(request, move |body| create_partitions::handle(context, body)),
         ApiKey::ElectLeaders => in_time(request, move |body| elect_leaders::handle(context, version, body)),

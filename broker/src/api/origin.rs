@@ -64,8 +64,8 @@ const fn remedy(code: ErrorCode) -> Option<&'static str> {
             "make room on the broker's disk, and check that the partition's folder can be written"
         }
         ErrorCode::INVALID_REQUIRED_ACKS => "set acks to 0, 1 or all",
-        ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED | ErrorCode::INVALID_TXN_STATE => {
-            "transactions are not served; leave transactional.id unset"
+        ErrorCode::INVALID_TXN_STATE => {
+            "abort the transaction, and send a transactional producer's records only within one"
         }
         ErrorCode::INVALID_SESSION_TIMEOUT => {
             "set session.timeout.ms between the broker's group.min.session.timeout.ms and group.max.session.timeout.ms"

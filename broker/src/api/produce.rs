@@ -14,11 +14,13 @@ use loggos_protocol::kafka::messages::produce_response::{
 use loggos_protocol::kafka::messages::{ProduceRequest, ProduceResponse};
 use loggos_protocol::kafka::{ErrorCode, Request, RequestHeader};
 use loggos_registry::clock;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::produce_transaction::{Transaction, explain};
 use super::replicas::Topic;
 use super::{Answer, Context, Origin, Outcome, Reached, leader_hints, names, reply};
-use crate::partition::{Acks, Partition, Ticket};
+use crate::partition::{Acks, Partition, RETRY_BATCH, Ticket};
 
 /// The first version that names topics by their ids.
 const TOPIC_IDS: i16 = 13;
@@ -27,10 +29,25 @@ const LEADER_HINTS: i16 = 10;
 /// The longest that an answer waits, whatever the request says.
 const MAX_WAIT: Duration = Duration::from_secs(120);
 
+/// What holds for all batches of a request.
+#[derive(Clone, Copy)]
+struct Terms<'a> {
+    acks: Acks,
+    now: Timestamp,
+    transaction: Option<&'a Transaction>,
+}
+
+/// A batch that was not refused at once.
+enum Accepted {
+    Plain(Ticket),
+    /// It may be waiting for the transaction coordinator.
+    Transactional(oneshot::Receiver<Result<Ticket, ErrorCode>>),
+}
+
 /// A partition's append: a ticket, or why there is none.
 struct Appended {
     index: i32,
-    result: Result<Ticket, ErrorCode>,
+    result: Result<Accepted, ErrorCode>,
     message: Option<String>,
     /// Knows who leads, if it isn't us.
     partition: Option<Arc<Partition>>,
@@ -58,14 +75,14 @@ pub(super) fn begin(
     };
     let header = request.header.clone();
     let acks = Acks::from_wire(body.acks);
+    let transaction = Transaction::of(&body, header.version);
     let refusal = match acks {
         None => Some(ErrorCode::INVALID_REQUIRED_ACKS),
-        // Transactions aren't served: nothing of one may be mistaken for a record that is there for good.
-        Some(_) if body.transactional_id.is_some() => Some(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
-        Some(_) => None,
+        Some(_) => transaction.as_ref().err().copied(),
     };
     let acks = acks.unwrap_or(Acks::All);
-    let now = clock::now();
+    let transaction = transaction.unwrap_or_default();
+    let terms = Terms { acks, now: clock::now(), transaction: transaction.as_ref() };
     let mut topics = Vec::with_capacity(body.topic_data.len());
     for mut topic in body.topic_data {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
@@ -74,7 +91,7 @@ pub(super) fn begin(
                 Some(code) => {
                     Appended { index: data.index, result: Err(code), message: None, partition: None }
                 }
-                None => append(context, &header, &topic, data, (acks, now)),
+                None => append(context, &header, &topic, data, terms),
             };
             if let Err(code) = appended.result {
                 origin.answered(code, fmt::from_fn(|f| appended.describe(f)));
@@ -85,7 +102,7 @@ pub(super) fn begin(
         topic.partition_data = Vec::new();
         topics.push((topic, partitions));
     }
-    if acks == Acks::None && refusal.is_none() {
+    if acks == Acks::None {
         // Nobody listens: an error can only be told by closing (as Kafka does).
         let failed =
             topics.iter().flat_map(|(_, partitions)| partitions).find_map(|done| done.result.as_ref().err());
@@ -115,11 +132,11 @@ pub(super) fn begin(
 }
 
 fn append(
-    context: &Context,
+    context: &Arc<Context>,
     header: &RequestHeader,
     topic: &TopicProduceData,
     data: &PartitionProduceData,
-    (acks, now): (Acks, Timestamp),
+    Terms { acks, now, transaction }: Terms<'_>,
 ) -> Appended {
     let id = PartitionId::new(data.index);
     let found = if header.version >= TOPIC_IDS {
@@ -150,10 +167,26 @@ fn append(
         Ok(None) => return failed(ErrorCode::INVALID_RECORD, None),
         Err(error) => return failed(code_of(&error), Some(error.to_string())),
     };
-    if batch.header.is_transactional() {
-        return failed(ErrorCode::INVALID_TXN_STATE, Some("transactions are not served".to_owned()));
-    }
-    let result = partition.append(batch, acks, now);
+    let refused = |code, why: &str| failed(code, Some(why.to_owned()));
+    let result = match transaction {
+        _ if !batch.header.is_transactional() => partition.append(batch, acks, now).map(Accepted::Plain),
+        None => {
+            return refused(
+                ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+                "the request has no transactional id",
+            );
+        }
+        Some(_) if acks == Acks::None => {
+            return refused(ErrorCode::INVALID_REQUIRED_ACKS, "a transaction needs acknowledgements");
+        }
+        Some(_) if config.log.offsets_given => {
+            return refused(ErrorCode::INVALID_RECORD, "a mirrored topic takes no transactions");
+        }
+        Some(transaction) => {
+            let batch = transaction.batch(context, partition, batch, acks);
+            Ok(Accepted::Transactional(partition.append_transactional(batch)))
+        }
+    };
     Appended { index: data.index, result, message: None, partition: found.ok() }
 }
 
@@ -181,17 +214,19 @@ async fn settle(
         .with_base_offset(-1)
         .with_log_append_time_ms(-1)
         .with_log_start_offset(-1);
-    let code = match appended.result {
+    let mut message = appended.message;
+    let ticket = match appended.result {
+        Ok(Accepted::Plain(ticket)) => Ok(ticket),
+        // Admission has its own deadline. Until then the batch counts against the connection's memory.
+        Ok(Accepted::Transactional(admitted)) => {
+            admitted.await.unwrap_or(Err(RETRY_BATCH)).inspect_err(|code| message = explain(*code))
+        }
+        Err(code) => Err(code),
+    };
+    let code = match ticket {
         Err(code) => code,
-        Ok(ticket) => {
-            let waited = match ticket.answer {
-                None => Ok(()),
-                Some(answer) => match tokio::time::timeout_at(deadline, answer).await {
-                    Ok(Ok(answer)) => answer,
-                    Ok(Err(_)) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
-                    Err(_) => Err(ErrorCode::REQUEST_TIMED_OUT),
-                },
-            };
+        Ok(mut ticket) => {
+            let waited = ticket.acknowledged(deadline).await;
             if waited.is_ok() {
                 response.base_offset = ticket.appended.base_offset.raw();
                 response.log_append_time_ms = ticket.append_time.raw();
@@ -201,7 +236,7 @@ async fn settle(
         }
     };
     response.error_code = code.raw();
-    response.error_message = names::optional(appended.message);
+    response.error_message = names::optional(message);
     if version >= LEADER_HINTS && code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
         let successor = appended.partition.and_then(|partition| leader_hints::successor(&partition, me));
         let said = |(leader, epoch): (BrokerId, LeaderEpoch)| {

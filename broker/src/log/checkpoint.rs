@@ -12,7 +12,7 @@ use loggos_storage::journal::Lsn;
 use serde::{Deserialize, Serialize};
 
 use super::LogId;
-use super::producer_sequence::ProducerState;
+use super::producers::{FileId, InlineProducer};
 
 /// The checkpoint's name in the log directory.
 pub(super) const FILE: &str = "checkpoint";
@@ -52,7 +52,10 @@ pub(super) struct LogRecord {
     #[serde(default)]
     pub untimed: Option<Vec<Offset>>,
     pub epochs: Vec<(LeaderEpoch, Offset)>,
-    pub producers: Vec<(ProducerId, ProducerState)>,
+    /// The producer state, unless it is in a snapshot.
+    pub producers: Vec<(ProducerId, InlineProducer)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub producer_snapshot: Option<FileId>,
 }
 
 impl LogRecord {

@@ -8,7 +8,7 @@ use loggos_protocol::ids::Offset;
 use loggos_storage::journal::JournalError;
 use thiserror::Error;
 
-use super::producer_sequence::SequenceError;
+use super::producers::SequenceError;
 
 /// Why a log refuses.
 #[derive(Clone, Debug, Error)]

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::LogId;
 use super::entry::Replica;
+use super::producer_files::{ABORTED_SUFFIX, SNAPSHOT_SUFFIX};
 use super::segment::{INDEX_SUFFIX, LOG_SUFFIX};
 
 /// The name of the file that says whose a folder is.
@@ -125,7 +126,9 @@ pub(super) fn clear(
 
 /// Whether a file in a folder without a `replica.json` may be what is left of a replica.
 fn is_ours(name: &str) -> bool {
-    let base = name.strip_suffix(LOG_SUFFIX).or_else(|| name.strip_suffix(INDEX_SUFFIX));
+    let base = [LOG_SUFFIX, INDEX_SUFFIX, SNAPSHOT_SUFFIX, ABORTED_SUFFIX]
+        .iter()
+        .find_map(|suffix| name.strip_suffix(suffix));
     name == REPLICA_FILE
         || base.is_some_and(|base| base.len() == 20 && base.bytes().all(|b| b.is_ascii_digit()))
 }

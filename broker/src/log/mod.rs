@@ -13,7 +13,8 @@
 //! | `times` | records by their time |
 //! | `segment`, `index` | one base offset: its batches, finding them, its sparse index |
 //! | `open_files` | the segments' files, of which a bounded number is open |
-//! | `policy`, `producer_sequence`, `epochs` | pure rules: when to roll, flush, expire; sequences; leader epochs |
+//! | `policy`, `producers`, `epochs` | pure rules: when to roll, flush, expire; sequences and transactions; leader epochs |
+//! | `transactions`, `producer_files` | markers and committed reads; producer state on disk |
 //! | `entry`, `commit`, `checkpoint` | what goes to the journal, when it may be forgotten |
 //! | `dir`, `folders` | the directory: lock, create, delete, checkpoints |
 //! | `recovery`, `restore` | what a start finds: in the directory, and of one log |
@@ -32,7 +33,8 @@ mod folders;
 mod index;
 mod open_files;
 mod policy;
-mod producer_sequence;
+mod producer_files;
+mod producers;
 mod reader;
 mod recovery;
 mod restore;
@@ -40,6 +42,9 @@ mod retention;
 mod scrub;
 mod segment;
 mod times;
+#[cfg(test)]
+mod transaction_tests;
+mod transactions;
 mod truncation;
 
 use std::fmt;
@@ -57,8 +62,11 @@ pub use dir::{LogDir, LogDirOptions};
 pub use epochs::Epochs;
 pub use error::LogError;
 pub use policy::LogConfig;
-pub use producer_sequence::SequenceError;
-pub(crate) use producer_sequence::precedes;
+pub(crate) use producers::precedes;
+pub use producers::{
+    AbortedTransaction, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction, ProducerState, Producers,
+    Remembered, SequenceError, Verdict,
+};
 pub use reader::LogSlice;
 pub use scrub::Scrubbed;
 pub use times::TimedOffset;
@@ -69,7 +77,7 @@ use entry::Replica;
 use flush::Core;
 use open_files::OpenFiles;
 use policy::BatchFacts;
-use producer_sequence::{Producers, Verdict};
+use producer_files::ProducerFiles;
 use reader::Tail;
 use segment::{Piece, Segment};
 
@@ -125,10 +133,16 @@ struct Recorded {
     changes: u64,
 }
 
+impl Recorded {
+    /// Differs if there is something to write.
+    const fn version(&self) -> (u64, Option<producers::FileId>) {
+        (self.changes, self.record.producer_snapshot)
+    }
+}
+
 /// The end of a log, and what is known of its records.
 struct Writer {
     epochs: Epochs,
-    producers: Producers,
     held: Vec<journal::Entry>,
     held_bytes: usize,
     held_records: u64,
@@ -148,6 +162,9 @@ pub struct Log {
     me: Weak<Self>,
     config: RwLock<Arc<LogConfig>>,
     writer: Mutex<Writer>,
+    /// Apart from the writer, so that readers never wait for the disk. Locked last.
+    producers: Mutex<Producers>,
+    producer_files: Mutex<ProducerFiles>,
     segments: RwLock<Vec<Arc<Segment>>>,
     tail: Mutex<Tail>,
 }
@@ -164,7 +181,6 @@ impl Log {
         let core = Core::new(id);
         let writer = Writer {
             epochs: Epochs::default(),
-            producers: Producers::default(),
             held: Vec::new(),
             held_bytes: 0,
             held_records: 0,
@@ -180,6 +196,8 @@ impl Log {
             me: me.clone(),
             config: RwLock::new(Arc::new(config)),
             writer: Mutex::new(writer),
+            producers: Mutex::default(),
+            producer_files: Mutex::default(),
             segments: RwLock::new(Vec::new()),
             tail: Mutex::new(Tail::default()),
         })
@@ -283,17 +301,17 @@ impl Log {
     pub fn append_after(
         &self,
         predecessor: Option<Sequence>,
-        mut batch: Batch,
+        batch: Batch,
         epoch: LeaderEpoch,
         now: Timestamp,
     ) -> Result<Appended, LogError> {
         let config = self.config();
         let mut writer = self.writer.lock();
         self.core.check()?;
-        if let Some(missing) = predecessor.filter(|first| !writer.producers.has(&batch.header, *first)) {
+        if let Some(missing) = predecessor.filter(|first| !self.producers.lock().has(&batch.header, *first)) {
             return Err(SequenceError::Overtaking { missing }.into());
         }
-        if let Verdict::Duplicate(known) = writer.producers.check(&batch.header)? {
+        if let Verdict::Duplicate(known) = self.producers.lock().check(&batch.header)? {
             let end = known.last_offset.next();
             return Ok(Appended { base_offset: known.base_offset, end, duplicate: true });
         }
@@ -301,10 +319,22 @@ impl Log {
         if config.offsets_given && given != next {
             return Err(LogError::NotNext { next, given });
         }
-        batch.header.base_offset = next;
+        self.append_at_end(&mut writer, batch, epoch, &config, now)
+    }
+
+    /// Gives a batch its offsets and its leader epoch, and writes it.
+    fn append_at_end(
+        &self,
+        writer: &mut Writer,
+        mut batch: Batch,
+        epoch: LeaderEpoch,
+        config: &LogConfig,
+        now: Timestamp,
+    ) -> Result<Appended, LogError> {
+        batch.header.base_offset = self.log_end();
         batch.header.leader_epoch = epoch;
-        self.write(&mut writer, &batch, &config, now)?;
-        self.flush_if_due(&mut writer, &config, now);
+        self.write(writer, &batch, config, now)?;
+        self.flush_if_due(writer, config, now);
         Ok(Appended {
             base_offset: batch.header.base_offset,
             end: batch.header.next_offset(),
@@ -380,7 +410,7 @@ impl Log {
             }
         };
         writer.epochs.assign(header.leader_epoch, header.base_offset);
-        writer.producers.appended(header, now);
+        self.producers.lock().appended(batch, now);
         writer.changes += 1;
         self.tail.lock().push(header, segment.base, position);
         if self.is_lazy(config) {
@@ -430,6 +460,7 @@ impl Log {
         let active = segments.last();
         let facts: Vec<_> = segments.iter().map(|segment| segment.facts()).collect();
         let id = &self.core.id;
+        let (producers, producer_snapshot) = self.producer_files.lock().record(&mut self.producers.lock());
         let record = LogRecord {
             topic: id.topic.as_str().to_owned(),
             topic_id: id.topic_id.to_string(),
@@ -450,7 +481,8 @@ impl Log {
                 facts.iter().filter(|facts| facts.max_timestamp.is_none()).map(|facts| facts.base).collect(),
             ),
             epochs: writer.epochs.pairs().to_vec(),
-            producers: writer.producers.states().map(|(id, state)| (*id, state.clone())).collect(),
+            producers,
+            producer_snapshot,
         };
         Recorded { record, changes: writer.changes }
     }

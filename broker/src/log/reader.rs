@@ -107,6 +107,12 @@ impl LogSlice {
         self.has_more
     }
 
+    /// The offset behind its last batch, if it ends before the read's limit and the segment can tell.
+    pub(super) fn end_offset(&self, every: u64) -> Option<Offset> {
+        let end = self.has_more.then_some(self.position + self.len as u64)?;
+        Some(self.segment.find_ending_at(end, every).ok()??.header.next_offset())
+    }
+
     /// The file's name, for messages.
     pub fn path(&self) -> &Path {
         self.segment.path()

@@ -17,7 +17,8 @@ use super::entry::{self, Change, Replica};
 use super::epochs::Epochs;
 use super::folders::{self, DELETED_SUFFIX, ReplicaFile};
 use super::open_files::OpenFiles;
-use super::producer_sequence::Producers;
+use super::producer_files;
+use super::producers::Producers;
 use super::restore::{Missing, Recovering, open_segments};
 use super::segment::{LOG_SUFFIX, file_name};
 use super::{Log, LogError, LogId};
@@ -123,6 +124,10 @@ impl Recovery {
         let held =
             segments.iter().find(|segment| segment.base == record.active).map_or(0, |found| found.len());
         let missing = Missing { segment: record.active, from: held, upto: record.end };
+        let producers = match record.producer_snapshot {
+            Some(snapshot) => producer_files::load(self.files.disk().as_ref(), &dir, snapshot)?,
+            None => Producers::from_inline(record.producers),
+        };
         let log = Recovering {
             dir,
             segments,
@@ -131,7 +136,8 @@ impl Recovery {
             since: record.since,
             place: (record.active, record.active_len),
             epochs: Epochs::new(record.epochs),
-            producers: Producers::new(record.producers),
+            producers,
+            producer_snapshot: record.producer_snapshot,
             missing: (held < record.active_len).then_some(missing),
             is_adopted: false,
             is_behind: false,
@@ -174,6 +180,7 @@ impl Recovery {
             place: (start, 0),
             epochs: Epochs::default(),
             producers: Producers::default(),
+            producer_snapshot: None,
             missing: None,
             is_adopted: true,
             is_behind: false,
@@ -280,6 +287,7 @@ impl Recovery {
             place: (Offset::ZERO, 0),
             epochs: Epochs::default(),
             producers: Producers::default(),
+            producer_snapshot: None,
             missing: None,
             is_adopted: false,
             is_behind: false,
@@ -324,6 +332,13 @@ impl Recovery {
                     }
                     Ok(Some(_)) => self.changed = true,
                     Ok(None) => {}
+                    Err(error @ LogError::Corrupt { .. }) => log.failure = Some(error),
+                    Err(error) => return Err(error),
+                }
+            }
+            if log.failure.is_none() && log.producers.needs_rebuild() {
+                match producer_files::rebuild(&log.segments, log.start, self.now) {
+                    Ok(producers) => (log.producers, self.changed) = (producers, true),
                     Err(error @ LogError::Corrupt { .. }) => log.failure = Some(error),
                     Err(error) => return Err(error),
                 }

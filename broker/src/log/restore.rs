@@ -16,7 +16,8 @@ use loggos_storage::journal::Lsn;
 use super::commit::Commit;
 use super::epochs::Epochs;
 use super::open_files::OpenFiles;
-use super::producer_sequence::Producers;
+use super::producer_files::ProducerFiles;
+use super::producers::{FileId, Producers};
 use super::reader::walked;
 use super::segment::is_damage;
 use super::segment::{LOG_SUFFIX, Segment, file_name};
@@ -38,6 +39,7 @@ pub(super) struct Recovering {
     pub(super) place: (Offset, u64),
     pub(super) epochs: Epochs,
     pub(super) producers: Producers,
+    pub(super) producer_snapshot: Option<FileId>,
     /// Bytes that the checkpoint promises and the segment hasn't: lost, unless the journal says that they went.
     pub(super) missing: Option<Missing>,
     /// Whether all of its files are scanned, as no checkpoint describes it.
@@ -120,7 +122,7 @@ impl Recovering {
         // Of a segment that the checkpoint doesn't know, or that has grown since.
         place.0.index.lock().note_time(batch.greatest_time().unwrap_or(Timestamp::NONE));
         self.epochs.assign(header.leader_epoch, header.base_offset);
-        self.producers.appended(header, now);
+        self.producers.appended(batch, now);
         self.end = header.next_offset();
         self.place = (place.0.base, place.1 + header.total_len() as u64);
     }
@@ -238,12 +240,14 @@ impl Recovering {
         }
         let log = Log::assemble(self.id, self.dir, Arc::clone(files), Arc::clone(commit), config);
         *log.segments.write() = self.segments;
+        *log.producers.lock() = self.producers;
+        *log.producer_files.lock() = ProducerFiles::new(self.producer_snapshot);
         log.core.start.store(self.start.raw(), Ordering::Release);
         log.core.end.store(self.end.raw(), Ordering::Release);
         log.core.flushed.store(self.end.raw(), Ordering::Release);
         {
             let mut writer = log.writer.lock();
-            (writer.epochs, writer.producers) = (self.epochs, self.producers);
+            writer.epochs = self.epochs;
             writer.changes += 1;
         }
         if let Some(failure) = failure {

@@ -66,7 +66,7 @@ impl Log {
         {
             let mut writer = self.writer.lock();
             let oldest = Timestamp::new(now.raw().saturating_sub(config.producer_expiration_ms));
-            writer.producers.expire(oldest);
+            writer.changes += u64::from(self.producers.lock().expire(oldest));
         }
         if count == 0 {
             return Ok(0);

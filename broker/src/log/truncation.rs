@@ -7,7 +7,7 @@ use loggos_protocol::ids::Offset;
 
 use super::entry::{self, Change};
 use super::epochs::Epochs;
-use super::producer_sequence::Producers;
+use super::producers::Producers;
 use super::{Log, LogError, Writer};
 
 impl Log {
@@ -73,8 +73,13 @@ impl Log {
         self.commit.change(entry::change(&self.core.id, &Change::Truncate { end, segment, position }))?;
         self.cut(end, segment, position)?;
         writer.epochs.truncate(end);
-        writer.producers.truncate(end);
+        self.producer_files.lock().truncate(end);
+        self.producers.lock().truncate(end);
         writer.changes += 1;
+        if self.producers.lock().needs_rebuild() {
+            let last_write = self.segments.read().last().map(|active| active.facts().changed);
+            self.rebuild_producers(writer, last_write.unwrap_or_default())?;
+        }
         Ok(())
     }
 
@@ -124,7 +129,8 @@ impl Log {
         self.core.end.store(offset.raw(), Ordering::Release);
         self.core.flushed.store(offset.raw(), Ordering::Release);
         writer.epochs = Epochs::default();
-        writer.producers = Producers::default();
+        self.producer_files.lock().truncate(offset);
+        *self.producers.lock() = Producers::default();
         writer.changes += 1;
         Ok(())
     }

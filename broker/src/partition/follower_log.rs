@@ -151,6 +151,7 @@ impl Partition {
     pub fn leader_says(&self, high_watermark: Offset, epoch: LeaderEpoch) -> Result<(), LogError> {
         let _turn = self.follows(epoch)?;
         self.progress.change(|replication| replication.leader_says(high_watermark));
+        self.log.replicated(self.high_watermark());
         Ok(())
     }
 }

@@ -10,6 +10,7 @@
 //! | `throttle` | how fast replicas catch up (pure) |
 //! | `waiters` | parked producers and fetches |
 //! | `refusals` | what was refused and is on its way again (pure) |
+//! | `transactions`, `admission` | transactional batches and markers; when a batch may open a transaction (pure) |
 //! | `table` | all partitions of this broker; follows the metadata |
 //! | `follower`, `follower_session` | copies from leaders elsewhere; what it asks them for |
 //! | `follower_log` | what that does to a partition: copied, cut, begun again |
@@ -17,6 +18,7 @@
 //!
 //! Calls go down to the log and never up; answers return through futures. Called by the api.
 
+pub mod admission;
 pub mod divergence;
 pub mod follower;
 mod follower_log;
@@ -28,6 +30,7 @@ pub mod replication;
 mod retention;
 pub mod table;
 pub mod throttle;
+mod transactions;
 pub mod waiters;
 
 use std::sync::Arc;
@@ -42,15 +45,18 @@ use loggos_registry::clock;
 use loggos_registry::lease::Lease;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
 use crate::config::TopicConfig;
 use crate::log::{Appended, Log, LogError, LogListener, SequenceError};
+use admission::Parked;
 use refusals::Refusals;
 use replication::{IsrChange, Policy, Replication, Role};
 use waiters::{Answer, FetchWatch, Goal, Waiters};
 
 pub use read::{Asker, Read, Wanted};
 pub use table::Table;
+pub use transactions::{RETRY_BATCH, TransactionalBatch, Verify};
 
 /// How many replicas a producer wants to hear of (`acks`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,6 +94,18 @@ pub struct Ticket {
     pub answer: Option<oneshot::Receiver<Answer>>,
 }
 
+impl Ticket {
+    /// Waits for the answer.
+    ///
+    /// # Errors
+    /// Kafka's error code; `REQUEST_TIMED_OUT` at `deadline`.
+    pub async fn acknowledged(&mut self, deadline: Instant) -> Answer {
+        let Some(answer) = self.answer.take() else { return Ok(()) };
+        let answer = timeout_at(deadline, answer).await.map_err(|_| ErrorCode::REQUEST_TIMED_OUT)?;
+        answer.unwrap_or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
+    }
+}
+
 /// A partition.
 pub struct Partition {
     topic: TopicName,
@@ -101,6 +119,7 @@ pub struct Partition {
     /// Where a damaged batch was found.
     damage: Mutex<Option<Offset>>,
     refusals: Mutex<Refusals>,
+    parked: Mutex<Parked<transactions::Pending>>,
     is_closed: AtomicBool,
 }
 
@@ -189,6 +208,7 @@ impl Partition {
             config: RwLock::new(Arc::clone(&config)),
             damage: Mutex::new(None),
             refusals: Mutex::default(),
+            parked: Mutex::new(Parked::new()),
             is_closed: AtomicBool::new(false),
             log,
         };
@@ -296,7 +316,18 @@ impl Partition {
     ///
     /// # Errors
     /// Kafka's error code.
-    pub fn append(&self, mut batch: Batch, acks: Acks, now: Timestamp) -> Result<Ticket, ErrorCode> {
+    pub fn append(&self, batch: Batch, acks: Acks, now: Timestamp) -> Result<Ticket, ErrorCode> {
+        self.append_in_epoch(batch, acks, LeaderEpoch::NONE, now)
+    }
+
+    /// The same, provided that the leader epoch is `epoch`; `NONE` stands for any.
+    fn append_in_epoch(
+        &self,
+        mut batch: Batch,
+        acks: Acks,
+        epoch: LeaderEpoch,
+        now: Timestamp,
+    ) -> Result<Ticket, ErrorCode> {
         let (header, config, moment) = (batch.header, self.config(), clock::moment());
         let append_time = if config.append_time { now } else { Timestamp::NONE };
         if config.append_time {
@@ -309,7 +340,7 @@ impl Partition {
             code
         };
         let turn = self.turn.read();
-        let epoch = self.check_leader(LeaderEpoch::NONE).map_err(&mut refuse)?;
+        let epoch = self.check_leader(epoch).map_err(|_| refuse(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
         if acks == Acks::All && !self.has_enough_in_sync() {
             return Err(refuse(ErrorCode::NOT_ENOUGH_REPLICAS));
         }
@@ -446,6 +477,10 @@ pub fn code_of(error: &LogError) -> ErrorCode {
             ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
         }
         LogError::Sequence(SequenceError::Fenced { .. }) => ErrorCode::INVALID_PRODUCER_EPOCH,
+        LogError::Sequence(SequenceError::TransactionOpen { .. }) => ErrorCode::INVALID_TXN_STATE,
+        LogError::Sequence(SequenceError::CoordinatorFenced { .. }) => {
+            ErrorCode::TRANSACTION_COORDINATOR_FENCED
+        }
         LogError::Gap { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,
         LogError::NotNext { .. } => ErrorCode::INVALID_RECORD,
         LogError::Closed => ErrorCode::NOT_LEADER_OR_FOLLOWER,

@@ -11,7 +11,7 @@ use loggos_registry::clock;
 use super::divergence::{self, Asked, Ends, Verdict};
 use super::replication::Fetched;
 use super::{Partition, check_epoch, code_of};
-use crate::log::{Log, LogError, LogSlice};
+use crate::log::{AbortedTransaction, Log, LogError, LogSlice};
 
 /// The result of a read.
 #[derive(Debug)]
@@ -20,6 +20,10 @@ pub struct Read {
     pub slice: Option<LogSlice>,
     /// Consumers see nothing at or behind it.
     pub high_watermark: Offset,
+    /// Every transaction before it has ended.
+    pub last_stable_offset: Offset,
+    /// The aborted transactions in the slice, if only committed records are wanted.
+    pub aborted: Vec<AbortedTransaction>,
     /// The first offset that can be read.
     pub log_start: Offset,
     /// Where the asker's log goes another way than ours: the largest epoch that both may know, and its end.
@@ -52,6 +56,8 @@ pub struct Wanted {
     pub at_least_one: bool,
     /// The sender.
     pub asker: Asker,
+    /// Whether a consumer wants only committed records.
+    pub read_committed: bool,
 }
 
 impl Ends for Log {
@@ -93,12 +99,10 @@ impl Partition {
             // The last record that it read is deleted, perhaps with its epoch, and it has missed nothing.
             asked.last_epoch = LeaderEpoch::NONE;
         }
-        let log_start = self.log.log_start();
         match divergence::judge(asked, self.log.as_ref()) {
             Verdict::Serve => {}
             Verdict::Diverging { epoch, end } if leads => {
-                let high_watermark = self.high_watermark();
-                return Ok(Read { slice: None, high_watermark, log_start, diverging: Some((epoch, end)) });
+                return Ok(Read { diverging: Some((epoch, end)), ..self.empty_read() });
             }
             // The leader may have records that this follower lacks so far.
             Verdict::Diverging { .. } => return Err(ErrorCode::OFFSET_NOT_AVAILABLE),
@@ -114,10 +118,15 @@ impl Partition {
                 replication.starts_at(by, wanted.log_start);
             });
         }
-        let high_watermark = self.high_watermark();
-        let upto = if is_follower { self.log.log_end() } else { high_watermark };
+        let read = self.empty_read();
         let limit = (wanted.max_bytes, wanted.at_least_one);
-        let slice = self.log.read(wanted.offset, upto, limit).map_err(|error| {
+        let found = if wanted.read_committed && !is_follower {
+            self.log.read_committed(wanted.offset, read.last_stable_offset, limit)
+        } else {
+            let upto = if is_follower { self.log.log_end() } else { read.high_watermark };
+            self.log.read(wanted.offset, upto, limit).map(|slice| (slice, Vec::new()))
+        };
+        let (slice, aborted) = found.map_err(|error| {
             if matches!(error, LogError::Corrupt { .. }) {
                 self.note_damage(wanted.offset);
             }
@@ -126,7 +135,21 @@ impl Partition {
         if !leads && slice.is_some() {
             metrics::counter!("loggos_broker_near_fetches").increment(1);
         }
-        Ok(Read { slice, high_watermark, log_start, diverging: None })
+        Ok(Read { slice, aborted, ..read })
+    }
+
+    /// The partition's offsets, without records.
+    fn empty_read(&self) -> Read {
+        let (log_start, high_watermark) = (self.log.log_start(), self.high_watermark());
+        let last_stable_offset = self.log.last_stable_offset(high_watermark).min(high_watermark);
+        Read {
+            slice: None,
+            high_watermark,
+            last_stable_offset,
+            aborted: Vec::new(),
+            log_start,
+            diverging: None,
+        }
     }
 
     /// Checks that we are a replica that a consumer may read; whether we lead.

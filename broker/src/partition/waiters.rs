@@ -85,7 +85,12 @@ impl Waiters {
     /// Waits for `end`; the caller looks again afterwards, for it may have passed meanwhile.
     pub fn wait(&self, goal: Goal, end: Offset) -> oneshot::Receiver<Answer> {
         let (tell, answer) = oneshot::channel();
-        self.producers.lock().push(Producer { goal, end, tell });
+        let mut producers = self.producers.lock();
+        if producers.len() == producers.capacity() {
+            // A coordinator asks again and again for a marker that is not replicated yet.
+            producers.retain(|producer| !producer.tell.is_closed());
+        }
+        producers.push(Producer { goal, end, tell });
         answer
     }
 

@@ -6,6 +6,7 @@
 //! | `scan` | walking many batches, and the checks that a produced one must pass |
 //! | `builder` | records into one batch |
 //! | `records` | one batch into records |
+//! | `marker` | the control batch that ends a transaction |
 //! | `codec` | the four compressions |
 //!
 //! The broker's hot path is `validate`, then setting two fields of the header: payloads are slices of what the
@@ -14,6 +15,7 @@
 mod builder;
 mod codec;
 mod header;
+mod marker;
 mod records;
 mod scan;
 mod validate;
@@ -26,6 +28,7 @@ pub use builder::{BatchBuilder, BatchOptions, BatchProducer, RecordView};
 pub use header::{
     Attributes, BatchHeader, CRC_START, Compression, HEADER_LEN, LENGTH_PREFIX, MAGIC, TimestampType,
 };
+pub use marker::Marker;
 pub use records::{DEFAULT_RECORDS_LIMIT, Record, RecordHeader, Records, records, records_within};
 pub use scan::{BatchView, Scan, Split, scan, split};
 pub use validate::{Limits, validate};

@@ -43,6 +43,11 @@ impl Api {
         version >= self.flexible_from
     }
 
+    /// The version in which the message structs read and write `version`; see [`write_txn_markers`](super::write_txn_markers).
+    pub(super) const fn struct_version(&self, version: i16) -> i16 {
+        if matches!(self.key, ApiKey::WriteTxnMarkers) { 1 } else { version }
+    }
+
     /// The version of the header in front of a request of `version`.
     pub const fn request_header_version(&self, version: i16) -> i16 {
         if self.is_flexible(version) { 2 } else { 1 }
@@ -89,7 +94,7 @@ pub const APIS: &[Api] = &[
     api(ApiKey::AddPartitionsToTxn, "AddPartitionsToTxn", 0, 5, 3),
     api(ApiKey::AddOffsetsToTxn, "AddOffsetsToTxn", 0, 4, 3),
     api(ApiKey::EndTxn, "EndTxn", 0, 5, 3),
-    api(ApiKey::WriteTxnMarkers, "WriteTxnMarkers", 1, 1, 1),
+    api(ApiKey::WriteTxnMarkers, "WriteTxnMarkers", 1, 2, 1),
     api(ApiKey::TxnOffsetCommit, "TxnOffsetCommit", 0, 5, 3),
     api(ApiKey::DescribeAcls, "DescribeAcls", 1, 3, 2),
     api(ApiKey::CreateAcls, "CreateAcls", 1, 3, 2),
@@ -162,7 +167,8 @@ mod tests {
     fn ranges_and_headers_are_those_of_the_message_structs() {
         for api in APIS {
             let known = api.key.valid_versions();
-            assert!(known.min <= api.versions.min && api.versions.max <= known.max, "{}", api.name);
+            let max = api.struct_version(api.versions.max);
+            assert!(known.min <= api.versions.min && max <= known.max, "{}", api.name);
             for version in api.versions.min..=api.versions.max {
                 let headers = (api.request_header_version(version), api.response_header_version(version));
                 let expected =

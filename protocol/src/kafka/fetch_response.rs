@@ -10,7 +10,7 @@ use super::codec::{RequestHeader, begin_response};
 use super::error_code::ErrorCode;
 use super::messages::fetch_response::NodeEndpoint;
 use crate::frame::PREFIX_LEN;
-use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
+use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, ProducerId, TopicId, TopicName};
 
 /// The first version with compact lengths.
 const FLEXIBLE: i16 = 12;
@@ -80,6 +80,15 @@ pub struct FetchedPartition<R> {
     pub records: Option<R>,
 }
 
+/// What the answer says of a partition's transactions.
+#[derive(Clone, Debug)]
+pub struct Transactions {
+    /// Every transaction before it has ended.
+    pub last_stable_offset: Offset,
+    /// For `read_committed`: the producer and first offset of each aborted transaction among the records.
+    pub aborted: Option<Vec<(ProducerId, Offset)>>,
+}
+
 /// A piece of the answer, in order.
 #[derive(Debug)]
 pub enum Part<R> {
@@ -135,6 +144,16 @@ impl<R: Records> Parts<R> {
 /// # Panics
 /// When the answer is 2 GiB or longer: a fetch is bounded far below.
 pub fn encode_fetch<R: Records>(header: &RequestHeader, answer: FetchAnswer<R>) -> Vec<Part<R>> {
+    encode_fetch_with_transactions(header, answer, Vec::new())
+}
+
+/// As [`encode_fetch`], with the `transactions` of the partitions in their order. Partitions beyond the list have none.
+pub fn encode_fetch_with_transactions<R: Records>(
+    header: &RequestHeader,
+    answer: FetchAnswer<R>,
+    transactions: Vec<Transactions>,
+) -> Vec<Part<R>> {
+    let mut transactions = transactions.into_iter();
     let version = header.version;
     let flexible = version >= FLEXIBLE;
     let mut out = Parts { done: Vec::new(), buffer: begin_response(header), len: 0, flexible };
@@ -158,7 +177,8 @@ pub fn encode_fetch<R: Records>(header: &RequestHeader, answer: FetchAnswer<R>) 
         }
         out.count(topic.partitions.len());
         for partition in topic.partitions {
-            put_partition(&mut out, version, partition);
+            let none = Transactions { last_stable_offset: partition.high_watermark, aborted: None };
+            put_partition(&mut out, version, partition, transactions.next().unwrap_or(none));
         }
         out.no_tags();
     }
@@ -182,20 +202,28 @@ fn set_prefix<R>(parts: &mut [Part<R>], prefix: u32) {
     }
 }
 
-fn put_partition<R: Records>(out: &mut Parts<R>, version: i16, partition: FetchedPartition<R>) {
+fn put_partition<R: Records>(
+    out: &mut Parts<R>,
+    version: i16,
+    partition: FetchedPartition<R>,
+    transactions: Transactions,
+) {
     out.buffer.put_i32(partition.partition.raw());
     out.buffer.put_i16(partition.error.raw());
     out.buffer.put_i64(partition.high_watermark.raw());
-    // The last stable offset: there are no transactions.
-    out.buffer.put_i64(partition.high_watermark.raw());
+    out.buffer.put_i64(transactions.last_stable_offset.raw());
     if version >= 5 {
         out.buffer.put_i64(partition.log_start.raw());
     }
-    // Aborted transactions: none, as a null list.
-    if out.flexible {
-        out.buffer.put_u8(0)
-    } else {
-        out.buffer.put_i32(-1)
+    match &transactions.aborted {
+        Some(aborted) => out.count(aborted.len()),
+        None if out.flexible => out.buffer.put_u8(0),
+        None => out.buffer.put_i32(-1),
+    }
+    for (producer, first_offset) in transactions.aborted.iter().flatten() {
+        out.buffer.put_i64(producer.raw());
+        out.buffer.put_i64(first_offset.raw());
+        out.no_tags();
     }
     if version >= 11 {
         out.buffer.put_i32(partition.preferred.unwrap_or(BrokerId::NONE).raw());

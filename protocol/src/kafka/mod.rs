@@ -8,6 +8,7 @@
 //! | `refusal` | answers to requests in versions that are not served |
 //! | `guard` | lengths that an attacker sends, told from lengths that are true, before memory is spent |
 //! | [`fetch_response`] | a fetch's answer around slices of files |
+//! | [`write_txn_markers`] | a version that the message structs lack |
 //! | `error_code` | every code, its name, whether a retry can help |
 //!
 //! A request's way: `frame` → [`decode_request`] → [`Request::body`] for the type that the key names →
@@ -21,6 +22,7 @@ pub mod error_code;
 pub mod fetch_response;
 mod guard;
 mod refusal;
+pub mod write_txn_markers;
 
 pub use api::{Api, ApiKey, VersionRange};
 pub use codec::{

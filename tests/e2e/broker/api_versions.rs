@@ -473,6 +473,34 @@ fn moves(client: &mut Client) {
     );
 }
 
+fn markers(client: &mut Client) {
+    client.sweep::<WriteTxnMarkersRequest>(
+        |version| {
+            let topic = write_txn_markers_request::WritableTxnMarkerTopic::default()
+                .with_name(name("swept"))
+                .with_partition_indexes(vec![0]);
+            let marker = write_txn_markers_request::WritableTxnMarker::default()
+                .with_producer_id(i64::MAX.into())
+                .with_producer_epoch(version)
+                .with_topics(vec![topic]);
+            WriteTxnMarkersRequest::default().with_markers(vec![marker])
+        },
+        |version, answer| {
+            assert_eq!(answer.markers[0].topics[0].partitions[0].error_code, 0, "WriteTxnMarkers {version}")
+        },
+    );
+    let topic = describe_producers_request::TopicRequest::default()
+        .with_name(name("swept"))
+        .with_partition_indexes(vec![0]);
+    client.sweep::<DescribeProducersRequest>(
+        |_| DescribeProducersRequest::default().with_topics(vec![topic.clone()]),
+        |_, answer| {
+            let last = answer.topics[0].partitions[0].active_producers.last();
+            assert_eq!(last.map(|producer| producer.producer_epoch), Some(2));
+        },
+    );
+}
+
 fn tools(client: &mut Client, server: &Server) {
     client.sweep::<DescribeQuorumRequest>(
         |_| describe_quorum(),
@@ -535,6 +563,7 @@ fn every_advertised_version_is_answered() {
     groups(&mut client, id);
     configs(&mut client);
     cluster(&mut client);
+    markers(&mut client);
     moves(&mut client);
     tools(&mut client, &server);
     let advertised: std::collections::BTreeSet<i16> =

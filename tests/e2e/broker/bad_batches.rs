@@ -6,11 +6,11 @@ use loggos_protocol::batch::{Attributes, Batch};
 use loggos_protocol::ids::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{
-    BrokerId, FetchRequest, ProduceRequest, TransactionalId, fetch_request, produce_request,
+    BrokerId, FetchRequest, ProduceRequest, fetch_request, produce_request,
 };
 
 use crate::support::process::{Server, eventually, loggos_ok};
-use crate::support::wire::{Client, batch, name, text};
+use crate::support::wire::{Client, batch, name};
 
 const VERSION: i16 = 9;
 
@@ -106,13 +106,6 @@ fn what_is_not_served_is_refused_and_offsets_outside_are_told() {
     let data = produce_request::PartitionProduceData::default().with_records(Some(batch().to_bytes()));
     let topic =
         produce_request::TopicProduceData::default().with_name(name("t")).with_partition_data(vec![data]);
-    let request = ProduceRequest::default()
-        .with_transactional_id(Some(TransactionalId(text("tx"))))
-        .with_acks(-1)
-        .with_topic_data(vec![topic.clone()]);
-    let answer = client.call(VERSION, &request);
-    let code = ErrorCode::new(answer.responses[0].partition_responses[0].error_code);
-    assert_eq!(code, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
     let request =
         ProduceRequest::default().with_transactional_id(None).with_acks(3).with_topic_data(vec![topic]);
     let answer = client.call(VERSION, &request);

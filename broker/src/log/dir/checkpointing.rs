@@ -14,6 +14,10 @@ use crate::log::{Log, LogError, Recorded};
 
 impl Inner {
     pub(super) fn checkpoint(&self) -> Result<(), LogError> {
+        // One after the other: an older checkpoint must not take the place of one that the journal was released for.
+        let _settling = self.settling.lock();
+        let logs: Vec<_> = self.logs.read().values().cloned().collect();
+        logs.iter().for_each(|log| log.maintain_aborted_index((self.clock)()));
         // The order is what makes it right: everything before `lsn` is in the segments when they are synced.
         let (lsn, logs) = {
             let _structure = self.structure.lock();
@@ -29,13 +33,11 @@ impl Inner {
 
     /// Syncs what has changed since the last checkpoint, writes one, and releases the journal before `lsn`.
     pub(super) fn settle(&self, lsn: Lsn, logs: Vec<(Arc<Log>, Recorded)>) -> Result<(), LogError> {
-        // One after the other: an older checkpoint must not take the place of one that the journal was released for.
-        let _settling = self.settling.lock();
         let changed: Vec<(Arc<Log>, Recorded, bool)> = {
             let recorded = self.recorded.lock();
             let due = |(log, now): (Arc<Log>, Recorded)| {
-                let known = recorded.get(&log.id().replica()).map(|known| known.changes);
-                (known != Some(now.changes)).then_some((log, now, known.is_none()))
+                let known = recorded.get(&log.id().replica()).map(Recorded::version);
+                (known != Some(now.version())).then_some((log, now, known.is_none()))
             };
             logs.into_iter().filter_map(due).collect()
         };
@@ -65,6 +67,7 @@ impl Inner {
         self.commit.journal().release_before(lsn);
         for (log, now, _) in changed {
             log.core.synced(now.record.end);
+            log.release_producer_files();
         }
         Ok(())
     }
@@ -110,6 +113,11 @@ impl Inner {
 
     fn sync_log(&self, log: &Log, is_new: bool) -> Result<(), LogError> {
         let is_named = settle_each(log, Segment::sync)?.contains(&true);
+        if let Err(error) = log.write_producer_snapshot()
+            && !needs_none(log, &error)
+        {
+            return Err(LogError::io("write producer state in", &log.dir, error));
+        }
         if is_new
             && !is_named
             && let Err(error) = self.disk.sync_dir(&log.dir)

@@ -95,6 +95,12 @@ impl Segment {
         self.first_where(u64::from(from.position), end, |placed| Ok(placed.header.last_offset() >= offset))
     }
 
+    /// The first batch that ends at or behind byte `end`.
+    pub(in crate::log) fn find_ending_at(&self, end: u64, every: u64) -> io::Result<Option<Placed>> {
+        let from = self.hint(every, |entry| u64::from(entry.position) < end)?;
+        self.first_where(from.position.into(), self.len(), |placed| Ok(placed.end() >= end))
+    }
+
     /// The place of the first batch from position `from` on with a record at or after `time`, and one at or behind
     /// `start`; they needn't be the same.
     pub(in crate::log) fn find_time(

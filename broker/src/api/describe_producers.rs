@@ -1,0 +1,38 @@
+//! DescribeProducers (KIP-664): the producers that a replica knows, with their open transactions.
+
+use loggos_protocol::ids::{Offset, PartitionId, ProducerId};
+use loggos_protocol::kafka::messages::describe_producers_response::{self, PartitionResponse, TopicResponse};
+use loggos_protocol::kafka::messages::{DescribeProducersRequest, DescribeProducersResponse};
+
+use super::replicas::Topic;
+use super::{Context, names};
+use crate::log::ProducerState;
+
+pub(super) fn handle(context: &Context, request: DescribeProducersRequest) -> DescribeProducersResponse {
+    let topics = request.topics.into_iter().map(|mut topic| {
+        let name = names::topic(&topic.name);
+        topic.partition_indexes.sort_unstable();
+        topic.partition_indexes.dedup();
+        let partitions = topic.partition_indexes.iter().map(|index| {
+            let response = PartitionResponse::default().with_partition_index(*index);
+            match context.replica(Topic::Name(&name), PartitionId::new(*index)) {
+                Ok(partition) => response.with_active_producers(
+                    partition.log().producers().states().map(|(id, state)| describe(*id, state)).collect(),
+                ),
+                Err(absent) => response.with_error_code(absent.code.raw()),
+            }
+        });
+        TopicResponse::default().with_partitions(partitions.collect()).with_name(topic.name)
+    });
+    DescribeProducersResponse::default().with_topics(topics.collect())
+}
+
+fn describe(id: ProducerId, state: &ProducerState) -> describe_producers_response::ProducerState {
+    describe_producers_response::ProducerState::default()
+        .with_producer_id(id.raw().into())
+        .with_producer_epoch(state.epoch.raw().into())
+        .with_last_sequence(state.batches.back().map_or(-1, |batch| batch.last.raw()))
+        .with_last_timestamp(state.seen.raw())
+        .with_coordinator_epoch(state.last_marker.map_or(-1, |marker| marker.coordinator_epoch))
+        .with_current_txn_start_offset(state.first_offset().map_or(-1, Offset::raw))
+}

@@ -1,0 +1,83 @@
+//! The transactional part of Produce: which batches a request may carry, and how the coordinator's answers are told.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use loggos_protocol::batch::{Batch, BatchHeader};
+use loggos_protocol::ids::{ProducerId, TransactionalId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::ProduceRequest;
+
+use super::Context;
+use crate::partition::{Acks, Partition, RETRY_BATCH, TransactionalBatch, Verify};
+
+/// The first version that knows `TRANSACTION_ABORTABLE`.
+const ABORTABLE: i16 = 11;
+/// The first version of transaction version 2, in which Produce adds partitions to the transaction.
+const ADDS_PARTITIONS: i16 = 12;
+
+/// The transaction that a Produce request names.
+pub(super) struct Transaction {
+    id: TransactionalId,
+    version: i16,
+}
+
+impl Transaction {
+    /// The request's transaction, or the error for all of its partitions.
+    pub(super) fn of(request: &ProduceRequest, version: i16) -> Result<Option<Self>, ErrorCode> {
+        let Some(id) = request.transactional_id.as_ref().filter(|id| !id.is_empty()) else { return Ok(None) };
+        let partitions = request.topic_data.iter().flat_map(|topic| &topic.partition_data);
+        let headers = partitions.filter_map(|data| BatchHeader::decode(data.records.as_ref()?).ok());
+        let mut producers = headers.filter(BatchHeader::is_transactional).map(|header| header.producer_id);
+        let first = producers.next().unwrap_or(ProducerId::NONE);
+        if producers.any(|other| other != first) {
+            return Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
+        }
+        Ok(Some(Self { id: TransactionalId::new(id.as_str()), version }))
+    }
+
+    /// Prepares a transactional batch for [`Partition::append_transactional`].
+    pub(super) fn batch(
+        &self,
+        context: &Arc<Context>,
+        partition: &Partition,
+        batch: Batch,
+        acks: Acks,
+    ) -> TransactionalBatch {
+        let verify = self.verifier(context, partition, &batch.header);
+        TransactionalBatch { batch, acks, restarts_sequence: self.version >= ADDS_PARTITIONS, verify }
+    }
+
+    fn verifier(&self, _context: &Arc<Context>, _partition: &Partition, _header: &BatchHeader) -> Verify {
+        tracing::debug!(id = %self.id, "no coordinator knows this transactional id");
+        let code = produce_code(ErrorCode::INVALID_PRODUCER_ID_MAPPING, self.version);
+        Box::new(move || std::future::ready(Err(code)).boxed())
+    }
+}
+
+/// The code by which clients of `version` understand an error of the transaction coordinator.
+const fn produce_code(code: ErrorCode, version: i16) -> ErrorCode {
+    match code {
+        ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH => ErrorCode::INVALID_PRODUCER_EPOCH,
+        ErrorCode::TRANSACTION_ABORTABLE if version < ABORTABLE => ErrorCode::INVALID_TXN_STATE,
+        ErrorCode::TRANSACTION_ABORTABLE
+        | ErrorCode::INVALID_TXN_STATE
+        | ErrorCode::INVALID_PRODUCER_ID_MAPPING => code,
+        _ => RETRY_BATCH,
+    }
+}
+
+/// The error message for a refused transactional batch.
+pub(super) fn explain(code: ErrorCode) -> Option<String> {
+    let message = match code {
+        RETRY_BATCH => "the transaction coordinator is unavailable, or too few replicas are in sync",
+        ErrorCode::TRANSACTION_ABORTABLE | ErrorCode::INVALID_TXN_STATE => {
+            "the batch is not part of the producer's open transaction; abort it and begin another"
+        }
+        ErrorCode::INVALID_PRODUCER_EPOCH => {
+            "the transaction timed out, or a newer producer uses the same transactional.id"
+        }
+        _ => return None,
+    };
+    Some(message.to_owned())
+}

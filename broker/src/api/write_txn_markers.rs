@@ -1,0 +1,97 @@
+//! WriteTxnMarkers: ends transactions in the partitions that this broker leads. All markers are appended before any is
+//! awaited, so that they share the journal's writes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use loggos_protocol::batch::Marker;
+use loggos_protocol::ids::{PartitionId, ProducerEpoch, ProducerId, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::write_txn_markers_request::WritableTxnMarker;
+use loggos_protocol::kafka::messages::write_txn_markers_response::{
+    WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
+};
+use loggos_protocol::kafka::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
+use loggos_protocol::kafka::write_txn_markers::transaction_version;
+use loggos_registry::clock;
+use tokio::time::Instant;
+
+use super::replicas::Topic;
+use super::{Context, names};
+use crate::log::MarkerSource;
+
+/// How long a coordinator's marker is awaited. The coordinator asks again, so a slow partition holds up no other.
+const COORDINATOR_WAIT: Duration = Duration::from_millis(50);
+/// How long an administrator's marker is awaited; tools don't ask again.
+const ADMINISTRATOR_WAIT: Duration = Duration::from_secs(10);
+
+/// A marker on its way to the replicas.
+type Written = BoxFuture<'static, Result<(), ErrorCode>>;
+
+pub(crate) async fn handle(
+    context: Arc<Context>,
+    request: WriteTxnMarkersRequest,
+) -> WriteTxnMarkersResponse {
+    let mut written = Vec::new();
+    let mut results: Vec<_> =
+        request.markers.iter().map(|entry| begin(&context, entry, &mut written)).collect();
+    let mut written = written.into_iter();
+    for result in &mut results {
+        for topic in &mut result.topics {
+            for (partition, outcome) in topic.partitions.iter_mut().zip(&mut written) {
+                partition.error_code = outcome.await.err().unwrap_or(ErrorCode::NONE).raw();
+            }
+        }
+    }
+    WriteTxnMarkersResponse::default().with_markers(results)
+}
+
+/// Writes one transaction's markers. Returns its result without error codes, which `written` will give in that order.
+fn begin(
+    context: &Context,
+    entry: &WritableTxnMarker,
+    written: &mut Vec<Written>,
+) -> WritableTxnMarkerResult {
+    let marker = Marker {
+        producer_id: ProducerId::new(entry.producer_id.0),
+        producer_epoch: ProducerEpoch::new(entry.producer_epoch),
+        committed: entry.transaction_result,
+        coordinator_epoch: entry.coordinator_epoch,
+    };
+    let source = match transaction_version(entry) {
+        ..=0 => MarkerSource::Administrator,
+        1 => MarkerSource::CoordinatorV1,
+        2.. => MarkerSource::CoordinatorV2,
+    };
+    let topics = entry.topics.iter().map(|topic| {
+        let name = names::topic(&topic.name);
+        let partitions = topic.partition_indexes.iter().map(|index| {
+            let begun = write(context, &marker, source, &name, PartitionId::new(*index));
+            written.push(begun.unwrap_or_else(|code| std::future::ready(Err(code)).boxed()));
+            WritableTxnMarkerPartitionResult::default().with_partition_index(*index)
+        });
+        WritableTxnMarkerTopicResult::default()
+            .with_name(topic.name.clone())
+            .with_partitions(partitions.collect())
+    });
+    WritableTxnMarkerResult::default().with_producer_id(entry.producer_id).with_topics(topics.collect())
+}
+
+fn write(
+    context: &Context,
+    marker: &Marker,
+    source: MarkerSource,
+    topic: &TopicName,
+    partition: PartitionId,
+) -> Result<Written, ErrorCode> {
+    if marker.producer_id.raw() < 0 || marker.producer_epoch.raw() < 0 {
+        return Err(ErrorCode::INVALID_REQUEST);
+    }
+    let wait = if source == MarkerSource::Administrator { ADMINISTRATOR_WAIT } else { COORDINATOR_WAIT };
+    let deadline = Instant::now() + wait;
+    let mut ticket =
+        context.replica(Topic::Name(topic), partition)?.append_marker(marker, source, clock::now())?;
+    Ok(async move { ticket.acknowledged(deadline).await }.boxed())
+}

@@ -1,0 +1,192 @@
+//! Transactions at a partition's leader: transactional batches, which pass `admission`, and markers.
+//! Both are appended under the lock of the parked batches, so that no marker comes between a check and its append.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use loggos_protocol::batch::{Batch, BatchHeader, Marker};
+use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Sequence, Timestamp};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::clock;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::admission::Guard;
+use super::{Acks, Partition, Ticket, code_of};
+use crate::log::{MarkerSource, ProducerState};
+
+/// How long a batch waits for the transaction coordinator.
+const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The error after which every client sends its batch again; Kafka uses it for an unavailable coordinator too.
+pub const RETRY_BATCH: ErrorCode = ErrorCode::NOT_ENOUGH_REPLICAS;
+
+/// Asks the transaction coordinator whether the partition is part of the producer's open transaction.
+pub type Verify = Box<dyn Fn() -> BoxFuture<'static, Result<(), ErrorCode>> + Send + Sync>;
+
+/// A transactional batch to append.
+pub struct TransactionalBatch {
+    /// The batch.
+    pub batch: Batch,
+    /// What its producer waits for.
+    pub acks: Acks,
+    /// Whether the producer numbers each transaction's records from 0, as in transaction version 2.
+    pub restarts_sequence: bool,
+    /// Called if the batch opens its transaction in this partition.
+    pub verify: Verify,
+}
+
+/// A transactional batch on its way through admission.
+pub(super) struct Pending {
+    request: TransactionalBatch,
+    deadline: Instant,
+    reply: oneshot::Sender<Result<Ticket, ErrorCode>>,
+}
+
+enum Attempt {
+    Done(Result<Ticket, ErrorCode>),
+    Verify(Guard),
+}
+
+impl Partition {
+    /// Consumers that read only committed records see nothing at or behind it.
+    pub fn last_stable_offset(&self) -> Offset {
+        self.log.last_stable_offset(self.high_watermark())
+    }
+
+    /// Appends a transactional batch, at once if its transaction is open here. A producer's batches keep the order of the
+    /// calls. The result is that of [`Partition::append`], or the error of the verification.
+    pub fn append_transactional(
+        self: &Arc<Self>,
+        request: TransactionalBatch,
+    ) -> oneshot::Receiver<Result<Ticket, ErrorCode>> {
+        let header = request.batch.header;
+        let (reply, result) = oneshot::channel();
+        let pending = Pending { request, deadline: Instant::now() + VERIFICATION_TIMEOUT, reply };
+        let mut parked = self.parked.lock();
+        if parked.is_blocked(header.producer_id) {
+            if let Some(excess) = parked.push(header.producer_id, pending) {
+                let _ = excess.reply.send(Err(self.refuse(&header, RETRY_BATCH)));
+            }
+        } else if let Attempt::Done(result) = self.attempt(&pending.request, None) {
+            let _ = pending.reply.send(result);
+        } else {
+            parked.block(header.producer_id);
+            tokio::spawn(Arc::clone(self).admit_in_order(pending));
+        }
+        result
+    }
+
+    /// Admits `first` and the batches parked behind it. Those of a refused transaction get the same error.
+    async fn admit_in_order(self: Arc<Self>, first: Pending) {
+        let (mut next, mut refused) = (Some(first), None);
+        while let Some(Pending { request, deadline, reply }) = next {
+            let header = &request.batch.header;
+            let result = match refused {
+                Some((epoch, code)) if epoch == header.producer_epoch => Err(code),
+                _ => timeout_at(deadline, self.admit(&request)).await.unwrap_or(Err(RETRY_BATCH)),
+            };
+            refused = result.as_ref().err().map(|code| (header.producer_epoch, self.refuse(header, *code)));
+            // Before the reply, so that a retry is not taken for a batch behind the refused one.
+            next = self.parked.lock().next(header.producer_id);
+            let _ = reply.send(result);
+        }
+    }
+
+    async fn admit(&self, request: &TransactionalBatch) -> Result<Ticket, ErrorCode> {
+        let mut verified = None;
+        loop {
+            let attempt = {
+                let _parked = self.parked.lock();
+                self.attempt(request, verified)
+            };
+            match attempt {
+                Attempt::Done(result) => return result,
+                Attempt::Verify(guard) => verified = (request.verify)().await.map(|()| Some(guard))?,
+            }
+        }
+    }
+
+    /// Appends the batch unless it needs a verification that `verified` does not provide.
+    fn attempt(&self, request: &TransactionalBatch, verified: Option<Guard>) -> Attempt {
+        let (header, now) = (&request.batch.header, clock::moment());
+        let epoch = match self.check_leader(LeaderEpoch::NONE) {
+            Ok(epoch) => epoch,
+            Err(code) => return Attempt::Done(Err(self.refuse(header, code))),
+        };
+        let producers = self.log.producers();
+        let state = producers.state(header.producer_id);
+        if producers.needs_verification(header)
+            && !verified.is_some_and(|guard| guard.holds(epoch, state, now))
+        {
+            return Attempt::Verify(Guard::new(epoch, self.log.log_end(), now));
+        }
+        let skips = request.restarts_sequence && state.is_none() && header.base_sequence != Sequence::new(0);
+        drop(producers);
+        Attempt::Done(if skips {
+            let predecessor = self.refusals.lock().predecessor(header, now);
+            Err(predecessor.map_or(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, |refused| refused.code))
+        } else {
+            self.append_in_epoch(request.batch.clone(), request.acks, epoch, clock::now())
+        })
+    }
+
+    /// Keeps the producer's later batches from overtaking this one's retry.
+    fn refuse(&self, header: &BatchHeader, code: ErrorCode) -> ErrorCode {
+        self.refusals.lock().refused(header, code, clock::moment());
+        code
+    }
+
+    /// Appends a marker, unless it is there already. The ticket is answered when the high watermark has passed it.
+    ///
+    /// # Errors
+    /// Kafka's error code.
+    pub fn append_marker(
+        &self,
+        marker: &Marker,
+        source: MarkerSource,
+        now: Timestamp,
+    ) -> Result<Ticket, ErrorCode> {
+        let _parked = self.parked.lock();
+        self.write_marker(marker, source, now)
+    }
+
+    /// Ends a transaction that no coordinator will end, provided that its producer is still in `state`.
+    ///
+    /// # Errors
+    /// `INVALID_TXN_STATE` if it is not, and as [`Partition::append_marker`].
+    pub fn end_orphan(
+        &self,
+        producer_id: ProducerId,
+        state: &ProducerState,
+        committed: bool,
+    ) -> Result<(), ErrorCode> {
+        let _parked = self.parked.lock();
+        if self.log.producers().state(producer_id) != Some(state) {
+            return Err(ErrorCode::INVALID_TXN_STATE);
+        }
+        let coordinator_epoch = state.last_marker.map_or(0, |last| last.coordinator_epoch);
+        let marker = Marker { producer_id, producer_epoch: state.epoch, committed, coordinator_epoch };
+        self.write_marker(&marker, MarkerSource::Administrator, clock::now()).map(drop)
+    }
+
+    fn write_marker(
+        &self,
+        marker: &Marker,
+        source: MarkerSource,
+        now: Timestamp,
+    ) -> Result<Ticket, ErrorCode> {
+        let turn = self.turn.read();
+        let epoch = self.check_leader(LeaderEpoch::NONE)?;
+        if !self.has_enough_in_sync() {
+            return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
+        }
+        self.log.replicated(self.high_watermark());
+        let appended = self.log.append_marker(marker, source, epoch, now).map_err(|error| code_of(&error))?;
+        self.progress.change(|replication| replication.appended(appended.end, clock::moment()));
+        drop(turn);
+        self.progress.waiters.appended();
+        let answer = self.wait(Acks::All, appended.end, false);
+        Ok(Ticket { appended, append_time: now, log_start: self.log.log_start(), answer })
+    }
+}
