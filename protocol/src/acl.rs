@@ -335,6 +335,23 @@ impl AclFilter {
     }
 }
 
+impl fmt::Display for AclFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let fields = [
+            ("permission", self.permission.map(Permission::word)),
+            ("principal", self.principal.clone()),
+            ("operation", self.operation.map(Operation::word)),
+            ("type", self.resource_type.map(ResourceType::word)),
+            ("name", self.name.clone()),
+            ("pattern", self.pattern_type.map(PatternFilter::word)),
+            ("host", self.host.clone()),
+        ];
+        let given: Vec<String> =
+            fields.into_iter().filter_map(|(field, value)| Some(format!("{field}={}", value?))).collect();
+        if given.is_empty() { f.write_str("all") } else { f.write_str(&given.join(" ")) }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

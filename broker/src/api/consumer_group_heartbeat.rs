@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{GroupId, MemberId, PartitionId, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
@@ -11,8 +12,11 @@ use loggos_protocol::kafka::messages::{ConsumerGroupHeartbeatRequest, ConsumerGr
 
 use super::{Context, Origin, names};
 use crate::group::assignor::Held;
-use crate::group::event::{AWAY, ConsumerHeartbeat, Event, HeartbeatReply, JOINING, Refusal, Reply};
+use crate::group::event::{
+    AWAY, ConsumerHeartbeat, Event, HeartbeatReply, JOINING, Refusal, Reply, TopicFilter,
+};
 use crate::group::ownership::table::Groups;
+use crate::security::Enforcement;
 
 /// The first version whose members draw their ids themselves.
 const OWN_IDS: i16 = 1;
@@ -27,7 +31,7 @@ pub(super) async fn handle(
     if let Err(message) = check(&request, version) {
         return refused((ErrorCode::INVALID_REQUEST, message.to_owned()));
     }
-    let beat = beat(request, origin.id_and_host());
+    let beat = beat(request, &origin);
     match context.groups.ask(&group, |waiting| Event::ConsumerHeartbeat(beat, waiting)).await {
         Ok(Reply::ConsumerHeartbeat(Ok(reply))) => answer(reply),
         Ok(Reply::ConsumerHeartbeat(Err((code, message)))) => {
@@ -85,10 +89,14 @@ fn check(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), &'
     }
 }
 
-fn beat(
-    request: ConsumerGroupHeartbeatRequest,
-    (client_id, client_host): (String, String),
-) -> ConsumerHeartbeat {
+fn beat(request: ConsumerGroupHeartbeatRequest, origin: &Origin) -> ConsumerHeartbeat {
+    let (client_id, client_host) = origin.id_and_host();
+    let authorized = (origin.access.enforcement() == Enforcement::On).then(|| {
+        let access = origin.access.clone();
+        TopicFilter(Arc::new(move |topic| {
+            access.allows(Operation::Describe, Resource::topic(topic.as_str()))
+        }))
+    });
     let member = match request.member_id.as_str() {
         "" => MemberId::new(uuid::Uuid::new_v4().to_string()),
         id => MemberId::new(id),
@@ -111,6 +119,7 @@ fn beat(
         names: topics.map(|topics| topics.iter().map(names::topic).collect::<BTreeSet<_>>()),
         regex: request.subscribed_topic_regex.map(|regex| regex.to_string()),
         assignor: request.server_assignor.map(|name| name.to_string()),
+        authorized,
         owned,
         client_id,
         client_host,

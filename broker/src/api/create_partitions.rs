@@ -8,11 +8,12 @@ use loggos_protocol::kafka::messages::create_partitions_request::CreatePartition
 use loggos_protocol::kafka::messages::create_partitions_response::CreatePartitionsTopicResult;
 use loggos_protocol::kafka::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
 
-use super::{Context, names, patience, told};
+use super::{Context, MutationQuota, names, patience, told};
 use crate::controller::AdminError;
 
 pub(super) async fn handle(
     context: Arc<Context>,
+    quota: MutationQuota,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
     let mut results = Vec::with_capacity(request.topics.len());
@@ -26,14 +27,19 @@ pub(super) async fn handle(
         let assigned = topic.assignments.as_ref().map(|lists| {
             lists.iter().map(|list| list.broker_ids.iter().map(|id| BrokerId::new(id.0)).collect()).collect()
         });
+        let before = context.metadata.view().topics.get(&name).map_or(0, |known| known.partitions.len());
         let done = if request.topics[at + 1..].iter().any(is_same) {
             Err(AdminError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."))
+        } else if let Err(error) = quota.check() {
+            Err(error)
         } else {
             context.admin.create_partitions(&name, topic.count, assigned, request.validate_only).await
         };
         let (code, message) = told(done);
         if code.is_none() && !request.validate_only {
-            grown.push((name, usize::try_from(topic.count).unwrap_or(0)));
+            let count = usize::try_from(topic.count).unwrap_or(0);
+            quota.charge(count.saturating_sub(before));
+            grown.push((name, count));
         }
         results.push(
             CreatePartitionsTopicResult::default()

@@ -9,7 +9,7 @@ use loggos_protocol::kafka::messages::create_topics_response::{CreatableTopicCon
 use loggos_protocol::kafka::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use loggos_registry::NewTopic;
 
-use super::{Context, names, patience};
+use super::{Context, MutationQuota, names, patience};
 use crate::config::{Configs, TOPIC_KEYS};
 use crate::controller::{AdminError, Placement, TopicSpec};
 
@@ -18,6 +18,7 @@ const CONFIGS: i16 = 5;
 
 pub(super) async fn handle(
     context: Arc<Context>,
+    quota: MutationQuota,
     version: i16,
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
@@ -31,7 +32,7 @@ pub(super) async fn handle(
         let result = if request.topics[at + 1..].iter().any(is_same) {
             Err(AdminError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."))
         } else {
-            create(&context, topic, request.validate_only).await
+            create(&context, &quota, topic, request.validate_only).await
         };
         if result.is_ok() && !request.validate_only {
             made.push(names::topic(&topic.name));
@@ -51,6 +52,7 @@ pub(super) async fn handle(
 
 async fn create(
     context: &Context,
+    quota: &MutationQuota,
     topic: &CreatableTopic,
     validate_only: bool,
 ) -> Result<NewTopic, AdminError> {
@@ -85,7 +87,9 @@ async fn create(
     let spec = TopicSpec { name: names::topic(&topic.name), placement, configs };
     let checked = context.admin.check_topic(&spec, context.defaults())?;
     if !validate_only {
+        quota.check()?;
         context.admin.create_topic(&checked).await?;
+        quota.charge(checked.replicas.len());
         tracing::info!(topic = %checked.name, partitions = checked.replicas.len(), "topic created");
     }
     Ok(checked)

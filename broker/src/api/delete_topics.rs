@@ -7,10 +7,14 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::delete_topics_response::DeletableTopicResult;
 use loggos_protocol::kafka::messages::{DeleteTopicsRequest, DeleteTopicsResponse};
 
-use super::{Context, names, no_topic, patience, told};
+use super::{Context, MutationQuota, names, no_topic, patience, told};
 use crate::controller::AdminError;
 
-pub(super) async fn handle(context: Arc<Context>, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
+pub(super) async fn handle(
+    context: Arc<Context>,
+    quota: MutationQuota,
+    request: DeleteTopicsRequest,
+) -> DeleteTopicsResponse {
     let view = context.metadata.view();
     let by_name = request.topic_names.iter().map(|name| (Some(names::topic(name)), None));
     let by_either = request.topics.iter().map(|topic| {
@@ -24,7 +28,7 @@ pub(super) async fn handle(context: Arc<Context>, request: DeleteTopicsRequest) 
     for (name, id) in asked {
         let (code, message) = match &name {
             None => (ErrorCode::UNKNOWN_TOPIC_ID, None),
-            Some(name) => told(delete(&context, name, id).await),
+            Some(name) => told(delete(&context, &quota, name, id).await),
         };
         let known = id.or_else(|| Some(view.topics.get(name.as_ref()?)?.id)).unwrap_or_default();
         results.push(
@@ -43,15 +47,20 @@ pub(super) async fn handle(context: Arc<Context>, request: DeleteTopicsRequest) 
     DeleteTopicsResponse::default().with_responses(results)
 }
 
-async fn delete(context: &Context, name: &TopicName, id: Option<TopicId>) -> Result<(), AdminError> {
+async fn delete(
+    context: &Context,
+    quota: &MutationQuota,
+    name: &TopicName,
+    id: Option<TopicId>,
+) -> Result<(), AdminError> {
     if !context.table.configs().flag("delete.topic.enable") {
         let message = "Topic deletion is disabled (delete.topic.enable=false).";
         return Err(AdminError::new(ErrorCode::TOPIC_DELETION_DISABLED, message));
     }
-    if !context.metadata.view().topics.contains_key(name) {
-        return Err(no_topic(name));
-    }
+    let partitions = context.metadata.view().topics.get(name).ok_or_else(|| no_topic(name))?.partitions.len();
+    quota.check()?;
     context.admin.delete_topic(name, id).await?;
+    quota.charge(partitions);
     tracing::info!(topic = %name, "topic deleted");
     Ok(())
 }

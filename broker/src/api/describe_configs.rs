@@ -14,6 +14,7 @@ use crate::config::{
     TOPIC_KEYS, TopicConfig, broker_key,
 };
 use crate::controller::AdminError;
+use crate::security::{AUTHORIZER_CONFIG, STANDARD_AUTHORIZER};
 
 /// The resource is a topic.
 pub(super) const TOPIC: i8 = 2;
@@ -97,6 +98,10 @@ fn describe(
         BROKER => {
             let mut brokers = BrokerConfigs::clone(&brokers);
             brokers.start.extend(place(context, client));
+            if context.security.is_enforcing() && brokers.text(AUTHORIZER_CONFIG).is_empty() {
+                // Tools read this to learn whether ACLs count.
+                brokers.start.insert(AUTHORIZER_CONFIG.to_owned(), STANDARD_AUTHORIZER.to_owned());
+            }
             let told = |key| ConfigEntry::of_broker(key, brokers.broker(key));
             let known = PLACE_KEYS.iter().chain(KEPT_KEYS).map(told).filter(|told| !told.synonyms.is_empty());
             Ok(BROKER_KEYS.iter().map(told).chain(known).collect())

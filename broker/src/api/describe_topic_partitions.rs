@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_topic_partitions_response::{
@@ -11,12 +12,14 @@ use loggos_protocol::kafka::messages::{DescribeTopicPartitionsRequest, DescribeT
 
 use super::{Context, metadata, names, operations};
 use crate::metadata::{PartitionView, View};
+use crate::security::Access;
 
 /// Partitions in one answer at most: Kafka's default for `max.request.partition.size.limit`.
 const PAGE_MAX: i32 = 2000;
 
 pub(super) fn handle(
     context: &Context,
+    access: &Access,
     request: DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
     let view = context.metadata.view();
@@ -31,12 +34,17 @@ pub(super) fn handle(
         return response
             .with_topics(wanted.iter().map(|name| entry(name, ErrorCode::INVALID_REQUEST)).collect());
     }
+    let is_visible = |name: &&TopicName| access.allows(Operation::Describe, Resource::topic(name.as_str()));
     if wanted.is_empty() {
-        wanted.extend(view.topics.keys().cloned());
+        wanted.extend(view.topics.keys().filter(is_visible).cloned());
     }
     let (first_topic, first_index) = cursor.unwrap_or((TopicName::new(""), 0));
     let mut room = request.response_partition_limit.clamp(1, PAGE_MAX) as usize;
     for name in wanted.iter().skip_while(|name| **name < first_topic) {
+        if !is_visible(&name) {
+            response.topics.push(entry(name, ErrorCode::TOPIC_AUTHORIZATION_FAILED));
+            continue;
+        }
         let Some(topic) = view.topics.get(name) else {
             response.topics.push(entry(name, metadata::unknown_code(name)));
             continue;

@@ -5,20 +5,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::fetch_response::{
     FetchAnswer, FetchedPartition, FetchedTopic, Transactions, encode_fetch_with_transactions,
 };
 use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_response::NodeEndpoint;
-use loggos_protocol::kafka::{ErrorCode, Request, RequestHeader};
+use loggos_protocol::kafka::{ErrorCode, RequestHeader};
+use loggos_protocol::quota::QuotaType;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::fetch_session::{Member, MemberKey, Session, Sessions, Wanted};
-use super::{Answer, Context, Outcome, READ_COMMITTED, leader_hints, names};
+use super::{Answer, Call, Context, Outcome, READ_COMMITTED, Stopped, leader_hints, names, throttling};
 use crate::log::LogSlice;
 use crate::partition::{self, Asker, Partition};
+use crate::security::{Access, Throttle};
 
 /// The first version that names topics by their ids.
 const TOPIC_IDS: i16 = 13;
@@ -44,19 +47,33 @@ struct Found {
     records: Option<LogSlice>,
 }
 
-pub(super) fn begin(context: Arc<Context>, sessions: Arc<Sessions>, request: Request) -> Answer {
+pub(super) fn begin(
+    context: Arc<Context>,
+    sessions: Arc<Sessions>,
+    request: Call<'_>,
+) -> Result<Answer, Stopped> {
     let arrived = Instant::now();
-    match request.decode::<FetchRequest>() {
-        Ok(body) => {
-            Answer::later(async move { handle(&context, &sessions, &request.header, body, arrived).await })
-        }
-        Err(error) => Answer::Now(Outcome::Close(error.to_string())),
-    }
+    let (body, _) = request.admit::<FetchRequest>()?;
+    let header = request.header.clone();
+    let is_follower = matches!(asker_of(&header, &body, false), Asker::Follower(..));
+    let throttle = if is_follower { Throttle::default() } else { request.throttle.clone() };
+    let client = Client { sessions, access: request.access.clone(), throttle };
+    Ok(Answer::later(async move {
+        let outcome = handle(&context, &client, &header, body, arrived).await;
+        throttling::stamp_fetch(&client.throttle, &header, outcome)
+    }))
+}
+
+/// The sender's connection, rights and quotas.
+struct Client {
+    sessions: Arc<Sessions>,
+    access: Access,
+    throttle: Throttle,
 }
 
 async fn handle(
     context: &Context,
-    sessions: &Sessions,
+    Client { sessions, access, throttle }: &Client,
     header: &RequestHeader,
     body: FetchRequest,
     arrived: Instant,
@@ -75,14 +92,16 @@ async fn handle(
     session.follows = matches!(asker, Asker::Follower(..));
     update(context, header, &body, &mut session);
     session.repeat(arrived.into_std());
+    let allowance = throttling::fetch_allowance(throttle).await;
     let max_bytes = usize::try_from(body.max_bytes)
         .unwrap_or(0)
+        .min(allowance.unwrap_or(0))
         .min(usize::try_from(context.table.configs().number("fetch.max.bytes")).unwrap_or(usize::MAX));
     // A consumer that closes its session names no partition. A follower does so while it flushes, and wants the pause.
     let is_pointless = session.members.is_empty() && !session.follows;
     let limits = Limits {
         max_bytes,
-        min_bytes: if is_pointless {
+        min_bytes: if is_pointless || allowance.is_none() {
             0
         } else {
             usize::try_from(body.min_bytes).unwrap_or(0).min(max_bytes.max(1))
@@ -92,12 +111,16 @@ async fn handle(
         rack,
         tells_marks: session.follows && context.has_rack(),
         is_full,
+        is_over_quota: allowance.is_none(),
+        access: access.clone(),
     };
     let wait = Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0)).min(MAX_WAIT);
     let mut found = collect(context, &mut session, &limits, arrived + wait).await;
     if let Err(outcome) = check(&session, &mut found).await {
         return outcome;
     }
+    let bytes: usize = found.values().filter_map(|one| one.records.as_ref()).map(LogSlice::len).sum();
+    throttle.charge(QuotaType::Fetch, bytes as f64);
     let leaders = found.values().filter_map(|one| Some(one.leader?.0));
     let endpoints = leader_hints::endpoints(context, sessions.reached(), leaders, |told| {
         NodeEndpoint::default()
@@ -123,6 +146,9 @@ struct Limits {
     tells_marks: bool,
     /// Whether every partition is answered for, and not only those with news.
     is_full: bool,
+    /// Whether the client is throttled, and so gets no records.
+    is_over_quota: bool,
+    access: Access,
 }
 
 async fn session_for(
@@ -285,7 +311,7 @@ fn look(
         };
         // A consumer's answer has one batch at least, however large. A follower gets one of each partition,
         // so that busy partitions can't keep the others out of sync.
-        let at_least_one = *bytes == 0 || is_follower && left > 0;
+        let at_least_one = *bytes == 0 && !limits.is_over_quota || is_follower && left > 0;
         let room = if throttled && !context.table.may_give() { (0, false) } else { (left, at_least_one) };
         let mut one = read(context, member, room, limits);
         if throttled {
@@ -336,6 +362,10 @@ fn read(
         preferred: None,
         records: None,
     };
+    if !may_read(context, wanted, partition.as_deref(), limits) {
+        found.error = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+        return found;
+    }
     let Some(partition) = partition else {
         let absent = context.absent(wanted.topic(), wanted.partition);
         (found.error, found.leader) = (absent.code, absent.leader);
@@ -375,6 +405,17 @@ fn read(
         }
     }
     found
+}
+
+/// Authorizes one read, so that a revoked ACL also stops a session or a fetch that is waiting.
+fn may_read(context: &Context, wanted: &Wanted, partition: Option<&Partition>, limits: &Limits) -> bool {
+    let allows = |topic: &TopicName| limits.access.allows(Operation::Read, Resource::topic(topic.as_str()));
+    match (limits.asker, partition) {
+        (Asker::Follower(..), _) => limits.access.allows(Operation::ClusterAction, Resource::CLUSTER),
+        (_, Some(partition)) => allows(partition.topic()),
+        _ if wanted.topic_id == TopicId::NONE => allows(&wanted.topic),
+        _ => context.metadata.view().names.get(&wanted.topic_id).is_none_or(allows),
+    }
 }
 
 /// Checks bytes from before this start at their first read, away from the network's threads.

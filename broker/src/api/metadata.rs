@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_protocol::acl::Operation;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::metadata_response::{
@@ -14,6 +15,7 @@ use super::{Context, Origin, Reached, names, operations};
 use crate::config::Configs;
 use crate::controller::{Placement, TopicSpec};
 use crate::metadata::{PartitionView, TopicView, View};
+use crate::security::audit::{Event, EventKind};
 
 /// How long a request waits for a topic that it has made.
 const CREATION_DEADLINE: Duration = Duration::from_secs(5);
@@ -84,6 +86,11 @@ pub(super) async fn handle(
 
 /// Auto-creates a topic with the defaults. The client's next request finds it.
 async fn make(context: &Context, origin: &Origin, name: &TopicName) {
+    // The guard has checked this, unless the topic was deleted since.
+    let access = &origin.access;
+    if !access.allows(Operation::Create, access.cluster_or_topic(Operation::Create, name.as_str())) {
+        return;
+    }
     let placement = Placement::Automatic { partitions: -1, factor: -1 };
     let spec = TopicSpec { name: name.clone(), placement, configs: Configs::new() };
     let made = match context.admin.check_topic(&spec, context.defaults()) {
@@ -93,6 +100,8 @@ async fn make(context: &Context, origin: &Origin, name: &TopicName) {
     match made {
         Ok(()) => {
             tracing::info!(topic = %name, "auto-created topic");
+            let actions = vec![format!("create topic {name}")];
+            access.audit(Event { actions, ..access.event(EventKind::Change, "Metadata") });
             context.settled(CREATION_DEADLINE, |view| view.topics.contains_key(name)).await;
         }
         Err(error) if error.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}

@@ -4,11 +4,14 @@
 //! appends where there is something to append. The second, if there is one, is a future: it waits for the disk, the
 //! registry or more records, while later requests begin. Called by `server::connection`.
 
+mod acls;
 mod addresses;
 mod alter_configs;
 mod alter_partition_reassignments;
 mod alter_replica_log_dirs;
 mod api_versions;
+mod call;
+mod client_quotas;
 mod consumer_group_describe;
 mod consumer_group_heartbeat;
 mod create_partitions;
@@ -27,6 +30,7 @@ mod elect_leaders;
 mod fetch;
 mod fetch_session;
 mod find_coordinator;
+mod guard;
 mod heartbeat;
 mod incremental_alter_configs;
 mod init_producer_id;
@@ -49,6 +53,7 @@ mod produce;
 mod produce_transaction;
 mod replicas;
 mod sync_group;
+mod throttling;
 pub(crate) mod write_txn_markers;
 
 use std::path::PathBuf;
@@ -59,7 +64,7 @@ use std::time::Duration;
 use loggos_protocol::ids::{BrokerId, Offset, TopicName};
 use loggos_protocol::kafka::fetch_response::{Part, Records};
 use loggos_protocol::kafka::{
-    ApiKey, Encodable, ErrorCode, HeaderVersion, KafkaRequest, Request, RequestHeader, encode_response,
+    ApiKey, Encodable, ErrorCode, HeaderVersion, Request, RequestHeader, encode_response,
 };
 use loggos_registry::Registry;
 
@@ -69,11 +74,14 @@ use crate::group::ownership::table::Groups;
 use crate::log::{Backpressure, LogSlice};
 use crate::metadata::Metadata;
 use crate::partition::{Partition, Table};
-use crate::security::Security;
+use crate::security::{Access, Security, Throttle};
 
 pub use addresses::Reached;
+use call::{Call, Stopped};
 pub use fetch_session::Sessions;
+use guard::Guarded;
 use origin::Origin;
+use throttling::MutationQuota;
 
 /// The keys that are served, each in all versions that `protocol::kafka::api` has.
 pub const SERVED: &[ApiKey] = &[
@@ -97,6 +105,9 @@ pub const SERVED: &[ApiKey] = &[
     ApiKey::InitProducerId,
     ApiKey::OffsetForLeaderEpoch,
     ApiKey::WriteTxnMarkers,
+    ApiKey::DescribeAcls,
+    ApiKey::CreateAcls,
+    ApiKey::DeleteAcls,
     ApiKey::DescribeConfigs,
     ApiKey::AlterConfigs,
     ApiKey::AlterReplicaLogDirs,
@@ -108,6 +119,8 @@ pub const SERVED: &[ApiKey] = &[
     ApiKey::AlterPartitionReassignments,
     ApiKey::ListPartitionReassignments,
     ApiKey::OffsetDelete,
+    ApiKey::DescribeClientQuotas,
+    ApiKey::AlterClientQuotas,
     ApiKey::DescribeQuorum,
     ApiKey::DescribeCluster,
     ApiKey::DescribeProducers,
@@ -119,6 +132,10 @@ pub const SERVED: &[ApiKey] = &[
 
 /// The isolation level of consumers that want only committed records.
 const READ_COMMITTED: i8 = 1;
+
+/// The keys that are answered, with a denial but for the first, when a client has yet to log in.
+const BEFORE_LOGIN: [ApiKey; 4] =
+    [ApiKey::ApiVersions, ApiKey::Metadata, ApiKey::FindCoordinator, ApiKey::InitProducerId];
 
 /// No request of an administrator waits longer than this, whatever it says.
 const MAX_WAIT: Duration = Duration::from_secs(60);
@@ -253,27 +270,24 @@ fn reply<T: Encodable + HeaderVersion>(header: &RequestHeader, body: &T) -> Outc
 }
 
 /// A handler that has all it needs at once.
-fn at_once<T: KafkaRequest>(request: &Request, handler: impl FnOnce(T) -> T::Response) -> Answer {
-    Answer::Now(match request.decode::<T>() {
-        Ok(body) => reply(&request.header, &handler(body)),
-        Err(error) => Outcome::Close(error.to_string()),
-    })
+fn at_once<T: Guarded>(
+    request: &Call<'_>,
+    handler: impl FnOnce(T) -> T::Response,
+) -> Result<Answer, Stopped> {
+    let (body, responder) = request.admit::<T>()?;
+    Ok(Answer::Now(responder.reply(handler(body))))
 }
 
 /// A handler that waits for something.
-fn in_time<T, F>(request: Request, handler: impl FnOnce(T) -> F + Send + 'static) -> Answer
+fn in_time<T, F>(request: Call<'_>, handler: impl FnOnce(T) -> F) -> Result<Answer, Stopped>
 where
-    T: KafkaRequest + Send + 'static,
+    T: Guarded + Send + 'static,
     T::Response: Send,
     F: Future<Output = T::Response> + Send + 'static,
 {
-    match request.decode::<T>() {
-        Ok(body) => {
-            let work = handler(body);
-            Answer::later(async move { reply(&request.header, &work.await) })
-        }
-        Err(error) => Answer::Now(Outcome::Close(error.to_string())),
-    }
+    let (body, responder) = request.admit::<T>()?;
+    let work = handler(body);
+    Ok(Answer::later(async move { responder.reply(work.await) }))
 }
 
 /// How long an administrator's request may take.
@@ -281,12 +295,44 @@ fn patience(timeout_ms: i32) -> Duration {
     Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(MAX_WAIT)
 }
 
-/// Begins a request; called in the order in which a connection's requests came.
-pub fn begin(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Request) -> Answer {
+/// Begins a request; called in the order in which a connection's requests came. Waits only if the client is
+/// throttled, or to refresh the ACLs before a denial.
+pub async fn begin(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Request) -> Answer {
+    let (security, header) = (&context.security, &request.header);
+    let access = Access::new(security, sessions.identity(), sessions.peer(), header.client_id.clone());
+    let mut is_final = access.lacks_login();
+    if is_final && !BEFORE_LOGIN.contains(&header.key()) {
+        return Answer::Now(Outcome::Close("the client has not logged in".to_owned()));
+    }
+    // Clients that are about to log in send ApiVersions too.
+    let mut throttle = Throttle::default();
+    if header.key() != ApiKey::ApiVersions {
+        access.report_guest();
+        throttle = security.quotas.throttle(&sessions.throttle, access.principal(), access.client_id());
+        throttling::admit(&throttle, header, request.body.len()).await;
+    }
+    loop {
+        let call = Call::new(context, &request, &access, &throttle, is_final);
+        match throttling::timed(&throttle, || dispatch(context, sessions, call)) {
+            Ok(answer) => return throttling::timed_answer(throttle, answer),
+            Err(Stopped::With(outcome)) => return Answer::Now(outcome),
+            Err(Stopped::Recheck) => is_final = true,
+        }
+        security.store.refresh().await;
+    }
+}
+
+/// Runs the first half of a request's handler.
+fn dispatch(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Call<'_>) -> Result<Answer, Stopped> {
     let context = Arc::clone(context);
     let version = request.header.version;
     let client = sessions.reached();
-    let origin = Origin { address: sessions.peer(), client_id: request.header.client_id.clone() };
+    let origin = Origin {
+        address: sessions.peer(),
+        client_id: request.header.client_id.clone(),
+        access: request.access.clone(),
+    };
+    let quota = MutationQuota::new(request.throttle, request.header);
     match request.header.key() {
         ApiKey::Produce => produce::begin(&context, (client, &origin), &request),
         ApiKey::Fetch => fetch::begin(context, Arc::clone(sessions), request),
@@ -298,14 +344,21 @@ pub fn begin(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Request)
         ApiKey::FindCoordinator => {
             at_once(&request, |body| find_coordinator::handle(&context, (client, &origin), version, body))
         }
-        ApiKey::CreateTopics => in_time(request, move |body| create_topics::handle(context, version, body)),
-        ApiKey::DeleteTopics => in_time(request, move |body| delete_topics::handle(context, body)),
+        ApiKey::CreateTopics => {
+            in_time(request, move |body| create_topics::handle(context, quota, version, body))
+        }
+        ApiKey::DeleteTopics => in_time(request, move |body| delete_topics::handle(context, quota, body)),
         ApiKey::DeleteRecords => in_time(request, move |body| delete_records::handle(context, body)),
         ApiKey::InitProducerId => in_time(request, move |body| init_producer_id::handle(context, body)),
         ApiKey::OffsetForLeaderEpoch => {
             at_once(&request, |body| offset_for_leader_epoch::handle(&context, body))
         }
         ApiKey::DescribeConfigs => at_once(&request, |body| describe_configs::handle(&context, client, body)),
+        ApiKey::DescribeAcls => in_time(request, move |body| acls::describe(context, body)),
+        ApiKey::CreateAcls => in_time(request, move |body| acls::create(context, body)),
+        ApiKey::DeleteAcls => in_time(request, move |body| acls::delete(context, body)),
+        ApiKey::DescribeClientQuotas => in_time(request, move |body| client_quotas::describe(context, body)),
+        ApiKey::AlterClientQuotas => in_time(request, move |body| client_quotas::alter(context, body)),
         ApiKey::AlterConfigs => in_time(request, move |body| alter_configs::handle(context, body)),
         ApiKey::IncrementalAlterConfigs => {
             in_time(request, move |body| incremental_alter_configs::handle(context, body))
@@ -313,7 +366,9 @@ pub fn begin(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Request)
         ApiKey::WriteTxnMarkers => in_time(request, move |body| write_txn_markers::handle(context, body)),
         ApiKey::DescribeProducers => at_once(&request, |body| describe_producers::handle(&context, body)),
         ApiKey::DescribeLogDirs => at_once(&request, |body| describe_log_dirs::handle(&context, body)),
-        ApiKey::CreatePartitions => in_time(request, move |body| create_partitions::handle(context, body)),
+        ApiKey::CreatePartitions => {
+            in_time(request, move |body| create_partitions::handle(context, quota, body))
+        }
         ApiKey::ElectLeaders => in_time(request, move |body| elect_leaders::handle(context, version, body)),
         ApiKey::AlterPartitionReassignments => {
             in_time(request, move |body| alter_partition_reassignments::handle(context, version, body))
@@ -332,14 +387,19 @@ pub fn begin(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Request)
             at_once(&request, |body| list_config_resources::handle(&context, version, body))
         }
         ApiKey::DescribeTopicPartitions => {
-            at_once(&request, |body| describe_topic_partitions::handle(&context, body))
+            at_once(&request, |body| describe_topic_partitions::handle(&context, request.access, body))
         }
         _ => begin_group(context, sessions, origin, request),
     }
 }
 
 /// The requests of consumer groups.
-fn begin_group(context: Arc<Context>, sessions: &Sessions, origin: Origin, request: Request) -> Answer {
+fn begin_group(
+    context: Arc<Context>,
+    sessions: &Sessions,
+    origin: Origin,
+    request: Call<'_>,
+) -> Result<Answer, Stopped> {
     let version = request.header.version;
     match request.header.key() {
         ApiKey::JoinGroup => in_time(request, move |body| join_group::handle(context, version, origin, body)),
@@ -363,7 +423,7 @@ fn begin_group(context: Arc<Context>, sessions: &Sessions, origin: Origin, reque
         ApiKey::DescribeGroups => {
             in_time(request, move |body| describe_groups::handle(context, version, body))
         }
-        other => Answer::Now(Outcome::Close(format!("{other:?} is not served"))),
+        other => Err(Stopped::With(Outcome::Close(format!("{other:?} is not served")))),
     }
 }
 
@@ -378,4 +438,8 @@ fn told(result: Result<(), AdminError>) -> (ErrorCode, Option<String>) {
 /// The error of a topic that isn't there.
 fn no_topic(name: &TopicName) -> AdminError {
     AdminError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("There is no topic '{name}'."))
+}
+
+fn invalid_request(message: String) -> AdminError {
+    AdminError::new(ErrorCode::INVALID_REQUEST, message)
 }

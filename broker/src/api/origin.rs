@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use crate::refusal_log::{self, Kind, Reason};
+use crate::security::Access;
 
 /// Characters of a request's description that are logged: clients choose the names in it.
 const DESCRIPTION_MAX: usize = 600;
@@ -16,6 +17,7 @@ const DESCRIPTION_MAX: usize = 600;
 pub(super) struct Origin {
     pub address: SocketAddr,
     pub client_id: Option<StrBytes>,
+    pub access: Access,
 }
 
 impl Origin {

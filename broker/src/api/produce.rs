@@ -12,14 +12,14 @@ use loggos_protocol::kafka::messages::produce_response::{
     LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
 };
 use loggos_protocol::kafka::messages::{ProduceRequest, ProduceResponse};
-use loggos_protocol::kafka::{ErrorCode, Request, RequestHeader};
+use loggos_protocol::kafka::{ErrorCode, RequestHeader};
 use loggos_registry::clock;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::produce_transaction::{Transaction, explain};
 use super::replicas::Topic;
-use super::{Answer, Context, Origin, Outcome, Reached, leader_hints, names, reply};
+use super::{Answer, Call, Context, Origin, Outcome, Reached, Stopped, leader_hints, names};
 use crate::partition::{Acks, Partition, RETRY_BATCH, Ticket};
 
 /// The first version that names topics by their ids.
@@ -67,12 +67,9 @@ impl Appended {
 pub(super) fn begin(
     context: &Arc<Context>,
     (client, origin): (Reached, &Origin),
-    request: &Request,
-) -> Answer {
-    let body = match request.decode::<ProduceRequest>() {
-        Ok(body) => body,
-        Err(error) => return Answer::Now(Outcome::Close(error.to_string())),
-    };
+    request: &Call<'_>,
+) -> Result<Answer, Stopped> {
+    let (body, responder) = request.admit::<ProduceRequest>()?;
     let header = request.header.clone();
     let acks = Acks::from_wire(body.acks);
     let transaction = Transaction::of(&body, header.version);
@@ -106,15 +103,16 @@ pub(super) fn begin(
         // Nobody listens: an error can only be told by closing (as Kafka does).
         let failed =
             topics.iter().flat_map(|(_, partitions)| partitions).find_map(|done| done.result.as_ref().err());
-        return Answer::Now(match failed {
+        return Ok(Answer::Now(match failed {
             Some(code) => Outcome::Close(format!("an append with acks=0 failed: {code:?}")),
+            None if responder.is_amended() => Outcome::Close("an append with acks=0 was denied".to_owned()),
             None => Outcome::Silence,
-        });
+        }));
     }
     let deadline =
         Instant::now() + Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)).min(MAX_WAIT);
     let context = Arc::clone(context);
-    Answer::later(async move {
+    Ok(Answer::later(async move {
         let mut responses = Vec::with_capacity(topics.len());
         for (topic, partitions) in topics {
             let mut answered = Vec::with_capacity(partitions.len());
@@ -127,8 +125,8 @@ pub(super) fn begin(
         }
         let endpoints =
             if header.version >= LEADER_HINTS { endpoints(&context, client, &responses) } else { Vec::new() };
-        reply(&header, &ProduceResponse::default().with_responses(responses).with_node_endpoints(endpoints))
-    })
+        responder.reply(ProduceResponse::default().with_responses(responses).with_node_endpoints(endpoints))
+    }))
 }
 
 fn append(

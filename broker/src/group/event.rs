@@ -164,6 +164,16 @@ pub struct Joined {
     pub skip_assignment: bool,
 }
 
+/// Says which topics a member may describe.
+#[derive(Clone)]
+pub struct TopicFilter(pub Arc<dyn Fn(&TopicName) -> bool + Send + std::marker::Sync>);
+
+impl std::fmt::Debug for TopicFilter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TopicFilter")
+    }
+}
+
 /// A ConsumerGroupHeartbeat request.
 #[derive(Clone, Debug)]
 pub struct ConsumerHeartbeat {
@@ -181,6 +191,8 @@ pub struct ConsumerHeartbeat {
     pub names: Option<BTreeSet<TopicName>>,
     /// Topics by pattern, where it says so; empty to take the pattern back.
     pub regex: Option<String>,
+    /// The topics that its pattern may match, if not all.
+    pub authorized: Option<TopicFilter>,
     /// The assignor that it would like, where it says so.
     pub assignor: Option<String>,
     /// The partitions that it owns, if it lists them.

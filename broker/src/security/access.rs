@@ -67,6 +67,18 @@ pub(crate) struct Ruling {
     remedy: String,
 }
 
+impl Ruling {
+    /// Kafka's error for a denied resource.
+    pub(crate) const fn code_for(resource: Resource<'_>) -> ErrorCode {
+        match resource.resource_type {
+            ResourceType::Topic => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            ResourceType::Group => ErrorCode::GROUP_AUTHORIZATION_FAILED,
+            ResourceType::TransactionalId => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+            _ => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
+        }
+    }
+}
+
 /// The sender of a request, and its rights.
 #[derive(Clone)]
 pub(crate) struct Access {
@@ -129,6 +141,15 @@ impl Access {
             && self.security.store.state().authorizer.allows_any(self.action(operation), ResourceType::Topic)
     }
 
+    /// The resource that decides about creating or deleting a topic: the cluster if it is granted there, else the topic.
+    pub(crate) fn cluster_or_topic<'a>(&self, operation: Operation, topic: &'a str) -> Resource<'a> {
+        if topic != audit::TOPIC && self.is_granted(operation, Resource::CLUSTER) {
+            Resource::CLUSTER
+        } else {
+            Resource::topic(topic)
+        }
+    }
+
     fn action(&self, operation: Operation) -> Action<'_> {
         Action { user: self.principal().name(), host: self.peer.ip(), operation }
     }
@@ -164,12 +185,7 @@ impl Access {
             _ if operation == Operation::IdempotentWrite => "allow it to write a topic".to_owned(),
             _ => allow_command(&printable(self.principal().name()), operation, resource),
         };
-        let code = match resource.resource_type {
-            ResourceType::Topic => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-            ResourceType::Group => ErrorCode::GROUP_AUTHORIZATION_FAILED,
-            ResourceType::TransactionalId => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-            _ => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
-        };
+        let code = Ruling::code_for(resource);
         let action = format!("{} {resource}", operation.word());
         Ruling {
             is_allowed: ground.is_allowed(),
@@ -192,6 +208,8 @@ impl Access {
             Enforcement::Off => {}
             _ if *is_allowed => self.security.audit.record(event(EventKind::Allowed)),
             Enforcement::DryRun => self.would_refuse(&format!("may not {action} ({reason})"), remedy),
+            // The listener has logged that.
+            Enforcement::On if self.lacks_login() => {}
             Enforcement::On => {
                 metrics::counter!("loggos_authorization_denials_total").increment(1);
                 let what =
@@ -227,6 +245,10 @@ impl Access {
             count: 0,
             last_seen_ms: 0,
         });
+    }
+
+    pub(crate) fn audit(&self, event: Event) {
+        self.security.audit.record(event);
     }
 
     /// An audit event about this client.

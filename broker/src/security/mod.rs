@@ -43,6 +43,8 @@ pub use token_bucket::TokenBucket;
 
 /// The config that, as in Kafka, has ACLs enforced whatever the mode.
 pub const AUTHORIZER_CONFIG: &str = "authorizer.class.name";
+/// Its usual value.
+pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 
 /// A broker's authorizer, quotas and audit log.
 pub struct Security {

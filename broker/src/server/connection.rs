@@ -192,7 +192,7 @@ async fn begin(
         context.backpressure.wait().await;
     }
     let asked = Some((request.header.key(), bytes, Instant::now()));
-    place.send(Begun { answer: api::begin(context, sessions, request), held: Some(held), asked });
+    place.send(Begun { answer: api::begin(context, sessions, request).await, held: Some(held), asked });
     true
 }
 

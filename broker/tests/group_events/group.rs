@@ -191,6 +191,7 @@ pub fn sync(id: &str, generation: i32, given: &[(&str, &'static str)]) -> Sync {
 /// A heartbeat of a member that subscribes to `t` and owns these partitions.
 pub fn heartbeat(id: &str, epoch: i32, owned: &[i32]) -> ConsumerHeartbeat {
     ConsumerHeartbeat {
+        authorized: None,
         member: MemberId::new(id),
         epoch,
         instance: None,

@@ -51,6 +51,7 @@ impl Client {
         let tells = std::mem::take(&mut self.tells) || epoch == 0;
         let names = BTreeSet::from([TopicName::new("t")]);
         ConsumerHeartbeat {
+            authorized: None,
             member,
             epoch,
             instance: self.instance.clone(),

@@ -12,6 +12,7 @@ use crate::world::setting;
 
 fn join() -> Event {
     let beat = ConsumerHeartbeat {
+        authorized: None,
         member: MemberId::new("m"),
         epoch: 0,
         instance: None,

@@ -7,6 +7,59 @@ use loggos_protocol::kafka::messages::*;
 use crate::support::process::{Server, loggos_ok};
 use crate::support::wire::{Client, batch, describe_quorum, name, text};
 
+fn acls(client: &mut Client) {
+    let creation = |version| {
+        create_acls_request::AclCreation::default()
+            .with_resource_type(2)
+            .with_resource_name(text("t"))
+            .with_principal(text(&format!("User:{version}")))
+            .with_host(text("*"))
+            .with_operation(3)
+            .with_permission_type(3)
+    };
+    client.sweep(
+        |version| CreateAclsRequest::default().with_creations(vec![creation(version)]),
+        |_, answer| assert_eq!(answer.results[0].error_code, 0),
+    );
+    let all = DescribeAclsRequest::default()
+        .with_resource_type_filter(1)
+        .with_resource_name_filter(None)
+        .with_principal_filter(None)
+        .with_host_filter(None)
+        .with_operation(1)
+        .with_permission_type(1);
+    client.sweep(|_| all.clone(), |_, answer| assert_eq!(answer.resources[0].acls.len(), 3));
+    let filter = |version| {
+        delete_acls_request::DeleteAclsFilter::default()
+            .with_resource_type_filter(1)
+            .with_resource_name_filter(None)
+            .with_principal_filter(Some(creation(version).principal))
+            .with_host_filter(None)
+            .with_operation(1)
+            .with_permission_type(1)
+    };
+    client.sweep(
+        |version| DeleteAclsRequest::default().with_filters(vec![filter(version)]),
+        |_, answer| assert_eq!(answer.filter_results[0].matching_acls.len(), 1),
+    );
+    assert!(client.call(3, &all).resources.is_empty());
+}
+
+fn quotas(client: &mut Client) {
+    use alter_client_quotas_request::{EntityData, EntryData, OpData};
+    let user = EntityData::default().with_entity_type(text("user")).with_entity_name(Some(text("u")));
+    let rate = OpData::default().with_key(text("producer_byte_rate")).with_value(1024.0);
+    let entry = EntryData::default().with_entity(vec![user]).with_ops(vec![rate]);
+    client.sweep(
+        |_| AlterClientQuotasRequest::default().with_entries(vec![entry.clone()]),
+        |_, answer| assert_eq!(answer.entries[0].error_code, 0),
+    );
+    client.sweep(
+        |_| DescribeClientQuotasRequest::default(),
+        |_, answer| assert_eq!(answer.entries.expect("a list")[0].values[0].value, 1024.0),
+    );
+}
+
 fn topic_id(client: &mut Client, topic: &str) -> [u8; 16] {
     let asked = metadata_request::MetadataRequestTopic::default().with_name(Some(name(topic)));
     let answer = client.call(12, &MetadataRequest::default().with_topics(Some(vec![asked])));
@@ -562,6 +615,8 @@ fn every_advertised_version_is_answered() {
     records(&mut client, id);
     groups(&mut client, id);
     configs(&mut client);
+    acls(&mut client);
+    quotas(&mut client);
     cluster(&mut client);
     markers(&mut client);
     moves(&mut client);

@@ -77,7 +77,7 @@ impl ConsumerState {
         }
         let was_there = self.members.contains_key(&beat.member);
         let id = self.identify(now, beat)?;
-        let reads_else = self.update_profile(&id, beat, assignor);
+        let reads_else = self.update_profile(&id, beat, assignor) | self.update_authorized(&id, beat);
         // A static member that comes back with what it had goes on at once.
         let holds_nothing = self.members.get(&id).is_some_and(|member| member.assigned.is_empty());
         let is_new = self.newcomers.contains(&id) || (!was_there && reads_else && holds_nothing);
@@ -234,6 +234,17 @@ impl ConsumerState {
             || profile.assignor != before.assignor;
         let new = !self.target.contains_key(id);
         reads_else || new
+    }
+
+    /// Notes which topics of its pattern a member may describe; whether it reads something else than before.
+    fn update_authorized(&mut self, id: &MemberId, beat: &ConsumerHeartbeat) -> bool {
+        let Some(member) = self.members.get_mut(id) else { return false };
+        let matched = member.profile.regex.as_ref().and_then(|pattern| self.patterns.get(pattern));
+        let authorized = matched.zip(beat.authorized.as_ref()).map(|(matched, filter)| {
+            matched.iter().copied().filter(|topic| self.topics.name(*topic).is_some_and(&*filter.0)).collect()
+        });
+        let before = std::mem::replace(&mut member.authorized, authorized);
+        before != member.authorized && before.as_ref().or(matched) != member.authorized.as_ref().or(matched)
     }
 
     fn leave(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<HeartbeatReply, Refusal> {

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use loggos_protocol::ids::{MemberId, Timestamp, TopicName};
+use loggos_protocol::ids::{MemberId, Timestamp, TopicId, TopicName};
 
 use crate::group::assignor::{Assignor, Held, TopicIdPartition};
 use crate::group::event::{JOINING, Protocol};
@@ -82,6 +82,8 @@ pub struct ConsumerMember {
     pub revoke_deadline: Option<Instant>,
     /// Set for a member that speaks the classic protocol.
     pub classic: Option<ClassicSide>,
+    /// The topics of its pattern that it might describe at its last heartbeat, if ACLs apply. Not in the registry.
+    pub(super) authorized: Option<BTreeSet<TopicId>>,
 }
 
 impl ConsumerMember {
@@ -100,6 +102,7 @@ impl ConsumerMember {
             deadline,
             revoke_deadline: None,
             classic: None,
+            authorized: None,
         }
     }
 

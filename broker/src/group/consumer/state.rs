@@ -176,7 +176,10 @@ impl ConsumerState {
         let mut found: BTreeSet<TopicId> =
             member.profile.names.iter().filter_map(|name| self.topics.id(name)).collect();
         if let Some(pattern) = &member.profile.regex {
-            found.extend(self.patterns.get(pattern).into_iter().flatten());
+            let matched = self.patterns.get(pattern).into_iter().flatten();
+            found.extend(
+                matched.filter(|topic| member.authorized.as_ref().is_none_or(|known| known.contains(topic))),
+            );
         }
         found
     }

@@ -4,6 +4,7 @@
 //! A check costs one hash lookup for the name and one for each length of prefix in use, and a binary search for the
 //! user in each pattern found.
 
+mod advice;
 #[cfg(test)]
 mod tests;
 
@@ -15,6 +16,8 @@ use loggos_protocol::acl::{
     Acl, AclEntry, AclFilter, Operation, PatternType, Permission, Resource, ResourcePattern, ResourceType,
     WILDCARD,
 };
+
+pub use advice::{allow_command, why_ineffective};
 
 /// The only principal type that clients have.
 const USER_TYPE: &str = "User:";
@@ -256,14 +259,4 @@ impl Authorizer {
         found.sort();
         found
     }
-}
-
-/// The command that allows a user an operation, quoted for a shell: clients choose the names in it.
-pub fn allow_command(user: &str, operation: Operation, resource: Resource<'_>) -> String {
-    let quoted = |name: &str| {
-        let is_plain = name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-@/".contains(letter));
-        if is_plain { name.to_owned() } else { format!("'{}'", name.replace('\'', r"'\''")) }
-    };
-    let resource = Resource { name: &quoted(resource.name), ..resource };
-    format!("loggos acl allow {} {} {resource}", quoted(user), operation.word())
 }

@@ -1,0 +1,160 @@
+//! DescribeAcls, CreateAcls and DeleteAcls.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use loggos_protocol::acl::{
+    ANY_CODE, Acl, AclEntry, AclFilter, CLUSTER_NAME, Operation, PatternFilter, Permission, ResourcePattern,
+    ResourceType,
+};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::create_acls_request::AclCreation;
+use loggos_protocol::kafka::messages::create_acls_response::AclCreationResult;
+use loggos_protocol::kafka::messages::delete_acls_request::DeleteAclsFilter;
+use loggos_protocol::kafka::messages::delete_acls_response::{DeleteAclsFilterResult, DeleteAclsMatchingAcl};
+use loggos_protocol::kafka::messages::describe_acls_response::{AclDescription, DescribeAclsResource};
+use loggos_protocol::kafka::messages::{
+    CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse, DescribeAclsRequest,
+    DescribeAclsResponse,
+};
+
+use super::{Context, invalid_request, names, told};
+use crate::controller::AdminError;
+use crate::security::AclChange;
+use crate::security::authorizer::why_ineffective;
+
+/// The longest name, principal or host.
+const TEXT_BYTES_MAX: usize = 4096;
+
+pub(super) async fn describe(context: Arc<Context>, request: DescribeAclsRequest) -> DescribeAclsResponse {
+    let filter = DeleteAclsFilter::default()
+        .with_resource_type_filter(request.resource_type_filter)
+        .with_resource_name_filter(request.resource_name_filter)
+        .with_pattern_type_filter(request.pattern_type_filter)
+        .with_principal_filter(request.principal_filter)
+        .with_host_filter(request.host_filter)
+        .with_operation(request.operation)
+        .with_permission_type(request.permission_type);
+    context.security.store.catch_up().await;
+    let selected = select(&context, &filter);
+    let patterns = selected.as_deref().unwrap_or_default().chunk_by(|a, b| a.pattern == b.pattern);
+    let resources = patterns.map(described).collect();
+    let (code, message) = told(selected.map(drop));
+    DescribeAclsResponse::default()
+        .with_error_code(code.raw())
+        .with_error_message(names::optional(message))
+        .with_resources(resources)
+}
+
+/// `acls` share one pattern.
+fn described(acls: &[Acl]) -> DescribeAclsResource {
+    let entries = acls.iter().map(|Acl { entry, .. }| {
+        AclDescription::default()
+            .with_principal(names::text(&entry.principal))
+            .with_host(names::text(&entry.host))
+            .with_operation(entry.operation.code())
+            .with_permission_type(entry.permission.code())
+    });
+    let pattern = &acls[0].pattern;
+    DescribeAclsResource::default()
+        .with_resource_type(pattern.resource_type.code())
+        .with_resource_name(names::text(&pattern.name))
+        .with_pattern_type(pattern.pattern_type.code())
+        .with_acls(entries.collect())
+}
+
+pub(super) async fn create(context: Arc<Context>, request: CreateAclsRequest) -> CreateAclsResponse {
+    let acls: Vec<Result<Acl, String>> = request.creations.iter().map(acl_of).collect();
+    let valid: Vec<Acl> = acls.iter().flatten().cloned().collect();
+    if let Some((acl, why)) = valid.iter().find_map(|acl| Some((acl, why_ineffective(acl)?))) {
+        tracing::warn!(acl = ?acl.to_string(), "a new ACL can never match: {why}");
+    }
+    if !valid.is_empty() && !context.security.is_enforcing() {
+        tracing::warn!("ACLs are stored but not enforced until `loggos security required`");
+    }
+    let failures = context.security.store.alter_acls(AclChange::Create, valid).await;
+    let results = acls.into_iter().map(|acl| {
+        let stored = |acl: Acl| failures.get(&acl.pattern).cloned().map_or(Ok(()), Err);
+        let (code, message) = told(acl.map_err(invalid_request).and_then(stored));
+        AclCreationResult::default().with_error_code(code.raw()).with_error_message(names::optional(message))
+    });
+    CreateAclsResponse::default().with_results(results.collect())
+}
+
+pub(super) async fn delete(context: Arc<Context>, request: DeleteAclsRequest) -> DeleteAclsResponse {
+    let is_current = context.security.store.catch_up().await;
+    let mut doomed = BTreeSet::new();
+    let mut selections = Vec::new();
+    for filter in &request.filters {
+        let timed_out =
+            || Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "The coordinator doesn't answer."));
+        let mut selected = if is_current { select(&context, filter) } else { timed_out() };
+        if let Ok(acls) = &mut selected {
+            // An ACL is reported for the first filter that selects it.
+            acls.retain(|acl| doomed.insert(acl.clone()));
+        }
+        selections.push(selected);
+        tokio::task::consume_budget().await;
+    }
+    let failures = context.security.store.alter_acls(AclChange::Delete, doomed.into_iter().collect()).await;
+    let results = selections.into_iter().map(|selected| {
+        let acls = || selected.iter().flatten();
+        let matching = acls().filter(|acl| !failures.contains_key(&acl.pattern)).map(deleted).collect();
+        let failure = selected.as_ref().err().or_else(|| acls().find_map(|acl| failures.get(&acl.pattern)));
+        let (code, message) = told(failure.cloned().map_or(Ok(()), Err));
+        DeleteAclsFilterResult::default()
+            .with_error_code(code.raw())
+            .with_error_message(names::optional(message))
+            .with_matching_acls(matching)
+    });
+    DeleteAclsResponse::default().with_filter_results(results.collect())
+}
+
+fn deleted(Acl { pattern, entry }: &Acl) -> DeleteAclsMatchingAcl {
+    DeleteAclsMatchingAcl::default()
+        .with_error_message(None)
+        .with_resource_type(pattern.resource_type.code())
+        .with_resource_name(names::text(&pattern.name))
+        .with_pattern_type(pattern.pattern_type.code())
+        .with_principal(names::text(&entry.principal))
+        .with_host(names::text(&entry.host))
+        .with_operation(entry.operation.code())
+        .with_permission_type(entry.permission.code())
+}
+
+fn select(context: &Context, filter: &DeleteAclsFilter) -> Result<Vec<Acl>, AdminError> {
+    let filter = filter_of(filter).map_err(invalid_request)?;
+    Ok(context.security.store.state().authorizer.acls(&filter))
+}
+
+pub(super) fn filter_of(filter: &DeleteAclsFilter) -> Result<AclFilter, String> {
+    let given = |code: i8| (code != ANY_CODE).then_some(code);
+    Ok(AclFilter {
+        resource_type: given(filter.resource_type_filter).map(ResourceType::from_code).transpose()?,
+        name: filter.resource_name_filter.as_deref().map(str::to_owned),
+        pattern_type: given(filter.pattern_type_filter).map(PatternFilter::from_code).transpose()?,
+        principal: filter.principal_filter.as_deref().map(str::to_owned),
+        host: filter.host_filter.as_deref().map(str::to_owned),
+        operation: given(filter.operation).map(Operation::from_code).transpose()?,
+        permission: given(filter.permission_type).map(Permission::from_code).transpose()?,
+    })
+}
+
+pub(super) fn acl_of(creation: &AclCreation) -> Result<Acl, String> {
+    let AclCreation { resource_name, principal, host, .. } = creation;
+    if [resource_name, principal, host].iter().any(|text| !(1..=TEXT_BYTES_MAX).contains(&text.len())) {
+        return Err(format!("resource name, principal and host must each have 1 to {TEXT_BYTES_MAX} bytes"));
+    }
+    let pattern =
+        ResourcePattern::from_wire(creation.resource_type, resource_name, creation.resource_pattern_type)?;
+    if pattern.resource_type == ResourceType::Cluster && pattern.name != CLUSTER_NAME {
+        return Err(format!("the only valid name for the cluster resource is {CLUSTER_NAME}"));
+    }
+    if !principal.contains(':') {
+        return Err(format!("the principal {principal} has no type: write User:{principal}"));
+    }
+    Ok(Acl {
+        pattern,
+        entry: AclEntry::from_wire(principal, host, creation.operation, creation.permission_type)?,
+    })
+}

@@ -1,0 +1,165 @@
+//! DescribeClientQuotas and AlterClientQuotas (KIP-546).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::alter_client_quotas_request::{EntryData, OpData};
+use loggos_protocol::kafka::messages::describe_client_quotas_request::ComponentData;
+use loggos_protocol::kafka::messages::{
+    AlterClientQuotasRequest, AlterClientQuotasResponse, DescribeClientQuotasRequest,
+    DescribeClientQuotasResponse, alter_client_quotas_response as altered,
+    describe_client_quotas_response as described,
+};
+use loggos_protocol::quota::{CLIENT_ID, ClientEntity, EntityName, IP, QuotaType, USER};
+
+use super::{Context, invalid_request, names, told};
+use crate::config::Configs;
+use crate::controller::AdminError;
+
+/// The match types of a filter: a name, the default, or either.
+const EXACT: i8 = 0;
+const DEFAULT: i8 = 1;
+const ANY: i8 = 2;
+/// How far a whole number may be from one.
+const EPSILON: f64 = 1e-6;
+
+pub(super) async fn describe(
+    context: Arc<Context>,
+    request: DescribeClientQuotasRequest,
+) -> DescribeClientQuotasResponse {
+    let (code, message) = told(validate_filter(&request.components));
+    let response = DescribeClientQuotasResponse::default()
+        .with_error_code(code.raw())
+        .with_error_message(names::optional(message));
+    if !code.is_none() {
+        return response.with_entries(None);
+    }
+    context.security.store.catch_up().await;
+    let state = context.security.store.state();
+    let entries =
+        state.quotas.iter().filter(|(entity, _)| selects(&request, entity)).map(|(entity, quotas)| {
+            let components = entity.components().into_iter().map(|(entity_type, name)| {
+                described::EntityData::default()
+                    .with_entity_type(names::text(entity_type))
+                    .with_entity_name(name.map(names::text))
+            });
+            let values = quotas.iter().map(|(quota, value)| {
+                described::ValueData::default().with_key(names::text(quota.key())).with_value(*value)
+            });
+            described::EntryData::default().with_entity(components.collect()).with_values(values.collect())
+        });
+    response.with_entries(Some(entries.collect()))
+}
+
+fn validate_filter(components: &[ComponentData]) -> Result<(), AdminError> {
+    let mut types = BTreeSet::new();
+    for component in components {
+        let entity_type = component.entity_type.as_str();
+        if ![USER, CLIENT_ID, IP].contains(&entity_type) {
+            return Err(AdminError::new(
+                ErrorCode::UNSUPPORTED_VERSION,
+                format!("unsupported entity type {entity_type:.100}"),
+            ));
+        }
+        if !matches!((component.match_type, &component._match), (EXACT, Some(_)) | (DEFAULT | ANY, _)) {
+            return Err(invalid_request(format!("invalid match for {entity_type}")));
+        }
+        if !types.insert(entity_type) || types.contains(IP) && types.len() > 1 {
+            return Err(invalid_request("a filter has each entity type once, and ip only alone".to_owned()));
+        }
+    }
+    Ok(())
+}
+
+fn selects(request: &DescribeClientQuotasRequest, entity: &ClientEntity) -> bool {
+    let parts = entity.components();
+    let matches = |wanted: &ComponentData| {
+        let part = parts.iter().find(|(entity_type, _)| *entity_type == wanted.entity_type.as_str());
+        part.is_some_and(|(_, name)| match wanted.match_type {
+            EXACT => *name == wanted._match.as_deref(),
+            DEFAULT => name.is_none(),
+            _ => true,
+        })
+    };
+    request.components.iter().all(matches) && (!request.strict || parts.len() == request.components.len())
+}
+
+pub(super) async fn alter(
+    context: Arc<Context>,
+    request: AlterClientQuotasRequest,
+) -> AlterClientQuotasResponse {
+    let mut results = Vec::new();
+    for entry in &request.entries {
+        let (code, message) = told(alter_entity(&context, entry, request.validate_only).await);
+        results
+            .push(result_for(entry).with_error_code(code.raw()).with_error_message(names::optional(message)));
+    }
+    AlterClientQuotasResponse::default().with_entries(results)
+}
+
+async fn alter_entity(context: &Context, entry: &EntryData, validate_only: bool) -> Result<(), AdminError> {
+    let entity = entity_of(entry).map_err(invalid_request)?;
+    let mut values = BTreeMap::new();
+    for op in &entry.ops {
+        if values.insert(op.key.to_string(), stored_value(&entity, op).map_err(invalid_request)?).is_some() {
+            return Err(invalid_request(format!("{} is given twice", op.key)));
+        }
+    }
+    if validate_only {
+        return Ok(());
+    }
+    let change = |configs: &mut Configs| {
+        configs.retain(|key, _| !values.contains_key(key));
+        configs.extend(values.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))));
+        Ok(())
+    };
+    context.security.store.alter_entity(&entity, &change).await
+}
+
+/// The value as Kafka stores it, or `None` for a removal.
+fn stored_value(entity: &ClientEntity, op: &OpData) -> Result<Option<String>, String> {
+    let (key, value) = (op.key.as_str(), op.value);
+    let fits = |quota: &QuotaType| (*quota == QuotaType::Connection) == matches!(entity, ClientEntity::Ip(_));
+    let quota = QuotaType::from_key(key)
+        .filter(fits)
+        .ok_or_else(|| format!("{key:.100} is not a quota of {:.500}", entity.to_string()))?;
+    if op.remove {
+        return Ok(None);
+    }
+    if !(value.is_finite() && value > EPSILON) {
+        return Err(format!("{key} must be greater than 0"));
+    }
+    let most = match quota {
+        QuotaType::Request | QuotaType::Mutation => return Ok(Some(format!("{value:?}"))),
+        QuotaType::Connection => i32::MAX.into(),
+        _ => i64::MAX,
+    };
+    if value > most as f64 || (value - value.round()).abs() > EPSILON {
+        return Err(format!("{key} must be a whole number up to {most}"));
+    }
+    Ok(Some((value.round() as i64).to_string()))
+}
+
+pub(super) fn entity_of(entry: &EntryData) -> Result<ClientEntity, String> {
+    let components: Vec<_> =
+        entry.entity.iter().map(|part| (part.entity_type.as_str(), part.entity_name.as_deref())).collect();
+    let is_removal = entry.ops.iter().all(|op| op.remove);
+    match ClientEntity::from_components(&components)? {
+        ClientEntity::Ip(EntityName::Named(ip)) if !is_removal && ip.parse::<IpAddr>().is_err() => {
+            Err(format!("{ip:.100} is not an IP address"))
+        }
+        entity => Ok(entity),
+    }
+}
+
+/// A result with the entry's entity.
+pub(super) fn result_for(entry: &EntryData) -> altered::EntryData {
+    let components = entry.entity.iter().map(|part| {
+        altered::EntityData::default()
+            .with_entity_type(part.entity_type.clone())
+            .with_entity_name(part.entity_name.clone())
+    });
+    altered::EntryData::default().with_entity(components.collect())
+}

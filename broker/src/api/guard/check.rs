@@ -1,0 +1,126 @@
+//! The authorization of one request: the decisions that its guard asks for, and the guard's verdict.
+
+use loggos_protocol::acl::{Operation, Resource};
+use loggos_protocol::ids::{TopicId, TopicName};
+use loggos_protocol::kafka::{ErrorCode, StrBytes};
+
+use crate::api::Context;
+use crate::security::{Access, Enforcement, Ruling};
+
+pub(super) const TOPIC_DENIED: i16 = ErrorCode::TOPIC_AUTHORIZATION_FAILED.raw();
+
+/// Denials, and grants, of one request that are reported.
+const RULINGS_MAX: usize = 100;
+
+/// A change to a handler's response.
+pub(in crate::api) type Amendment<R> = Box<dyn FnOnce(&mut R, &Access) + Send + Sync>;
+
+/// What a guard has decided.
+pub(in crate::api) enum Verdict<R> {
+    /// Handle the request.
+    Pass,
+    /// Handle what is left of it, and change the response.
+    Amend(Amendment<R>),
+    /// Send this instead of handling it.
+    Refuse(R),
+}
+
+impl<R: 'static> Verdict<R> {
+    pub(super) fn amend(change: impl FnOnce(&mut R, &Access) + Send + Sync + 'static) -> Self {
+        Self::Amend(Box::new(change))
+    }
+
+    /// Adds the results of denied items to a list of the response.
+    pub(super) fn append<T: Send + Sync + 'static>(denied: Vec<T>, list: fn(&mut R) -> &mut Vec<T>) -> Self {
+        if denied.is_empty() {
+            Self::Pass
+        } else {
+            Self::amend(move |response, _| list(response).extend(denied))
+        }
+    }
+}
+
+/// A denial, as a response carries it. The message doesn't reveal the ACLs.
+#[derive(Clone)]
+pub(super) struct Denial {
+    pub code: i16,
+    pub message: Option<StrBytes>,
+}
+
+impl Denial {
+    /// For an id that names no topic here. Handlers don't get it, because it might name one a moment later.
+    pub(super) const UNKNOWN_ID: Self = Self { code: ErrorCode::UNKNOWN_TOPIC_ID.raw(), message: None };
+}
+
+/// Takes the items for which `refusal` has a result out of a request, and returns those results.
+pub(super) fn take_denied<T, D>(items: &mut Vec<T>, mut refusal: impl FnMut(&T) -> Option<D>) -> Vec<D> {
+    let mut denied = Vec::new();
+    items.retain(|item| refusal(item).map(|result| denied.push(result)).is_none());
+    denied
+}
+
+/// Cuts a handler's `authorized_operations` down to those of this client (KIP-430).
+pub(super) fn restrict(operations: &mut i32, access: &Access, resource: Resource<'_>) {
+    for operation in resource.resource_type.operations() {
+        let bit = 1 << operation.code();
+        if *operations & bit != 0
+            && !(access.allows(*operation, resource) && access.allows(Operation::Describe, resource))
+        {
+            *operations &= !bit;
+        }
+    }
+}
+
+/// Collects the decisions about one request.
+pub(in crate::api) struct Check<'a> {
+    pub context: &'a Context,
+    pub access: &'a Access,
+    pub version: i16,
+    pub denials: Vec<Ruling>,
+    /// `None` unless the audit log wants them.
+    pub grants: Option<Vec<Ruling>>,
+}
+
+impl Check<'_> {
+    /// Requires an operation. A dry run notes the denial and returns none.
+    pub(super) fn deny(&mut self, operation: Operation, resource: Resource<'_>) -> Option<Denial> {
+        let is_granted = self.access.is_granted(operation, resource);
+        let kept = if is_granted { self.grants.as_mut() } else { Some(&mut self.denials) };
+        if let Some(kept) = kept.filter(|kept| kept.len() < RULINGS_MAX) {
+            kept.push(self.access.ruling(operation, resource));
+        }
+        (!is_granted && self.access.enforcement() == Enforcement::On).then(|| {
+            let message = format!(
+                "{:.200} may not {} {:.300}",
+                self.access.principal().to_string(),
+                operation.word(),
+                resource.to_string()
+            );
+            Denial { code: Ruling::code_for(resource).raw(), message: Some(StrBytes::from_string(message)) }
+        })
+    }
+
+    /// Requires an operation on a topic.
+    pub(super) fn deny_topic(&mut self, operation: Operation, topic: &str) -> Option<Denial> {
+        self.deny(operation, Resource::topic(topic))
+    }
+
+    /// Requires an operation on a topic, unless it is granted on the cluster.
+    pub(super) fn deny_topic_and_cluster(&mut self, operation: Operation, topic: &str) -> Option<Denial> {
+        self.deny(operation, self.access.cluster_or_topic(operation, topic))
+    }
+
+    /// Requires an operation for the whole request.
+    pub(super) fn whole<R>(
+        &mut self,
+        operation: Operation,
+        resource: Resource<'_>,
+        refusal: impl FnOnce(Denial) -> R,
+    ) -> Verdict<R> {
+        self.deny(operation, resource).map(refusal).map_or(Verdict::Pass, Verdict::Refuse)
+    }
+
+    pub(super) fn topic_name(&self, id: uuid::Uuid) -> Option<TopicName> {
+        self.context.metadata.view().names.get(&TopicId::new(id)).cloned()
+    }
+}

@@ -1,0 +1,126 @@
+//! Where client quotas meet requests: what each is charged, and what waits.
+
+use std::future::poll_fn;
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use loggos_protocol::kafka::fetch_response::Part;
+use loggos_protocol::kafka::{ApiKey, ErrorCode, RequestHeader};
+use loggos_protocol::quota::QuotaType;
+
+use super::{Answer, Outcome};
+use crate::controller::AdminError;
+use crate::security::Throttle;
+
+/// How long a throttled fetch is held before it is answered without records, so that requests behind it get through.
+const FETCH_HOLD: Duration = Duration::from_secs(1);
+
+/// The quota that a request counts against besides `request_percentage`, or that one.
+const fn quota_of(header: &RequestHeader) -> QuotaType {
+    match header.key() {
+        ApiKey::Produce => QuotaType::Produce,
+        ApiKey::Fetch => QuotaType::Fetch,
+        ApiKey::CreateTopics | ApiKey::DeleteTopics | ApiKey::CreatePartitions => QuotaType::Mutation,
+        _ => QuotaType::Request,
+    }
+}
+
+/// Whether the request's version has the error for an exceeded mutation quota (KIP-599).
+const fn can_be_rejected(header: &RequestHeader) -> bool {
+    matches!(
+        (header.key(), header.version),
+        (ApiKey::CreateTopics, 6..) | (ApiKey::DeleteTopics, 5..) | (ApiKey::CreatePartitions, 3..)
+    )
+}
+
+/// The `throttle_time_ms` of a response.
+pub(super) fn time_ms(throttle: &Throttle, header: &RequestHeader) -> i32 {
+    throttle.time_ms(quota_of(header))
+}
+
+/// Waits out the throttle time that applies to a request, and charges the bytes of a Produce.
+pub(super) async fn admit(throttle: &Throttle, header: &RequestHeader, bytes: usize) {
+    let quota = quota_of(header);
+    let mut wait = throttle.remaining(QuotaType::Request);
+    if quota != QuotaType::Fetch && !can_be_rejected(header) {
+        wait = wait.max(throttle.remaining(quota));
+    }
+    if !wait.is_zero() {
+        tokio::time::sleep(wait).await;
+    }
+    if quota == QuotaType::Produce {
+        throttle.charge(quota, bytes as f64);
+    }
+}
+
+/// Runs `work`, and charges its time to `request_percentage`.
+pub(super) fn timed<T>(throttle: &Throttle, work: impl FnOnce() -> T) -> T {
+    let began = throttle.limit(QuotaType::Request).map(|_| Instant::now());
+    let result = work();
+    if let Some(began) = began {
+        throttle.charge(QuotaType::Request, began.elapsed().as_secs_f64() * 100.0);
+    }
+    result
+}
+
+/// The same for a handler's second half, without the time that it waits.
+pub(super) fn timed_answer(throttle: Throttle, answer: Answer) -> Answer {
+    match answer {
+        Answer::Later(mut later) if throttle.limit(QuotaType::Request).is_some() => {
+            Answer::later(poll_fn(move |task| timed(&throttle, || later.as_mut().poll(task))))
+        }
+        answer => answer,
+    }
+}
+
+/// Holds a throttled fetch, and returns how many bytes it may read: a second's worth, or `None` while it is throttled.
+pub(super) async fn fetch_allowance(throttle: &Throttle) -> Option<usize> {
+    let Some(rate) = throttle.limit(QuotaType::Fetch) else { return Some(usize::MAX) };
+    let wait = throttle.remaining(QuotaType::Fetch);
+    if !wait.is_zero() {
+        tokio::time::sleep(wait.min(FETCH_HOLD)).await;
+    }
+    (wait <= FETCH_HOLD).then_some(rate as usize)
+}
+
+/// Sets `throttle_time_ms`, the first field after the header, in an encoded fetch response.
+pub(super) fn stamp_fetch(throttle: &Throttle, header: &RequestHeader, mut outcome: Outcome) -> Outcome {
+    let ms = time_ms(throttle, header);
+    if ms > 0
+        && let Outcome::Reply(parts) = &mut outcome
+        && let Some(Part::Bytes(first)) = parts.first_mut()
+    {
+        // After the frame's length, the correlation id, and the count of tagged fields.
+        let at = 2 * size_of::<i32>() + usize::from(header.api.is_flexible(header.version));
+        let mut bytes = BytesMut::from(std::mem::take(first));
+        bytes[at..at + size_of::<i32>()].copy_from_slice(&ms.to_be_bytes());
+        *first = bytes.freeze();
+    }
+    outcome
+}
+
+/// A request's `controller_mutation_rate`.
+pub(super) struct MutationQuota {
+    throttle: Throttle,
+    rejects: bool,
+}
+
+impl MutationQuota {
+    pub(super) fn new(throttle: &Throttle, header: &RequestHeader) -> Self {
+        Self { throttle: throttle.clone(), rejects: can_be_rejected(header) }
+    }
+
+    /// Fails while the client is throttled, if it can be told so.
+    pub(super) fn check(&self) -> Result<(), AdminError> {
+        if self.rejects && !self.throttle.remaining(QuotaType::Mutation).is_zero() {
+            let message = "The quota controller_mutation_rate is exceeded; retry later.";
+            return Err(AdminError::new(ErrorCode::THROTTLING_QUOTA_EXCEEDED, message));
+        }
+        Ok(())
+    }
+
+    /// Charges partitions that were created or deleted.
+    pub(super) fn charge(&self, partitions: usize) {
+        self.throttle.charge(QuotaType::Mutation, partitions as f64);
+    }
+}
