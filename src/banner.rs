@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::endpoints::shown;
 
 /// The file in the data directory.
-const FILE: &str = "addresses.json";
+pub const FILE: &str = "addresses.json";
 /// Another, for a port that was free instead of the usual one.
 const PEER_FILE: &str = "peer-address";
 /// Environment variables of other brokers' images, each with our equivalent.

@@ -4,6 +4,7 @@
 mod agent;
 mod banner;
 mod cli;
+mod client_config;
 mod config;
 mod config_file;
 mod endpoints;

@@ -133,6 +133,8 @@ const PURE: &[&str] = &[
     "src/agent/syslog.rs",
     "src/agent/framing.rs",
     "src/agent/timestamps.rs",
+    "src/tools/user/grants.rs",
+    "src/tools/user/profile.rs",
     "trust/src/text.rs",
     "trust/src/jaas.rs",
     "trust/src/client/properties.rs",

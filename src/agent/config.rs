@@ -25,9 +25,11 @@ const RECORD_ROOM: usize = 64 * 1024;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
-    /// Brokers to begin with.
+    /// Brokers to begin with; when empty, those of the client config or 127.0.0.1:9092.
     #[serde(deserialize_with = "config_file::addresses")]
     pub bootstrap: String,
+    /// A properties file with addresses, TLS and login.
+    pub client_config: Option<PathBuf>,
     /// The topic of every input that names none.
     pub topic: String,
     /// Where positions and the spool are kept; made if absent.
@@ -76,7 +78,8 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            bootstrap: "127.0.0.1:9092".to_owned(),
+            bootstrap: String::new(),
+            client_config: None,
             topic: "logs".to_owned(),
             state_dir: "./loggos-agent".into(),
             http_listen: SocketAddr::from(([127, 0, 0, 1], 9645)),

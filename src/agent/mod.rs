@@ -63,7 +63,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::Args;
-use loggos_client::Producer;
+use loggos_client::{Producer, Security};
 use serde::Serialize;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -76,7 +76,7 @@ use self::sender::{Inputs, Sender};
 use self::sockets::Outlet;
 use self::spool::Spool;
 use self::status::Status;
-use crate::{exit, http, signals, telemetry};
+use crate::{client_config, exit, http, signals, telemetry};
 
 /// Batches between an input and the sender.
 const QUEUED_BATCHES: usize = 4;
@@ -105,6 +105,10 @@ pub struct Options {
     #[arg(long, env = "LOGGOS_BOOTSTRAP", value_name = "HOST:PORT,...")]
     bootstrap: Option<String>,
 
+    /// Addresses, TLS and login, in a properties file for Java or librdkafka
+    #[arg(long, env = "LOGGOS_CLIENT_CONFIG", value_name = "FILE")]
+    client_config: Option<PathBuf>,
+
     /// The topic of every input that names none
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
@@ -123,7 +127,7 @@ pub struct Options {
 }
 
 impl Options {
-    fn config(&self) -> Result<Config, String> {
+    fn config(&self) -> Result<(Config, Security), String> {
         let mut config = self.config.as_deref().map_or_else(|| Ok(Config::default()), Config::read)?;
         if !self.paths.is_empty() {
             config.files.push(Files::with_paths(self.paths.clone()));
@@ -141,8 +145,13 @@ impl Options {
             config.state_dir.clone_from(directory);
         }
         config.http_listen = self.http_listen.unwrap_or(config.http_listen);
+        let file = client_config::read(self.client_config.as_deref().or(config.client_config.as_deref()))?;
+        if config.bootstrap.is_empty() {
+            config.bootstrap =
+                file.bootstrap().unwrap_or_else(|| client_config::DEFAULT_BOOTSTRAP.to_owned());
+        }
         config.validate()?;
-        Ok(config)
+        Ok((config, file.security))
     }
 }
 
@@ -157,12 +166,12 @@ struct Addresses {
 /// Runs the agent to its end; the error is a sentence.
 pub fn run(options: &Options) -> Result<ExitCode, String> {
     telemetry::start_for_server(&options.log)?;
-    let config = Arc::new(options.config()?);
+    let (config, security) = options.config()?;
     std::fs::create_dir_all(&config.state_dir)
         .map_err(|error| format!("state-dir: can't make {}: {error}", config.state_dir.display()))?;
     let _lock = lock(&config.state_dir)?;
     // One thread does all the sending: an agent is a guest on its machine.
-    let work = async { ship(config, options.once).await.map_err(exit::Failure::Failed) };
+    let work = async { ship(Arc::new(config), security, options.once).await.map_err(exit::Failure::Failed) };
     Ok(exit::run(&mut tokio::runtime::Builder::new_current_thread(), work))
 }
 
@@ -174,7 +183,7 @@ fn lock(directory: &Path) -> Result<File, String> {
     Ok(file)
 }
 
-async fn ship(config: Arc<Config>, once: bool) -> Result<(), String> {
+async fn ship(config: Arc<Config>, security: Security, once: bool) -> Result<(), String> {
     let status = Arc::new(Status::default());
     let kept =
         |what: &str, error: std::io::Error| format!("{what} in {}: {error}", config.state_dir.display());
@@ -209,7 +218,7 @@ async fn ship(config: Arc<Config>, once: bool) -> Result<(), String> {
     inputs.journals(&positions, &files_to);
     let listeners = inputs.live(&live_to).await?;
     drop((files_to, live_to));
-    let producer = Producer::new(config.producer()?);
+    let producer = Producer::with_security(config.producer()?, security);
     let http = serve_http(&config, &status, &listeners, stopped.clone()).await?;
     tokio::spawn(async move {
         signals::wait().await;

@@ -41,7 +41,9 @@ pub async fn load(
     parallel: usize,
     mut stopped: watch::Receiver<bool>,
 ) -> Result<Vec<Loaded>, Failure> {
-    let member = Membership::new(Cluster::new(job.consumer.config().cluster.clone()), group);
+    let source = job.consumer.cluster();
+    let member =
+        Membership::new(Cluster::with_security(source.config().clone(), source.security().clone()), group);
     member.subscribe(goals.keys().map(|place| place.topic.clone()).collect()).await?;
     let side_by_side = if job.follow { Semaphore::MAX_PERMITS } else { parallel };
     let mut run = GroupRun {

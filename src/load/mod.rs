@@ -32,12 +32,13 @@ mod store;
 mod store_types;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use loggos_client::{ClusterConfig, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
+use loggos_client::{ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -47,6 +48,7 @@ use self::file_limits::Limits;
 use self::format::Format;
 use self::layout::{ColumnType, Period};
 use self::store::Root;
+use crate::client_config::{self, Target};
 use crate::mirror::Share;
 use crate::tools::instant;
 use crate::{exit, signals, telemetry};
@@ -113,9 +115,13 @@ pub struct Options {
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
     parallel: u32,
 
-    /// Bootstrap brokers
-    #[arg(long, env = "LOGGOS_BOOTSTRAP", value_name = "HOST:PORT,...", default_value = "127.0.0.1:9092")]
-    bootstrap: String,
+    /// Bootstrap brokers [default: those of the client config, or 127.0.0.1:9092]
+    #[arg(long, env = "LOGGOS_BOOTSTRAP", value_name = "HOST:PORT,...")]
+    bootstrap: Option<String>,
+
+    /// Addresses, TLS and login, in a properties file for Java or librdkafka
+    #[arg(long, env = "LOGGOS_CLIENT_CONFIG", value_name = "FILE")]
+    client_config: Option<PathBuf>,
 }
 
 /// Runs a load to its end; the error is a sentence.
@@ -125,8 +131,12 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
         return Err(format!("'{}' is not a topic's name", options.topic));
     }
     let root = Root::parse(&options.to)?;
+    let source =
+        Target::new(&client_config::read(options.client_config.as_deref())?, options.bootstrap.as_deref());
     let work = async {
-        let done = load(options, root).await.map_err(|failure| exit::Failure::Failed(failure.to_string()))?;
+        let done = load(options, source, root)
+            .await
+            .map_err(|failure| exit::Failure::Failed(failure.to_string()))?;
         let taken = done.iter().filter(|one| one.taken).count();
         let records: u64 = done.iter().map(|one| one.records).sum();
         let files: u64 = done.iter().map(|one| one.files).sum();
@@ -140,14 +150,14 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
     Ok(exit::run(&mut tokio::runtime::Builder::new_multi_thread(), work))
 }
 
-async fn load(options: &Options, root: Root) -> Result<Vec<Loaded>, Failure> {
+async fn load(options: &Options, source: Target, root: Root) -> Result<Vec<Loaded>, Failure> {
     let config = ConsumerConfig {
-        cluster: ClusterConfig::new(&options.bootstrap),
+        cluster: source.cluster,
         isolation: Isolation::ReadCommitted,
         ..ConsumerConfig::default()
     };
     let age = options.follow.then(|| Duration::from_secs(options.max_seconds));
-    let consumer = SimpleConsumer::new(config);
+    let consumer = SimpleConsumer::with_security(config, source.security);
     let job = Job {
         subject: dataset::describe(options, &consumer, &root).await?,
         consumer,

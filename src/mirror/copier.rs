@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use loggos_client::{
-    Admin, ClientError, ConsumerConfig, Delivery, Message, OffsetSpec, Producer, ProducerConfig, Reader,
-    RecordMeta, SimpleConsumer,
+    Admin, ClientError, ConsumerConfig, Delivery, Message, OffsetSpec, Producer, Reader, RecordMeta,
+    SimpleConsumer,
 };
 use loggos_protocol::batch::{Record, RecordHeader};
 use loggos_protocol::ids::{Offset, TopicPartition};
@@ -95,8 +95,7 @@ pub struct Copier {
 
 impl Copier {
     /// None yet.
-    pub fn new(from: SimpleConsumer, to: ProducerConfig) -> Self {
-        let producer = Producer::new(to);
+    pub fn new(from: SimpleConsumer, producer: Producer) -> Self {
         let target = SimpleConsumer::with_cluster(producer.cluster().clone(), ConsumerConfig::default());
         let reader = Reader::new(from.clone(), []);
         Self {

@@ -37,6 +37,7 @@ use self::plan::{Selection, whole};
 use self::recreated::OnRecreated;
 use self::source::{Source, reading};
 use self::status::Status;
+use crate::client_config::{self, Target};
 use crate::{config_file, exit, http, signals, telemetry};
 
 /// The name of the source given on the command line.
@@ -50,12 +51,20 @@ const RECORD_LIMIT: usize = 64 * 1024 * 1024;
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     /// Brokers of the source
-    #[arg(long, value_name = "HOST:PORT,...", required_unless_present = "config")]
+    #[arg(long, value_name = "HOST:PORT,...", required_unless_present_any = ["config", "from_config"])]
     from: Option<String>,
 
     /// Brokers of the target
     #[arg(long, env = "LOGGOS_BOOTSTRAP", value_name = "HOST:PORT,...")]
     to: Option<String>,
+
+    /// Addresses, TLS and login of the source, in a properties file for Java or librdkafka
+    #[arg(long, value_name = "FILE")]
+    from_config: Option<PathBuf>,
+
+    /// The same for the target
+    #[arg(long, env = "LOGGOS_CLIENT_CONFIG", value_name = "FILE")]
+    to_config: Option<PathBuf>,
 
     /// Which topics: a regular expression that matches the whole name
     #[arg(long, value_name = "REGEX", default_value = ".*")]
@@ -111,6 +120,7 @@ pub struct Options {
 struct File {
     #[serde(default, deserialize_with = "config_file::addresses")]
     to: Option<String>,
+    to_config: Option<PathBuf>,
     #[serde(rename = "source")]
     sources: Vec<FromFile>,
 }
@@ -119,8 +129,10 @@ struct File {
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct FromFile {
     name: String,
+    /// Required in a file.
     #[serde(deserialize_with = "config_file::addresses")]
-    from: String,
+    from: Option<String>,
+    from_config: Option<PathBuf>,
     #[serde(default = "everything", deserialize_with = "patterns")]
     topics: String,
     #[serde(default, deserialize_with = "patterns")]
@@ -130,6 +142,20 @@ struct FromFile {
     #[serde(default, deserialize_with = "patterns")]
     groups: Option<String>,
     on_recreated: Option<OnRecreated>,
+}
+
+impl FromFile {
+    /// The source's cluster, which has no default address.
+    fn cluster(&self) -> Result<Target, String> {
+        let file = client_config::read(self.from_config.as_deref())?;
+        if self.from.is_none() && file.bootstrap().is_none() {
+            return Err(format!(
+                "'{}' has no brokers: set `from`, or bootstrap.servers in its from-config",
+                self.name
+            ));
+        }
+        Ok(Target::new(&file, self.from.as_deref()))
+    }
 }
 
 /// A regular expression, or a list of them.
@@ -153,18 +179,20 @@ fn everything() -> String {
 
 impl Options {
     /// The sources and the target; the error is a sentence.
-    fn settle(&self) -> Result<(Vec<FromFile>, String), String> {
-        let mut to = self.to.clone();
+    fn settle(&self) -> Result<(Vec<FromFile>, Target), String> {
+        let (mut to, mut to_config) = (self.to.clone(), self.to_config.clone());
         let mut sources = Vec::new();
         if let Some(path) = &self.config {
             let file = config_file::read(path, |root| File::deserialize(root))?;
             to = to.or(file.to);
+            to_config = to_config.or(file.to_config);
             sources = file.sources;
         }
-        if let Some(from) = &self.from {
+        if self.from.is_some() || self.from_config.is_some() {
             sources.push(FromFile {
                 name: ONLY.to_owned(),
-                from: from.clone(),
+                from: self.from.clone(),
+                from_config: self.from_config.clone(),
                 topics: self.topics.clone(),
                 exclude: self.exclude.clone(),
                 prefix: self.prefix.clone(),
@@ -186,7 +214,7 @@ impl Options {
         if sources.is_empty() {
             return Err("nothing to mirror: name a source with --from, or [[source]] in --config".to_owned());
         }
-        Ok((sources, to.unwrap_or_else(|| "127.0.0.1:9092".to_owned())))
+        Ok((sources, Target::new(&client_config::read(to_config.as_deref())?, to.as_deref())))
     }
 }
 
@@ -194,11 +222,12 @@ impl Options {
 pub fn run(options: &Options) -> Result<ExitCode, String> {
     telemetry::start_for_server(&options.log)?;
     let (sources, to) = options.settle()?;
-    let work = async { mirror(options, sources, &to).await.map_err(exit::Failure::Failed) };
+    let sources = sources.into_iter().map(|one| Ok((one.cluster()?, one))).collect::<Result<_, String>>()?;
+    let work = async { mirror(options, sources, to).await.map_err(exit::Failure::Failed) };
     Ok(exit::run(&mut tokio::runtime::Builder::new_multi_thread(), work))
 }
 
-async fn mirror(options: &Options, sources: Vec<FromFile>, to: &str) -> Result<(), String> {
+async fn mirror(options: &Options, sources: Vec<(Target, FromFile)>, to: Target) -> Result<(), String> {
     let status = Arc::new(Status::default());
     let (stop, stopped) = watch::channel(false);
     if let Some(address) = options.http_listen {
@@ -206,7 +235,7 @@ async fn mirror(options: &Options, sources: Vec<FromFile>, to: &str) -> Result<(
         http::serve_status(listener, move || shown.to_json(), stopped.clone())?;
     }
     let producer = ProducerConfig {
-        cluster: ClusterConfig { auto_create_topics: false, ..ClusterConfig::new(to) },
+        cluster: ClusterConfig { auto_create_topics: false, ..to.cluster },
         compression: Compression::from_name(&options.compression)
             .ok_or_else(|| "--compression must be none, gzip, snappy, lz4 or zstd".to_owned())?,
         linger: Duration::from_millis(5),
@@ -218,8 +247,7 @@ async fn mirror(options: &Options, sources: Vec<FromFile>, to: &str) -> Result<(
         ..ProducerConfig::default()
     };
     let mut running = JoinSet::new();
-    for one in sources {
-        let cluster = ClusterConfig::new(&one.from);
+    for (Target { cluster, security }, one) in sources {
         let source = Source {
             selection: Selection::new(&one.topics, one.exclude.as_deref(), &one.prefix)?,
             groups: one.groups.as_deref().map(|pattern| whole("groups", pattern)).transpose()?,
@@ -227,8 +255,12 @@ async fn mirror(options: &Options, sources: Vec<FromFile>, to: &str) -> Result<(
             member_group: options.group.as_ref().map(|group| group_of(group, &one.name)),
             once: options.once,
             on_recreated: one.on_recreated.unwrap_or(options.on_recreated),
-            from: SimpleConsumer::new(reading(ConsumerConfig { cluster, ..ConsumerConfig::default() })),
+            from: SimpleConsumer::with_security(
+                reading(ConsumerConfig { cluster, ..ConsumerConfig::default() }),
+                security,
+            ),
             to: producer.clone(),
+            to_security: to.security.clone(),
             status: Arc::clone(&status),
             name: one.name,
         };

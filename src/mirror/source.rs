@@ -8,8 +8,8 @@ use std::time::Duration;
 use loggos_client::admin::{ConfigOwner, NewTopic};
 use loggos_client::cluster::TopicMetadata;
 use loggos_client::{
-    Admin, ClientError, Cluster, ConsumerConfig, Isolation, Membership, OffsetSpec, ProducerConfig,
-    SimpleConsumer,
+    Admin, ClientError, Cluster, ConsumerConfig, Isolation, Membership, OffsetSpec, Producer, ProducerConfig,
+    Security, SimpleConsumer,
 };
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
@@ -61,6 +61,8 @@ pub struct Source {
     pub from: SimpleConsumer,
     /// How the target is written to.
     pub to: ProducerConfig,
+    /// TLS and login at the target.
+    pub to_security: Security,
     /// Where progress is shown.
     pub status: Arc<Status>,
 }
@@ -82,7 +84,8 @@ struct Session<'a> {
 impl Source {
     /// Mirrors until it's told to stop, or with `once` to the end; the error is a sentence.
     pub async fn run(self, stop: watch::Receiver<bool>) -> Result<(), String> {
-        let join = |group: &String| Membership::new(Cluster::new(self.to.cluster.clone()), group.as_str());
+        let target = || Cluster::with_security(self.to.cluster.clone(), self.to_security.clone());
+        let join = |group: &String| Membership::new(target(), group.as_str());
         let member = self.member_group.as_ref().map(join);
         let outcome = self.sessions(member.as_ref(), &stop).await;
         if let Some(member) = member {
@@ -101,7 +104,8 @@ impl Source {
         // Since when attempts have failed, and the error that was logged last.
         let mut failing: Option<(Instant, String)> = None;
         while !*stop.borrow() {
-            let copier = Copier::new(self.from.clone(), self.to.clone());
+            let producer = Producer::with_security(self.to.clone(), self.to_security.clone());
+            let copier = Copier::new(self.from.clone(), producer);
             let (looped, goals) = (Vec::new(), BTreeMap::new());
             let mut session =
                 Session { source: self, member, copier, looped, goals, paused: &mut paused, healthy: false };
@@ -119,7 +123,7 @@ impl Source {
                 Err(Ended::Never(sentence)) => return Err(format!("{}: {sentence}", self.name)),
                 Err(Ended::Later(error)) => {
                     let (since, logged) = failing.get_or_insert_with(|| (Instant::now(), String::new()));
-                    if self.once && since.elapsed() >= ONCE_TIMEOUT {
+                    if self.once && (error.is_login_failure() || since.elapsed() >= ONCE_TIMEOUT) {
                         return Err(format!("{}: {error}", self.name));
                     }
                     if std::mem::replace(logged, error.to_string()) != *logged {

@@ -1,20 +1,13 @@
 //! `loggos coordinator status, members, add, remove, transfer`: asks a coordination server over its HTTP port.
 
 use std::fmt::Write as _;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::Failure;
+use super::http::{Response, Server};
 use super::json::{self, Shown};
-
-/// A change of the membership takes its time; anything else is answered at once.
-const DEADLINE: Duration = Duration::from_secs(40);
-/// The longest answer that is read.
-const ANSWER_MAX: u64 = 4 << 20;
 
 /// The subcommands of `loggos coordinator`.
 #[derive(Subcommand)]
@@ -30,14 +23,6 @@ pub enum Command {
     Remove(Some),
     /// Transfer leadership to a server, or to the best one
     Transfer(Maybe),
-}
-
-/// The server to ask.
-#[derive(Args)]
-pub struct Server {
-    /// The HTTP port of any server of the cell
-    #[arg(long, env = "LOGGOS_HTTP", value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
-    http: String,
 }
 
 /// The server to ask, and the servers to change.
@@ -161,28 +146,14 @@ fn show_members(status: &Value) -> String {
     shown
 }
 
-/// One request over HTTP/1.0: the answer's JSON, or what it says is wrong.
+/// One request: the answer's JSON, or what it says is wrong.
 async fn ask(server: &Server, method: &str, path: &str) -> Result<Value, Failure> {
-    let http = &server.http;
-    let failed = |why: String| Failure::Failed(format!("--http: {http} {why}"));
-    let asking = async {
-        let mut socket = TcpStream::connect(http).await?;
-        // By its address, under which each server may be asked.
-        let host = socket.peer_addr()?;
-        let request =
-            format!("{method} /commands/{path} HTTP/1.0\r\nHost: {host}\r\nContent-Length: 0\r\n\r\n");
-        socket.write_all(request.as_bytes()).await?;
-        let mut answer = String::new();
-        socket.take(ANSWER_MAX).read_to_string(&mut answer).await?;
-        std::io::Result::Ok(answer)
-    };
-    let answer = tokio::time::timeout(DEADLINE, asking)
-        .await
-        .map_err(|_| failed(format!("didn't answer within {} s", DEADLINE.as_secs())))?
-        .map_err(|error| failed(format!("can't be asked: {error}")))?;
-    let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-    let told: Value = serde_json::from_str(body)
-        .map_err(|_| failed("answers something else than a coordination server's commands".to_owned()))?;
+    let Response { status, body } = server.request(method, &format!("/commands/{path}")).await?;
+    let told: Value = serde_json::from_str(&body).map_err(|_| {
+        Failure::Failed(format!(
+            "--http: the port answers something else than a coordination server's commands (status {status})"
+        ))
+    })?;
     match &told["error"] {
         Value::Null => Ok(told),
         error => Err(Failure::Failed(text(error))),

@@ -79,8 +79,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
             .await;
     }
     let cluster = options.bootstrap.cluster().await?;
-    let config =
-        ConsumerConfig { cluster: options.bootstrap.config(), isolation, ..ConsumerConfig::default() };
+    let config = ConsumerConfig { cluster: cluster.config().clone(), isolation, ..ConsumerConfig::default() };
     let consumer = SimpleConsumer::with_cluster(cluster, config);
     let partitions = chosen_partitions(&consumer, &options).await?;
     let ends = if options.stop_at_end {

@@ -13,6 +13,7 @@ use loggos_client::{
     OffsetSpec, Received, SimpleConsumer, StreamsConfig, Subscription,
 };
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
+use loggos_registry::Registry;
 use tokio::time::{Instant, timeout};
 
 use super::options::Bootstrap;
@@ -137,8 +138,9 @@ pub async fn run(
     };
     let cluster = bootstrap.cluster().await?;
     let mut config = GroupConfig { reset, auto_commit: None, ..GroupConfig::new("", group) };
-    config.fetch.cluster = bootstrap.config();
     config.fetch.isolation = isolation;
+    config.fetch.cluster = cluster.config().clone();
+    let security = cluster.security().clone();
     let mut missing = None;
     let ends = if stop_at_end {
         let consumer = SimpleConsumer::with_cluster(cluster, config.fetch.clone());
@@ -152,12 +154,14 @@ pub async fn run(
     let mut source = match member.registry {
         Some(registry) => {
             let config = StreamsConfig { group: config, ..StreamsConfig::new("", &registry, "") };
-            let consumer = ConsumerConnector::connect(config).await?;
+            let registry =
+                Registry::connect(&registry, config.session_timeout).await.map_err(ConsumerError::from)?;
+            let consumer = ConsumerConnector::with_security(config, registry, security).await?;
             let mut streams = consumer.create_message_streams(topic, 1).await?;
             Source::Streams(consumer, streams.remove(0))
         }
         None => {
-            let consumer = GroupConsumer::new(config);
+            let consumer = GroupConsumer::with_security(config, security);
             consumer.subscribe(Subscription::topics([topic])).await?;
             Source::Group(consumer)
         }

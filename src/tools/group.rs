@@ -140,8 +140,8 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
     print(&rows)
 }
 
-fn consumer(admin: &Admin, bootstrap: &Bootstrap) -> SimpleConsumer {
-    let config = ConsumerConfig { cluster: bootstrap.config(), ..ConsumerConfig::default() };
+fn consumer(admin: &Admin) -> SimpleConsumer {
+    let config = ConsumerConfig { cluster: admin.cluster().config().clone(), ..ConsumerConfig::default() };
     SimpleConsumer::with_cluster(admin.cluster().clone(), config)
 }
 
@@ -154,7 +154,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
         holders.extend(member.partitions.iter().map(|place| (place.clone(), member)));
     }
     let places: BTreeSet<TopicPartition> = holders.keys().chain(offsets.keys()).cloned().collect();
-    let reader = consumer(&admin, &named.bootstrap);
+    let reader = consumer(&admin);
     // Without a committed offset, the whole partition counts as lag.
     let fresh: Vec<TopicPartition> =
         places.iter().filter(|place| !offsets.contains_key(*place)).cloned().collect();
@@ -243,7 +243,7 @@ async fn reset(options: Reset) -> Result<(), Failure> {
         let sentence = format!("group '{group}' has committed nothing; say which topics with --topic");
         return Err(Failure::Refused(sentence));
     }
-    let reader = consumer(&admin, &bootstrap);
+    let reader = consumer(&admin);
     let mut places: Vec<TopicPartition> = Vec::new();
     for topic in &topics {
         places.extend(ends::partitions(&reader, topic).await?);

@@ -8,6 +8,8 @@
 //! | `produce`, `input_lines` | `loggos produce`: lines to records |
 //! | `group` | `loggos group list, describe, reset-offsets, delete` |
 //! | `consume`, `consume_group`, `output` | `loggos consume`: records to lines; as a member of a group; the printing |
+//! | `user` | `loggos user create, renew, list, describe, delete` |
+//! | `credentials`, `http` | who a tool is; requests to the HTTP port |
 //! | `perf` | `loggos perf produce, consume` |
 //! | `registry` | `loggos registry ls, get, set, watch`: the tree as files |
 //! | `dump_log` | `loggos dump-log` |
@@ -22,9 +24,11 @@ mod broker;
 pub mod cell;
 mod consume;
 mod consume_group;
+mod credentials;
 mod dump_log;
 mod ends;
 mod group;
+mod http;
 mod input_lines;
 pub mod instant;
 mod json;
@@ -37,6 +41,7 @@ mod reassign;
 mod registry;
 mod table;
 mod topic;
+mod user;
 
 use clap::Subcommand;
 
@@ -58,6 +63,9 @@ pub enum Tool {
     /// List, describe and delete consumer groups, and reset their offsets
     #[command(subcommand)]
     Group(group::Command),
+    /// Create, renew, list and delete users, and write the files that their clients need
+    #[command(subcommand)]
+    User(user::Command),
     /// Measure throughput and latency
     #[command(subcommand)]
     Perf(perf::Command),
@@ -79,6 +87,7 @@ pub async fn run(tool: Tool) -> Result<(), Failure> {
         Tool::Produce(options) => produce::run(*options).await,
         Tool::Consume(options) => consume::run(*options).await,
         Tool::Group(command) => group::run(command).await,
+        Tool::User(command) => user::run(command).await,
         Tool::Perf(command) => perf::run(command).await,
         Tool::Registry(command) => registry::run(command).await,
         Tool::DumpLog(options) => dump_log::run(&options),

@@ -3,28 +3,33 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use loggos_client::{Acks, Cluster, ClusterConfig, ProducerConfig};
+use loggos_client::{Acks, ClientError, Cluster, ProducerConfig};
 use loggos_protocol::batch::Compression;
 use loggos_protocol::ids::TopicName;
 
 use super::Failure;
+use super::credentials::{Access, Credentials};
+use crate::client_config::Target;
 
 /// How long `send` waits for a topic or for room: a tool says soon that something is wrong.
 const MAX_BLOCK: Duration = Duration::from_secs(30);
 
-/// Where the cluster is.
+/// Where the cluster is, and how to log in.
 #[derive(Args, Clone, Debug)]
 pub struct Bootstrap {
-    /// Brokers to begin with; one that answers is enough
+    /// Brokers to begin with; one that answers is enough [default: those of the client config or the data
+    /// directory, or 127.0.0.1:9092]
     #[arg(
         long,
         env = "LOGGOS_BOOTSTRAP",
         value_name = "HOST:PORT,...",
-        default_value = "127.0.0.1:9092",
         value_delimiter = ',',
         value_parser = address
     )]
     bootstrap: Vec<String>,
+
+    #[command(flatten)]
+    credentials: Credentials,
 }
 
 /// `HOST:PORT`, also as Kafka's listeners have it.
@@ -43,14 +48,33 @@ fn address(text: &str) -> Result<String, String> {
 }
 
 impl Bootstrap {
-    /// The client's settings.
-    pub fn config(&self) -> ClusterConfig {
-        ClusterConfig { bootstrap: self.bootstrap.clone(), ..ClusterConfig::default() }
-    }
-
     /// The cluster, after a first look whether anybody is there.
     pub async fn cluster(&self) -> Result<Cluster, Failure> {
-        let cluster = Cluster::new(self.config());
+        Ok(self.connect().await?.0)
+    }
+
+    /// The same, with the identity by which it was reached.
+    pub async fn connect(&self) -> Result<(Cluster, Access), Failure> {
+        let mut access = self.credentials.resolve()?;
+        let mut cluster = self.reach(&access).await;
+        if cluster.is_err() && access.is_guess {
+            access = Access::default();
+            cluster = self.reach(&access).await;
+        }
+        match cluster {
+            Err(error) if error.is_login_failure() && access.file.security.settings().sasl.is_none() => {
+                Err(Failure::Failed(format!(
+                    "{error}\n  pass it with --client-config FILE, or use --data-dir DIR on a server"
+                )))
+            }
+            cluster => Ok((cluster?, access)),
+        }
+    }
+
+    async fn reach(&self, access: &Access) -> Result<Cluster, ClientError> {
+        let given = (!self.bootstrap.is_empty()).then(|| self.bootstrap.join(","));
+        let target = Target::new(&access.file, given.or_else(|| access.local_address("kafka")).as_deref());
+        let cluster = Cluster::with_security(target.cluster, target.security);
         cluster.any().await?;
         Ok(cluster)
     }
@@ -96,11 +120,10 @@ fn compression(name: &str) -> Result<Compression, String> {
 
 impl Sending {
     /// The producer's settings.
-    pub fn config(&self, bootstrap: &Bootstrap) -> ProducerConfig {
-        let defaults = ProducerConfig::default();
+    pub fn config(&self, cluster: &Cluster) -> ProducerConfig {
+        let defaults = ProducerConfig::default().with_cluster(cluster.config().clone());
         let batch_bytes = self.batch_bytes as usize;
         ProducerConfig {
-            cluster: ClusterConfig { bootstrap: bootstrap.bootstrap.clone(), ..defaults.cluster.clone() },
             acks: match self.acks {
                 AcksOption::None => Acks::None,
                 AcksOption::Leader => Acks::Leader,

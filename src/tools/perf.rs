@@ -114,13 +114,13 @@ struct Pace {
 }
 
 async fn produce(options: Produce) -> Result<(), Failure> {
-    let mut config = options.sending.config(&options.bootstrap);
+    let cluster = options.bootstrap.cluster().await?;
+    let mut config = options.sending.config(&cluster);
     config.max_request_bytes = config.max_request_bytes.max(options.size as usize + 1024);
     let payloads: Arc<[Bytes]> = (0..PAYLOADS).map(|_| payload(options.size as usize)).collect();
     let mut producers = Vec::new();
     for _ in 0..options.producers {
-        let producer = Producer::new(config.clone());
-        producer.cluster().any().await?;
+        let producer = Producer::with_security(config.clone(), cluster.security().clone());
         producer.cluster().topic(&options.topic).await?;
         producers.push(producer);
     }
@@ -201,7 +201,7 @@ async fn time_deliveries(mut coming: mpsc::Receiver<(Instant, Delivery)>) -> Res
 
 async fn consume(options: Consume) -> Result<(), Failure> {
     let cluster = options.bootstrap.cluster().await?;
-    let config = ConsumerConfig { cluster: options.bootstrap.config(), ..ConsumerConfig::default() };
+    let config = ConsumerConfig { cluster: cluster.config().clone(), ..ConsumerConfig::default() };
     let consumer = SimpleConsumer::with_cluster(cluster, config);
     let ends = consumer.offsets(&options.topic, OffsetSpec::Latest).await?;
     let from = if options.live { OffsetSpec::Latest } else { OffsetSpec::Earliest };

@@ -126,15 +126,15 @@ fn name(files: &[PathBuf], index: usize) -> String {
 /// Runs the command.
 pub async fn run(options: Options) -> Result<(), Failure> {
     let started = Instant::now();
-    let mut config = options.sending.config(&options.bootstrap);
+    let bar = progress(&options.files)?;
+    let cluster = options.bootstrap.cluster().await?;
+    let mut config = options.sending.config(&cluster);
     if let Some(limit) = options.max_record_bytes {
         config.max_request_bytes = limit as usize;
         config.batch_bytes = config.batch_bytes.min(limit as usize);
     }
     let line_limit = config.max_request_bytes;
-    let bar = progress(&options.files)?;
-    let producer = Producer::new(config);
-    producer.cluster().any().await?;
+    let producer = Producer::with_security(config, cluster.security().clone());
     // The topic is looked at before anything is read: a wrong name shall not swallow the input.
     producer.cluster().topic(&options.topic).await?;
     let (pieces, mut ahead) = mpsc::channel(PIECES_AHEAD);

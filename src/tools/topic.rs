@@ -182,7 +182,7 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
 async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Failure> {
     let (admin, name) = (Admin::new(named.bootstrap.cluster().await?), named.topic);
     let topic = admin.describe_topic(&name).await?;
-    let config = ConsumerConfig { cluster: named.bootstrap.config(), ..ConsumerConfig::default() };
+    let config = ConsumerConfig { cluster: admin.cluster().config().clone(), ..ConsumerConfig::default() };
     let consumer = SimpleConsumer::with_cluster(admin.cluster().clone(), config);
     let at = |partition: PartitionId| TopicPartition { topic: name.clone(), partition };
     // Without a leader nobody knows.

@@ -6,6 +6,7 @@
 mod acls;
 mod quotas;
 mod reassignment;
+mod users;
 
 use std::collections::BTreeMap;
 

@@ -57,8 +57,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// As [`open`](Self::open), on a stream that is connected already.
-    pub async fn over(
+    async fn over(
         stream: Stream,
         address: &str,
         client_id: &str,

@@ -1,0 +1,224 @@
+//! Everything that a user's client needs, written for each family of clients (P).
+
+use std::path::{Path, PathBuf};
+
+use clap::ValueEnum;
+use loggos_trust::client::properties::escape;
+use loggos_trust::jaas::quote;
+use loggos_trust::password::Password;
+use serde_json::json;
+
+const MECHANISM: &str = "SCRAM-SHA-512";
+const JAVA_PACKAGE: &str = "org.apache.kafka.common.security";
+
+/// A family of clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Format {
+    /// NAME.properties, for Java clients and kafka-*.sh
+    Java,
+    /// NAME.conf, for kcat -F and other librdkafka clients
+    #[value(alias = "kcat")]
+    Librdkafka,
+    /// NAME.env, with KAFKA_* variables
+    Env,
+    /// NAME.scrape.yml, for Prometheus' scrape_config_files
+    Prometheus,
+}
+
+impl Format {
+    /// The end of its file's name.
+    pub const fn extension(self) -> &'static str {
+        match self {
+            Self::Java => "properties",
+            Self::Librdkafka => "conf",
+            Self::Env => "env",
+            Self::Prometheus => "scrape.yml",
+        }
+    }
+}
+
+/// How a user proves who it is.
+pub enum Login {
+    /// By SCRAM.
+    Password(Password),
+    /// By a client certificate, in PEM.
+    Certificate { chain: String, key: Password },
+    /// By a token from this endpoint.
+    OAuth { url: String, client_id: String, secret: Password },
+}
+
+/// A client's settings.
+pub struct Profile {
+    pub user: String,
+    pub login: Login,
+    pub brokers: Vec<String>,
+    /// The HTTP port that all servers are taken to have.
+    pub http_port: String,
+    pub is_tls: bool,
+    /// The authorities to trust, in PEM; the system's if `None`.
+    pub authority: Option<String>,
+    pub group: Option<String>,
+}
+
+/// A file to write.
+pub struct File {
+    pub path: PathBuf,
+    pub text: Password,
+    pub purpose: &'static str,
+}
+
+type Lines = Vec<(&'static str, String)>;
+
+impl Profile {
+    /// The file at `path`, followed by those that it refers to.
+    pub fn files(&self, format: Format, path: &Path) -> Result<Vec<File>, String> {
+        let mut files = Vec::new();
+        let (lines, purpose): (Vec<String>, _) = match format {
+            Format::Java => (
+                self.java().iter().map(|(key, value)| format!("{key}={}", escape(value))).collect(),
+                "addresses, certificate and login, for Java clients, kafka-*.sh and --client-config",
+            ),
+            Format::Librdkafka => (
+                self.librdkafka(path, &mut files)
+                    .iter()
+                    .map(|(key, value)| format!("{key}={value}"))
+                    .collect(),
+                "addresses and login, for kcat -F and other librdkafka clients",
+            ),
+            Format::Env => (
+                self.librdkafka(path, &mut files)
+                    .iter()
+                    .map(|(key, value)| variable(key, value))
+                    .collect::<Result<_, _>>()?,
+                "addresses and login, as environment variables",
+            ),
+            Format::Prometheus => {
+                (vec![self.prometheus()], "list it under scrape_config_files in prometheus.yml")
+            }
+        };
+        let text = format!(
+            "# The credentials of User:{}. Keep this file private.\n{}\n",
+            self.user,
+            lines.join("\n")
+        );
+        files.insert(0, File { path: path.to_owned(), text: text.into(), purpose });
+        Ok(files)
+    }
+
+    /// The lines that are equal for all Kafka clients.
+    fn shared(&self) -> Lines {
+        let sasl = if self.is_tls { "SASL_SSL" } else { "SASL_PLAINTEXT" };
+        let lines: &[_] = match &self.login {
+            Login::Password(_) => &[("security.protocol", sasl), ("sasl.mechanism", MECHANISM)],
+            Login::Certificate { .. } => &[("security.protocol", "SSL")],
+            Login::OAuth { url, .. } => &[
+                ("security.protocol", sasl),
+                ("sasl.mechanism", "OAUTHBEARER"),
+                ("sasl.oauthbearer.token.endpoint.url", url.as_str()),
+            ],
+        };
+        let lines = lines.iter().map(|(key, value)| (*key, (*value).to_owned()));
+        [("bootstrap.servers", self.brokers.join(","))].into_iter().chain(lines).collect()
+    }
+
+    /// The properties for Java, which refer to no file.
+    pub fn java(&self) -> Lines {
+        let mut lines = self.shared();
+        let jaas =
+            |module, options| ("sasl.jaas.config", format!("{JAVA_PACKAGE}.{module} required {options};"));
+        match &self.login {
+            Login::Password(password) => {
+                let options = format!("username={} password={}", quote(&self.user), quote(password.expose()));
+                lines.push(jaas("scram.ScramLoginModule", options));
+            }
+            Login::Certificate { chain, key } => lines.extend([
+                ("ssl.keystore.type", "PEM".to_owned()),
+                ("ssl.keystore.certificate.chain", chain.clone()),
+                ("ssl.keystore.key", key.expose().to_owned()),
+            ]),
+            Login::OAuth { client_id, secret, .. } => {
+                let options =
+                    format!("clientId={} clientSecret={}", quote(client_id), quote(secret.expose()));
+                let handler = format!("{JAVA_PACKAGE}.oauthbearer.OAuthBearerLoginCallbackHandler");
+                lines.push(jaas("oauthbearer.OAuthBearerLoginModule", options));
+                lines.push(("sasl.login.callback.handler.class", handler));
+            }
+        }
+        lines.extend(self.group.clone().map(|group| ("group.id", group)));
+        if let Some(pem) = &self.authority {
+            lines.extend([
+                ("ssl.truststore.type", "PEM".to_owned()),
+                ("ssl.truststore.certificates", pem.clone()),
+            ]);
+        }
+        lines
+    }
+
+    /// These formats have no values of several lines, so PEM goes into `files` beside `path`.
+    fn librdkafka(&self, path: &Path, files: &mut Vec<File>) -> Lines {
+        let mut beside = |extension, text: &str, purpose| {
+            files.push(File { path: path.with_extension(extension), text: text.into(), purpose });
+            path.with_extension(extension).display().to_string()
+        };
+        let mut lines = self.shared();
+        match &self.login {
+            Login::Password(password) => {
+                lines.extend([
+                    ("sasl.username", self.user.clone()),
+                    ("sasl.password", password.expose().to_owned()),
+                ]);
+            }
+            Login::Certificate { chain, key } => lines.extend([
+                (
+                    "ssl.certificate.location",
+                    beside("crt.pem", chain, "the user's certificate, valid for a year"),
+                ),
+                ("ssl.key.location", beside("key.pem", key.expose(), "the user's private key")),
+            ]),
+            Login::OAuth { client_id, secret, .. } => lines.extend([
+                ("sasl.oauthbearer.method", "oidc".to_owned()),
+                ("sasl.oauthbearer.client.id", client_id.clone()),
+                ("sasl.oauthbearer.client.secret", secret.expose().to_owned()),
+            ]),
+        }
+        if let Some(pem) = &self.authority {
+            lines.push(("ssl.ca.location", beside("ca.pem", pem, "the certificate authority to trust")));
+        }
+        lines
+    }
+
+    /// JSON, which is YAML too.
+    fn prometheus(&self) -> String {
+        let hosts = self.brokers.iter().filter_map(|broker| broker.rsplit_once(':'));
+        let targets: Vec<String> = hosts.map(|(host, _)| format!("{host}:{}", self.http_port)).collect();
+        let scheme = if self.is_tls { "https" } else { "http" };
+        let mut job =
+            json!({ "job_name": "loggos", "scheme": scheme, "static_configs": [{ "targets": targets }] });
+        match &self.login {
+            Login::Password(password) => {
+                job["basic_auth"] = json!({ "username": self.user, "password": password.expose() })
+            }
+            Login::Certificate { chain, key } => {
+                job["tls_config"] = json!({ "cert": chain, "key": key.expose() })
+            }
+            Login::OAuth { url, client_id, secret } => {
+                job["oauth2"] =
+                    json!({ "token_url": url, "client_id": client_id, "client_secret": secret.expose() });
+            }
+        }
+        if let Some(pem) = &self.authority {
+            job["tls_config"]["ca"] = json!(pem);
+        }
+        format!("{:#}", json!({ "scrape_configs": [job] }))
+    }
+}
+
+/// Quotes only where a shell needs it, because `docker run --env-file` keeps quotes.
+fn variable(key: &str, value: &str) -> Result<String, String> {
+    if value.contains('\'') {
+        return Err(format!("--for env: {key} contains ', which readers of such files don't agree on"));
+    }
+    let is_plain = value.chars().all(|next| next.is_alphanumeric() || "_-+=.,:/@[]".contains(next));
+    let quote = if is_plain { "" } else { "'" };
+    Ok(format!("KAFKA_{}={quote}{value}{quote}", key.to_uppercase().replace('.', "_")))
+}
