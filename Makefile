@@ -100,8 +100,9 @@ bench: build
 semver:
 	tests/outside/semver
 
-# Each decoder for a minute (nightly and cargo-fuzz).
+# Each decoder for a minute, under a memory bound (nightly and cargo-fuzz).
 fuzz:
 	@cargo +nightly fuzz --version >/dev/null 2>&1 || { echo "fuzz: needs a nightly toolchain and cargo install cargo-fuzz"; exit 1; }
-	cd protocol && for target in frame batch kafka_request jute; do \
-	  cargo +nightly fuzz run $$target -- -max_total_time=$${FUZZ_SECONDS:-60} || exit 1; done
+	fuzz/seed
+	for target in $$(cargo +nightly fuzz list); do \
+	  cargo +nightly fuzz run $$target -- -max_total_time=$${FUZZ_SECONDS:-60} -rss_limit_mb=1024 -malloc_limit_mb=256 || exit 1; done

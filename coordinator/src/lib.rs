@@ -39,3 +39,11 @@ pub use driver::{CellStatus, MemberStatus};
 pub use error::{CoordinatorError, DriverError, LedgerError};
 pub use operator::Operator;
 pub use start::{Coordinator, CoordinatorHandle};
+
+/// Runs the private decoders of the peer ports, for the target in `fuzz/`. Not part of the API.
+#[doc(hidden)]
+pub fn fuzz_peer_handshake(frame: bytes::Bytes) {
+    use peer::handshake::{Answer, Hello, Question, Welcome};
+    let _ = (Hello::decode(frame.clone()), Welcome::decode(frame.clone()));
+    let _ = (Question::decode(frame.clone()), Answer::decode(frame));
+}

@@ -1,4 +1,4 @@
-//! Golden frames with bytes changed, cut and doubled at random are decoded without harm: what protocol/fuzz does for
+//! Golden frames with bytes changed, cut and doubled at random are decoded without harm: what `make fuzz` does for
 //! hours on nightly, for a moment on stable.
 
 use bytes::{Bytes, BytesMut};

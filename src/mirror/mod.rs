@@ -149,10 +149,7 @@ impl FromFile {
     fn cluster(&self) -> Result<Target, String> {
         let file = client_config::read(self.from_config.as_deref())?;
         if self.from.is_none() && file.bootstrap().is_none() {
-            return Err(format!(
-                "'{}' has no brokers: set `from`, or bootstrap.servers in its from-config",
-                self.name
-            ));
+            return Err("--from-config has no bootstrap.servers: name the source with --from".to_owned());
         }
         Ok(Target::new(&file, self.from.as_deref()))
     }
