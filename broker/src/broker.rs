@@ -31,6 +31,7 @@ use crate::registration::Presence;
 use crate::repair;
 use crate::security::Security;
 use crate::server::Listener;
+use crate::transaction::{Peers, Transactions};
 
 /// How long a start waits for its partitions to have their leaders.
 const SETTLE_DEADLINE: Duration = Duration::from_secs(10);
@@ -137,6 +138,9 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let groups = Arc::new(Groups::new(id, registry.clone(), metadata.clone(), configs, holds));
     tasks.push(tokio::spawn(Arc::clone(&groups).run()));
     tasks.push(tokio::spawn(lag::keep(Arc::clone(&groups), Arc::clone(&table))));
+    let (transactions, queue) =
+        Transactions::new(id, admin.clone(), Arc::clone(&groups), Peers::new(id, metadata.clone()));
+    transactions.try_enable().await;
     let context = Arc::new(Context {
         me: id,
         trust: trust.clone(),
@@ -147,8 +151,10 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         table: Arc::clone(&table),
         backpressure: dir.backpressure(),
         groups,
+        transactions: Arc::clone(&transactions),
         tells_reached: options.advertise.is_none() && address.ip().is_unspecified(),
     });
+    tasks.push(tokio::spawn(transactions.run(queue, crate::api::local_markers(Arc::clone(&context)))));
     let (stop, stopping) = watch::channel(false);
     let listener = listener.open().map_err(failed)?;
     let serving = tokio::spawn(listener.run(context, stopping));

@@ -7,6 +7,7 @@
 //! | [`metadata`] | this broker's view of the cluster |
 //! | [`controller`] | what is decided for the whole cluster |
 //! | [`group`] | consumer groups |
+//! | [`transaction`] | the transaction coordinator |
 //! | [`api`] | one handler per API key |
 //! | `server` | sockets, frames in, answers out in order |
 //! | [`security`] | ACLs, quotas, the audit log |
@@ -50,6 +51,7 @@ mod repair;
 mod replaced_directory;
 pub mod security;
 mod server;
+pub mod transaction;
 
 pub use broker::{Broker, BrokerHandle};
 pub use error::BrokerError;

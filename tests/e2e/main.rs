@@ -12,3 +12,4 @@ mod replication;
 mod shipping;
 mod support;
 mod tools;
+mod transactions;

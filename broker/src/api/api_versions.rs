@@ -6,14 +6,15 @@ use loggos_protocol::kafka::messages::api_versions_response::{
 };
 use loggos_protocol::kafka::messages::{ApiVersionsRequest, ApiVersionsResponse};
 
-use super::{SERVED, names};
+use super::{Context, SERVED, names};
+use crate::features::TRANSACTION_VERSION;
 
 /// The first version that tells features.
 const FEATURES: i16 = 3;
 /// KIP-848's groups: clients and tools look for it.
 const GROUP_VERSION: &str = "group.version";
 
-pub(super) fn handle(version: i16, _request: ApiVersionsRequest) -> ApiVersionsResponse {
+pub(super) fn handle(context: &Context, version: i16, _request: ApiVersionsRequest) -> ApiVersionsResponse {
     let keys = SERVED.iter().filter_map(|key| api::of(*key)).map(|api| {
         ApiVersion::default()
             .with_api_key(api.key as i16)
@@ -24,16 +25,22 @@ pub(super) fn handle(version: i16, _request: ApiVersionsRequest) -> ApiVersionsR
     if version < FEATURES {
         return answer.with_finalized_features_epoch(-1);
     }
-    let supported = SupportedFeatureKey::default()
-        .with_name(names::text(GROUP_VERSION))
-        .with_min_version(1)
-        .with_max_version(1);
-    let finalized = FinalizedFeatureKey::default()
-        .with_name(names::text(GROUP_VERSION))
-        .with_min_version_level(1)
-        .with_max_version_level(1);
+    let transactions = context.transactions.is_enabled();
+    let features = [(GROUP_VERSION, 1, true), (TRANSACTION_VERSION, 2, transactions)];
+    let supported = features.iter().map(|(name, level, _)| {
+        SupportedFeatureKey::default()
+            .with_name(names::text(name))
+            .with_min_version(1)
+            .with_max_version(*level)
+    });
+    let finalized = features.iter().filter(|(.., is_finalized)| *is_finalized).map(|(name, level, _)| {
+        FinalizedFeatureKey::default()
+            .with_name(names::text(name))
+            .with_min_version_level(*level)
+            .with_max_version_level(*level)
+    });
     answer
-        .with_supported_features(vec![supported])
-        .with_finalized_features(vec![finalized])
-        .with_finalized_features_epoch(0)
+        .with_supported_features(supported.collect())
+        .with_finalized_features(finalized.collect())
+        .with_finalized_features_epoch(i64::from(transactions))
 }

@@ -201,6 +201,8 @@ pub struct Sessions {
     gone: watch::Sender<bool>,
     identity: parking_lot::Mutex<Arc<Identity>>,
     pub(super) throttle: parking_lot::Mutex<Throttle>,
+    /// When the connection was accepted.
+    pub(super) accepted: Instant,
 }
 
 impl Sessions {
@@ -211,6 +213,7 @@ impl Sessions {
             peer,
             reached,
             gone: watch::Sender::default(),
+            accepted: Instant::now(),
             identity: parking_lot::Mutex::default(),
             throttle: parking_lot::Mutex::default(),
         }

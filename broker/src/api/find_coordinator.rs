@@ -1,7 +1,7 @@
-//! FindCoordinator: which broker answers for a group. Brokers keep no state of consumers , so any can; all
-//! name the same one, so that a group's members meet.
+//! FindCoordinator: which broker answers for a group or a transactional id. Their state is in the registry, so any can; all
+//! name the same one.
 
-use loggos_protocol::ids::BrokerId;
+use loggos_protocol::ids::{BrokerId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::find_coordinator_response::Coordinator;
 use loggos_protocol::kafka::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
@@ -13,6 +13,8 @@ use crate::group::ownership::runner::runner;
 const MANY: i16 = 4;
 /// The key is a group's id.
 const GROUP: i8 = 0;
+/// The key is a transactional id.
+const TRANSACTION: i8 = 1;
 
 pub(super) fn handle(
     context: &Context,
@@ -20,13 +22,8 @@ pub(super) fn handle(
     version: i16,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
-    if request.key_type != GROUP {
-        let remedy = "neither is served; leave transactional.id unset, and use a consumer group";
-        origin.refused(
-            ErrorCode::INVALID_REQUEST,
-            "the coordinator of a transaction or a share group",
-            remedy,
-        );
+    if let Some((code, reason)) = refusal(context, request.key_type) {
+        origin.refused(code, "the lookup of a coordinator", reason);
     }
     if version >= MANY {
         let found =
@@ -42,19 +39,32 @@ pub(super) fn handle(
         .with_port(found.port)
 }
 
+/// Why keys of this type have no coordinator.
+fn refusal(context: &Context, key_type: i8) -> Option<(ErrorCode, &'static str)> {
+    match key_type {
+        GROUP => None,
+        TRANSACTION if context.transactions.is_enabled() => None,
+        TRANSACTION => {
+            Some((ErrorCode::COORDINATOR_NOT_AVAILABLE, "transactions are off until all brokers are updated"))
+        }
+        _ => Some((ErrorCode::INVALID_REQUEST, "share groups are not served; use a consumer group")),
+    }
+}
+
 fn find(context: &Context, client: Reached, key: &str, key_type: i8) -> Coordinator {
     let answer = Coordinator::default()
         .with_key(names::text(key))
         .with_node_id(names::broker(BrokerId::NONE))
         .with_port(-1);
-    if key_type != GROUP {
-        let message = "transactions and share groups are not served";
-        return answer
-            .with_error_code(ErrorCode::INVALID_REQUEST.raw())
-            .with_error_message(Some(names::text(message)));
+    if let Some((code, reason)) = refusal(context, key_type) {
+        return answer.with_error_code(code.raw()).with_error_message(Some(names::text(reason)));
     }
     let view = context.metadata.view();
-    let chosen = runner(view.brokers.keys().copied(), key).and_then(|id| view.brokers.get_key_value(&id));
+    let coordinator = match key_type {
+        TRANSACTION => context.transactions.coordinator(&view, &TransactionalId::new(key)),
+        _ => runner(view.brokers.keys().copied(), key),
+    };
+    let chosen = coordinator.and_then(|id| view.brokers.get_key_value(&id));
     match chosen {
         Some((id, broker)) => {
             let told = context.tell(client, *id, broker);

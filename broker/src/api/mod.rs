@@ -5,6 +5,8 @@
 //! registry or more records, while later requests begin. Called by `server::connection`.
 
 mod acls;
+mod add_offsets_to_txn;
+mod add_partitions_to_txn;
 mod addresses;
 mod alter_configs;
 mod alter_partition_reassignments;
@@ -26,7 +28,9 @@ mod describe_log_dirs;
 mod describe_producers;
 mod describe_quorum;
 mod describe_topic_partitions;
+mod describe_transactions;
 mod elect_leaders;
+mod end_txn;
 mod fetch;
 mod fetch_session;
 mod find_coordinator;
@@ -41,6 +45,7 @@ mod list_config_resources;
 mod list_groups;
 mod list_offsets;
 mod list_partition_reassignments;
+mod list_transactions;
 mod metadata;
 mod names;
 mod offset_commit;
@@ -54,7 +59,9 @@ mod produce_transaction;
 mod replicas;
 mod sync_group;
 mod throttling;
-pub(crate) mod write_txn_markers;
+mod transactional;
+mod txn_offset_commit;
+mod write_txn_markers;
 
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -75,6 +82,8 @@ use crate::log::{Backpressure, LogSlice};
 use crate::metadata::Metadata;
 use crate::partition::{Partition, Table};
 use crate::security::{Access, Security, Throttle};
+use crate::transaction::Transactions;
+use crate::transaction::machine::ConnectionId;
 
 pub use addresses::Reached;
 use call::{Call, Stopped};
@@ -82,6 +91,7 @@ pub use fetch_session::Sessions;
 use guard::Guarded;
 use origin::Origin;
 use throttling::MutationQuota;
+use transactional::ProducerCall;
 
 /// The keys that are served, each in all versions that `protocol::kafka::api` has.
 pub const SERVED: &[ApiKey] = &[
@@ -104,7 +114,11 @@ pub const SERVED: &[ApiKey] = &[
     ApiKey::DeleteRecords,
     ApiKey::InitProducerId,
     ApiKey::OffsetForLeaderEpoch,
+    ApiKey::AddPartitionsToTxn,
+    ApiKey::AddOffsetsToTxn,
+    ApiKey::EndTxn,
     ApiKey::WriteTxnMarkers,
+    ApiKey::TxnOffsetCommit,
     ApiKey::DescribeAcls,
     ApiKey::CreateAcls,
     ApiKey::DeleteAcls,
@@ -124,6 +138,8 @@ pub const SERVED: &[ApiKey] = &[
     ApiKey::DescribeQuorum,
     ApiKey::DescribeCluster,
     ApiKey::DescribeProducers,
+    ApiKey::DescribeTransactions,
+    ApiKey::ListTransactions,
     ApiKey::ConsumerGroupHeartbeat,
     ApiKey::ConsumerGroupDescribe,
     ApiKey::ListConfigResources,
@@ -160,6 +176,8 @@ pub struct Context {
     pub backpressure: Backpressure,
     /// The consumer groups that it runs.
     pub groups: Arc<Groups>,
+    /// Its transaction coordinator.
+    pub transactions: Arc<Transactions>,
     /// Whether clients are told the address by which they reached us, instead of the one that we registered.
     pub tells_reached: bool,
 }
@@ -336,7 +354,7 @@ fn dispatch(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Call<'_>)
     match request.header.key() {
         ApiKey::Produce => produce::begin(&context, (client, &origin), &request),
         ApiKey::Fetch => fetch::begin(context, Arc::clone(sessions), request),
-        ApiKey::ApiVersions => at_once(&request, |body| api_versions::handle(version, body)),
+        ApiKey::ApiVersions => at_once(&request, |body| api_versions::handle(&context, version, body)),
         ApiKey::Metadata => {
             in_time(request, move |body| metadata::handle(context, (client, origin), version, body))
         }
@@ -349,7 +367,6 @@ fn dispatch(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Call<'_>)
         }
         ApiKey::DeleteTopics => in_time(request, move |body| delete_topics::handle(context, quota, body)),
         ApiKey::DeleteRecords => in_time(request, move |body| delete_records::handle(context, body)),
-        ApiKey::InitProducerId => in_time(request, move |body| init_producer_id::handle(context, body)),
         ApiKey::OffsetForLeaderEpoch => {
             at_once(&request, |body| offset_for_leader_epoch::handle(&context, body))
         }
@@ -423,8 +440,37 @@ fn begin_group(
         ApiKey::DescribeGroups => {
             in_time(request, move |body| describe_groups::handle(context, version, body))
         }
+        _ => begin_transaction(context, sessions, origin, request),
+    }
+}
+
+/// The requests of transactions.
+fn begin_transaction(context: Arc<Context>, sessions: &Sessions, origin: Origin, request: Call<'_>) -> Result<Answer, Stopped> {
+    let call =
+        ProducerCall { origin, connection: ConnectionId(sessions.accepted), version: request.header.version };
+    match request.header.key() {
+        ApiKey::InitProducerId => in_time(request, move |body| init_producer_id::handle(context, call, body)),
+        ApiKey::AddPartitionsToTxn => {
+            in_time(request, move |body| add_partitions_to_txn::handle(context, call, body))
+        }
+        ApiKey::AddOffsetsToTxn => {
+            in_time(request, move |body| add_offsets_to_txn::handle(context, call, body))
+        }
+        ApiKey::EndTxn => in_time(request, move |body| end_txn::handle(context, call, body)),
+        ApiKey::TxnOffsetCommit => {
+            in_time(request, move |body| txn_offset_commit::handle(context, call, body))
+        }
+        ApiKey::DescribeTransactions => {
+            in_time(request, move |body| describe_transactions::handle(context, body))
+        }
+        ApiKey::ListTransactions => in_time(request, move |body| list_transactions::handle(context, body)),
         other => Err(Stopped::With(Outcome::Close(format!("{other:?} is not served")))),
     }
+}
+
+/// Lets the transaction coordinator write this broker's markers without a connection.
+pub(crate) fn local_markers(context: Arc<Context>) -> crate::transaction::LocalMarkers {
+    Arc::new(move |request| Box::pin(write_txn_markers::handle(Arc::clone(&context), request)))
 }
 
 /// An error as administrators' answers carry it.

@@ -68,10 +68,10 @@ pub(super) async fn handle(
     OffsetCommitResponse::default().with_topics(topics.collect())
 }
 
-type Checked = ((loggos_protocol::ids::TopicName, PartitionId), OffsetRecord);
+pub(super) type Checked = ((loggos_protocol::ids::TopicName, PartitionId), OffsetRecord);
 
 /// An offset of a partition that there is, with a note that isn't too long.
-fn checked(
+pub(super) fn checked(
     topic: Option<&TopicView>,
     asked: &OffsetCommitRequestPartition,
     longest: usize,

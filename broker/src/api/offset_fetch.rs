@@ -1,4 +1,4 @@
-//! OffsetFetch: what groups have committed.
+//! OffsetFetch: what groups have committed. With `require_stable`, a partition with a pending offset gets an error (KIP-447).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,6 +30,7 @@ pub(super) async fn handle(
     version: i16,
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
+    let fetched = |offsets| Fetched { offsets, require_stable: request.require_stable };
     if version >= MANY {
         let mut groups = Vec::with_capacity(request.groups.len());
         for asked in request.groups {
@@ -41,36 +42,37 @@ pub(super) async fn handle(
             let caller = asked.member_id.filter(|_| asked.member_epoch >= 0);
             let caller = caller.map(|id| (MemberId::new(id.as_str()), Generation::new(asked.member_epoch)));
             let answer = OffsetFetchResponseGroup::default().with_group_id(asked.group_id);
-            groups.push(match context.groups.committed(&group, caller).await {
-                Ok(offsets) => answer.with_topics(of_many(&offsets, topics)),
+            groups.push(match context.transactions.fetch_offsets(&group, caller).await {
+                Ok(offsets) => answer.with_topics(of_many(&fetched(offsets), topics)),
                 Err(code) => answer.with_error_code(code.raw()),
             });
         }
         return OffsetFetchResponse::default().with_groups(groups);
     }
     let group = GroupId::new(request.group_id.0.as_str());
-    let found = context.groups.committed(&group, None).await;
+    let found = context.transactions.fetch_offsets(&group, None).await;
     let topics = request.topics.map(|topics| {
         let each = topics.into_iter();
         each.map(|topic| (names::topic(&topic.name), topic.partition_indexes)).collect()
     });
-    of_one(found, topics, version)
+    of_one(found.map(fetched), topics, version)
 }
 
-fn of_one(found: Result<Offsets, ErrorCode>, asked: Option<Asked>, version: i16) -> OffsetFetchResponse {
+fn of_one(found: Result<Fetched, ErrorCode>, asked: Option<Asked>, version: i16) -> OffsetFetchResponse {
     let (offsets, code) = match found {
         Ok(offsets) => (offsets, ErrorCode::NONE),
-        Err(code) => (Offsets::new(), code),
+        Err(code) => (Fetched::default(), code),
     };
-    let topics = asked.unwrap_or_else(|| all(&offsets)).into_iter().map(|(name, partitions)| {
+    let topics = asked.unwrap_or_else(|| offsets.all()).into_iter().map(|(name, partitions)| {
         let partitions = partitions.into_iter().map(|id| {
-            let (offset, epoch, note) = told(offsets.get(&(name.clone(), PartitionId::new(id))));
+            let found = offsets.get(&name, id);
+            let (offset, epoch, note) = told(found.unwrap_or_default());
             OffsetFetchResponsePartition::default()
                 .with_partition_index(id)
                 .with_committed_offset(offset)
                 .with_committed_leader_epoch(if version >= EPOCHS { epoch } else { -1 })
                 .with_metadata(Some(note))
-                .with_error_code(code.raw())
+                .with_error_code(found.err().unwrap_or(code).raw())
         });
         OffsetFetchResponseTopic::default()
             .with_name(names::wire_topic(&name))
@@ -80,15 +82,17 @@ fn of_one(found: Result<Offsets, ErrorCode>, asked: Option<Asked>, version: i16)
     if version >= ERRORS { answer.with_error_code(code.raw()) } else { answer }
 }
 
-fn of_many(offsets: &Offsets, asked: Option<Asked>) -> Vec<OffsetFetchResponseTopics> {
-    let topics = asked.unwrap_or_else(|| all(offsets)).into_iter().map(|(name, partitions)| {
+fn of_many(offsets: &Fetched, asked: Option<Asked>) -> Vec<OffsetFetchResponseTopics> {
+    let topics = asked.unwrap_or_else(|| offsets.all()).into_iter().map(|(name, partitions)| {
         let partitions = partitions.into_iter().map(|id| {
-            let (offset, epoch, note) = told(offsets.get(&(name.clone(), PartitionId::new(id))));
+            let found = offsets.get(&name, id);
+            let (offset, epoch, note) = told(found.unwrap_or_default());
             OffsetFetchResponsePartitions::default()
                 .with_partition_index(id)
                 .with_committed_offset(offset)
                 .with_committed_leader_epoch(epoch)
                 .with_metadata(Some(note))
+                .with_error_code(found.err().unwrap_or_default().raw())
         });
         OffsetFetchResponseTopics::default()
             .with_name(names::wire_topic(&name))
@@ -97,12 +101,32 @@ fn of_many(offsets: &Offsets, asked: Option<Asked>) -> Vec<OffsetFetchResponseTo
     topics.collect()
 }
 
-fn all(offsets: &Offsets) -> Asked {
-    let mut topics: BTreeMap<TopicName, Vec<i32>> = BTreeMap::new();
-    for (topic, partition) in offsets.keys() {
-        topics.entry(topic.clone()).or_default().push(partition.raw());
+/// A group's offsets, as one request sees them.
+#[derive(Default)]
+struct Fetched {
+    offsets: Offsets,
+    require_stable: bool,
+}
+
+impl Fetched {
+    fn get(&self, topic: &TopicName, partition: i32) -> Result<Option<&OffsetRecord>, ErrorCode> {
+        match self.offsets.get(&(topic.clone(), PartitionId::new(partition))) {
+            Some(record) if self.require_stable && !record.pending().is_empty() => {
+                Err(ErrorCode::UNSTABLE_OFFSET_COMMIT)
+            }
+            found => Ok(found),
+        }
     }
-    topics.into_iter().collect()
+
+    fn all(&self) -> Asked {
+        let mut topics: BTreeMap<TopicName, Vec<i32>> = BTreeMap::new();
+        for ((topic, partition), _) in
+            self.offsets.iter().filter(|(_, record)| self.require_stable || record.is_committed())
+        {
+            topics.entry(topic.clone()).or_default().push(partition.raw());
+        }
+        topics.into_iter().collect()
+    }
 }
 
 /// Offset, leader epoch and note; -1 where nothing was committed.

@@ -10,6 +10,7 @@ use loggos_protocol::kafka::messages::ProduceRequest;
 
 use super::Context;
 use crate::partition::{Acks, Partition, RETRY_BATCH, TransactionalBatch, Verify};
+use crate::transaction::{Enlist, Participant, Producer};
 
 /// The first version that knows `TRANSACTION_ABORTABLE`.
 const ABORTABLE: i16 = 11;
@@ -48,10 +49,17 @@ impl Transaction {
         TransactionalBatch { batch, acks, restarts_sequence: self.version >= ADDS_PARTITIONS, verify }
     }
 
-    fn verifier(&self, _context: &Arc<Context>, _partition: &Partition, _header: &BatchHeader) -> Verify {
-        tracing::debug!(id = %self.id, "no coordinator knows this transactional id");
-        let code = produce_code(ErrorCode::INVALID_PRODUCER_ID_MAPPING, self.version);
-        Box::new(move || std::future::ready(Err(code)).boxed())
+    fn verifier(&self, context: &Arc<Context>, partition: &Partition, header: &BatchHeader) -> Verify {
+        let (transactions, id, version) = (Arc::clone(&context.transactions), self.id.clone(), self.version);
+        let producer = Producer { id: header.producer_id, epoch: header.producer_epoch };
+        let participant = Participant::Partition(partition.topic().clone(), partition.id());
+        let mode = if version >= ADDS_PARTITIONS { Enlist::Add } else { Enlist::Verify };
+        Box::new(move || {
+            let (transactions, id, participant) =
+                (Arc::clone(&transactions), id.clone(), participant.clone());
+            let enlisted = async move { transactions.enlist(&id, producer, participant, mode).await };
+            enlisted.map(move |result| result.map_err(|code| produce_code(code, version))).boxed()
+        })
     }
 }
 
@@ -62,6 +70,8 @@ const fn produce_code(code: ErrorCode, version: i16) -> ErrorCode {
         ErrorCode::TRANSACTION_ABORTABLE if version < ABORTABLE => ErrorCode::INVALID_TXN_STATE,
         ErrorCode::TRANSACTION_ABORTABLE
         | ErrorCode::INVALID_TXN_STATE
+        | ErrorCode::INVALID_REQUEST
+        | ErrorCode::POLICY_VIOLATION
         | ErrorCode::INVALID_PRODUCER_ID_MAPPING => code,
         _ => RETRY_BATCH,
     }

@@ -34,6 +34,9 @@ pub(crate) async fn handle(
     context: Arc<Context>,
     request: WriteTxnMarkersRequest,
 ) -> WriteTxnMarkersResponse {
+    if crate::transaction::is_for_groups(&request) {
+        return context.transactions.write_group_markers(request).await;
+    }
     let mut written = Vec::new();
     let mut results: Vec<_> =
         request.markers.iter().map(|entry| begin(&context, entry, &mut written)).collect();

@@ -28,4 +28,6 @@ pub mod record;
 pub mod setting;
 
 pub use offsets::committed::Offsets;
+pub use offsets::guards::{CommitGuard, CommitGuards};
 pub use offsets::presence::Presence;
+pub(crate) use offsets::transactional::PendingCommit;

@@ -12,6 +12,7 @@
 //! | `controller` | election, producer ids |
 //! | `access` | ACLs, users, quotas |
 //! | `groups` | consumer groups: kind, members, partition owners, offsets |
+//! | `transactions` | transactional ids |
 //! | `consumers`, `owners`, `offsets` | member-run groups: members, partition owners, committed offsets |
 //!
 //! The ensemble may be Loggos' coordinator or a ZooKeeper. Brokers, message streams and locks use this crate.
@@ -31,6 +32,7 @@ mod session;
 pub mod stalls;
 mod states;
 mod topics;
+mod transactions;
 
 use std::time::Duration;
 
@@ -48,6 +50,7 @@ pub use groups::{
 pub use session::{Done, Op, Session, TreeWatch, Znode};
 pub use states::{Fate, NewState};
 pub use topics::{Assignment, NewTopic, StoredPartition, StoredState, StoredTopic};
+pub use transactions::{StoredTransaction, TransactionRead, TransactionWrite};
 
 /// Why the registry can't.
 #[derive(Debug, Error)]

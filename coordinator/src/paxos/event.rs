@@ -362,7 +362,8 @@ pub struct Options {
     pub announce_after: Duration,
     /// Entries applied since the last snapshot that ask for a new one.
     pub snapshot_entries: u64,
-    /// Bytes applied since the last snapshot that ask for a new one.
+    /// Bytes applied since the last snapshot that ask for a new one. After a snapshot of n times this size, both
+    /// thresholds are n times as high.
     pub snapshot_bytes: u64,
     /// Slots kept below the snapshot for servers that lag a little.
     pub keep_slots: u64,

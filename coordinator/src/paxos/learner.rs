@@ -121,8 +121,10 @@ impl Learner {
     /// Whether a snapshot is due; says so once until it is stored. `share` (0 to 15) spreads the servers.
     pub fn wants_snapshot(&mut self, options: &Options, share: u64) -> bool {
         let part = |whole: u64| whole / 2 + whole / 2 * share / SNAPSHOT_SPREAD;
-        let due = self.entries_since >= part(options.snapshot_entries)
-            || self.bytes_since >= part(options.snapshot_bytes);
+        // Both thresholds grow with a large tree, so that snapshots cost a bounded share of all writing.
+        let scale = self.snapshot.map_or(1, |last| last.bytes.div_ceil(options.snapshot_bytes.max(1)).max(1));
+        let due = self.entries_since / scale >= part(options.snapshot_entries)
+            || self.bytes_since / scale >= part(options.snapshot_bytes);
         due && self.begin_snapshot()
     }
 

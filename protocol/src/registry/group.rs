@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::record::Record;
-use crate::ids::{LeaderEpoch, Offset, Timestamp, TopicId};
+use super::transaction::{Outcome, TransactionRecord, TransactionState};
+use crate::ids::{LeaderEpoch, Offset, ProducerId, Timestamp, TopicId, TransactionalId};
 
 /// The party that runs a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +57,46 @@ pub struct OffsetRecord {
     /// The topic's identity: a topic of the same name that is made later has no offsets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     topic_id: Option<String>,
+    /// Later offsets whose transactions have not ended, oldest first. A plain commit supersedes them all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pending: Vec<PendingOffset>,
+}
+
+/// An offset that counts as committed if its transaction commits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingOffset {
+    /// Whose record holds the decision.
+    pub transactional_id: TransactionalId,
+    /// The transaction.
+    pub key: TransactionKey,
+    /// The offset.
+    pub offset: OffsetRecord,
+}
+
+/// Identifies one transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TransactionKey {
+    /// Its producer id.
+    pub producer: ProducerId,
+    /// Its number.
+    pub number: i32,
+}
+
+impl TransactionKey {
+    /// What to do with this transaction's pending offsets, by a record that was read after them; `None` while it is ongoing.
+    pub fn resolve(self, record: Option<&TransactionRecord>) -> Option<Outcome> {
+        match record
+            .filter(|record| record.number == self.number)
+            .map(|record| (record.state, record.producer.id))
+        {
+            Some((TransactionState::Ongoing, producer)) if producer == self.producer => None,
+            Some((TransactionState::Prepare(marker), _)) if marker.producer.id == self.producer => {
+                Some(marker.outcome)
+            }
+            // The group has had its marker, so whatever is left was no part of the transaction.
+            _ => Some(Outcome::Abort),
+        }
+    }
 }
 
 const fn no_epoch() -> LeaderEpoch {
@@ -75,7 +116,7 @@ impl OffsetRecord {
         timestamp: Timestamp,
     ) -> Self {
         let topic_id = (topic != TopicId::NONE).then(|| topic.to_string());
-        Self { offset, leader_epoch, metadata, timestamp, topic_id }
+        Self { offset, leader_epoch, metadata, timestamp, topic_id, pending: Vec::new() }
     }
 
     /// Reads what the registry holds: our JSON, or plain decimal text as consumers of Kafka 0.8 wrote it.
@@ -102,7 +143,50 @@ impl OffsetRecord {
         let said = |record: &Self| {
             (record.offset, record.leader_epoch, record.metadata.clone(), record.topic_id.clone())
         };
-        said(self) == said(other)
+        said(self) == said(other) && self.pending == other.pending
+    }
+
+    /// Whether it has a committed offset, and is not only a holder of pending ones.
+    pub fn is_committed(&self) -> bool {
+        self.offset.raw() >= 0 || self.timestamp != Timestamp::NONE
+    }
+
+    /// The offsets of transactions that have not ended, oldest first.
+    pub fn pending(&self) -> &[PendingOffset] {
+        &self.pending
+    }
+
+    /// Roughly the bytes that they take.
+    pub fn pending_bytes(&self) -> usize {
+        /// Field names and numbers.
+        const FIXED: usize = 200;
+        self.pending
+            .iter()
+            .map(|one| FIXED + one.transactional_id.as_str().len() + one.offset.metadata.len())
+            .sum()
+    }
+
+    /// A partition's record after a transactional commit.
+    pub fn with_pending(current: Option<Self>, added: PendingOffset) -> Self {
+        let topic_id = &added.offset.topic_id;
+        let current = current.filter(|current| current.topic_id.is_none() || current.topic_id == *topic_id);
+        let nothing =
+            || Self::new(TopicId::NONE, (Offset::new(-1), LeaderEpoch::NONE), String::new(), Timestamp::NONE);
+        let mut record = Self { topic_id: topic_id.clone(), ..current.unwrap_or_else(nothing) };
+        record.pending.retain(|one| one.key != added.key);
+        record.pending.push(added);
+        record
+    }
+
+    /// The record after a transaction has ended; `None` if nothing is left. A commit supersedes the offsets that arrived before its own.
+    pub fn end_transaction(mut self, key: TransactionKey, outcome: Outcome) -> Option<Self> {
+        if let Some(at) = self.pending.iter().position(|one| one.key == key) {
+            let ended = self.pending.remove(at);
+            if outcome == Outcome::Commit {
+                return Some(Self { pending: self.pending.split_off(at), ..ended.offset });
+            }
+        }
+        (self.is_committed() || !self.pending.is_empty()).then_some(self)
     }
 }
 

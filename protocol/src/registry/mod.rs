@@ -7,6 +7,7 @@
 //! | [`record`] | every node's value, to JSON and back |
 //! | [`access`] | paths and values of ACLs, users and quotas |
 //! | [`group`] | values of consumer groups |
+//! | [`transaction`] | the value of a transactional id |
 //!
 //! Called by the client's registry.
 
@@ -14,3 +15,4 @@ pub mod access;
 pub mod group;
 pub mod path;
 pub mod record;
+pub mod transaction;

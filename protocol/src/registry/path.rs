@@ -16,9 +16,10 @@
 //! /consumers/<group>/ids/<member>                             a member; ephemeral where members run the group
 //! /consumers/<group>/owners/<topic>/<p>                       who holds a partition; ephemeral likewise
 //! /consumers/<group>/offsets/<topic>/<p>                      what was committed
+//! /transactions/<bucket>/<transactional id>                   a producer and its latest transaction (ours)
 //! ```
 
-use crate::ids::{BrokerId, GroupId, MemberId, PartitionId, TopicId, TopicName};
+use crate::ids::{BrokerId, GroupId, MemberId, PartitionId, TopicId, TopicName, TransactionalId};
 
 /// Live brokers.
 pub const BROKER_IDS: &str = "/brokers/ids";
@@ -46,6 +47,8 @@ pub const DELETE_TOPICS: &str = "/admin/delete_topics";
 pub const PRODUCER_IDS: &str = "/latest_producer_id_block";
 /// Consumer groups.
 pub const GROUPS: &str = "/consumers";
+/// Transactional ids. It exists once `transaction.version` is finalized.
+pub const TRANSACTIONS: &str = "/transactions";
 /// The name under which the configs of all brokers stand.
 pub const ALL_BROKERS: &str = "<default>";
 
@@ -206,6 +209,26 @@ pub fn offset(id: &GroupId, topic: &TopicName, partition: PartitionId) -> String
     format!("{}/offsets/{topic}/{partition}", group(id))
 }
 
+/// The bucket of a transactional id, `00` to `ff`. Buckets keep child lists short, and are the unit that brokers share out.
+pub fn transaction_bucket(id: &TransactionalId) -> String {
+    format!("{:02x}", crc32c::crc32c(id.as_str().as_bytes()) & 0xff)
+}
+
+/// The parent of a bucket's transactional ids.
+pub fn transactions_in(bucket: &str) -> String {
+    format!("{TRANSACTIONS}/{bucket}")
+}
+
+/// A transactional id, encoded as group ids are.
+pub fn transaction(id: &TransactionalId) -> String {
+    format!("{TRANSACTIONS}/{}/{}", transaction_bucket(id), encoded(id.as_str()))
+}
+
+/// The transactional id of a node with this name.
+pub fn transaction_of(name: &str) -> Option<TransactionalId> {
+    decoded(name).map(TransactionalId::new)
+}
+
 /// The subject of a changed path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
@@ -260,6 +283,11 @@ mod tests {
             assert_eq!(group_of(name), Some(GroupId::new(id)));
         }
         assert_eq!(group_of("%zz"), None);
+    }
+
+    #[test]
+    fn the_bucket_of_a_transactional_id_is_the_same_in_every_release() {
+        assert_eq!(transaction(&TransactionalId::new("123456789")), "/transactions/83/123456789");
     }
 
     #[test]

@@ -621,6 +621,7 @@ fn every_advertised_version_is_answered() {
     markers(&mut client);
     moves(&mut client);
     tools(&mut client, &server);
+    crate::transactions::versions::sweep(&mut client, &server);
     let advertised: std::collections::BTreeSet<i16> =
         advertised.api_keys.iter().map(|key| key.api_key).collect();
     assert_eq!(advertised, client.called, "what is advertised is what is called here");

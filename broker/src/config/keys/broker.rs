@@ -283,6 +283,18 @@ pub const BROKER_KEYS: &[Key] = &[
         "4194304",
         "Rate at which flushed data is checked for corruption; 0 disables it.",
     ),
+    Key::new(
+        "loggos.transaction.ids.max",
+        Kind::Int(at_least(1)),
+        "200000",
+        "Transactional ids above which the longest idle are evicted. At twice as many, new ones are refused.",
+    ),
+    Key::new(
+        "loggos.transaction.ids.min.idle.ms",
+        Kind::Long(at_least(1)),
+        "3600000",
+        "How long a transactional id must be idle before it may be evicted.",
+    ),
     Key::new("max.connections", Kind::Int(at_least(1)), "2147483647", "Maximum open connections."),
     Key::new("message.max.bytes", Kind::Int(at_least(0)), "1048588", "Default max.message.bytes of topics."),
     Key::new("min.insync.replicas", Kind::Int(at_least(1)), "1", "Default min.insync.replicas of topics."),
@@ -335,6 +347,12 @@ pub const BROKER_KEYS: &[Key] = &[
     Key::new("socket.request.max.bytes", Kind::Int(at_least(1)), "104857600", "The largest request."),
     Key::new("super.users", Kind::Text, "", "Principals that ACLs do not apply to, as User:a;User:b.")
         .only(Set::AtStart),
+    Key::new(
+        "transaction.max.timeout.ms",
+        Kind::Int(at_least(1)),
+        "900000",
+        "The longest transaction.timeout.ms that a producer may ask for.",
+    ),
     Key::new(
         "unclean.leader.election.enable",
         Kind::Boolean,

@@ -8,7 +8,8 @@ use crate::config::value::{ANY, Kind, at_least};
 const THREADS: &str = "Stored only; there are no such thread pools.";
 const COMPACTION: &str = "Stored only until compaction exists.";
 const OFFSETS: &str = "Stored only; committed offsets are in the registry, not in a topic.";
-const TRANSACTIONS: &str = "Stored only until transactions exist.";
+const TRANSACTIONS: &str =
+    "Stored only; transactions are in the registry, always verified, and aborted on time.";
 const SHARES: &str = "Stored only until share groups exist.";
 const BUFFERS: &str = "Stored only; memory is allocated on demand.";
 const COPYING: &str = "Stored only; followers use built-in limits.";
@@ -74,7 +75,6 @@ pub const KEPT_KEYS: &[Key] = &[
     kept("socket.receive.buffer.bytes", Kind::Int(ANY), BUFFERS),
     kept("socket.send.buffer.bytes", Kind::Int(ANY), BUFFERS),
     kept("transaction.abort.timed.out.transaction.cleanup.interval.ms", Kind::Int(at_least(1)), TRANSACTIONS),
-    kept("transaction.max.timeout.ms", Kind::Int(at_least(1)), TRANSACTIONS),
     kept("transaction.partition.verification.enable", Kind::Boolean, TRANSACTIONS),
     kept("transaction.remove.expired.transaction.cleanup.interval.ms", Kind::Int(at_least(1)), TRANSACTIONS),
     kept("transaction.state.log.load.buffer.size", Kind::Int(at_least(1)), TRANSACTIONS),
@@ -82,5 +82,9 @@ pub const KEPT_KEYS: &[Key] = &[
     kept("transaction.state.log.num.partitions", Kind::Int(at_least(1)), TRANSACTIONS),
     kept("transaction.state.log.replication.factor", Kind::Int(at_least(1)), TRANSACTIONS),
     kept("transaction.state.log.segment.bytes", Kind::Int(at_least(1)), TRANSACTIONS),
-    kept("transactional.id.expiration.ms", Kind::Int(at_least(1)), TRANSACTIONS),
+    kept(
+        "transactional.id.expiration.ms",
+        Kind::Int(at_least(1)),
+        "Stored only; see loggos.transaction.ids.max.",
+    ),
 ];

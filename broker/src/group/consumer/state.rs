@@ -272,11 +272,16 @@ impl ConsumerState {
 
 /// The topics whose whole names match.
 pub(crate) fn matching(pattern: &str, topics: &Topics) -> Result<BTreeSet<TopicId>, String> {
-    let regex = RegexBuilder::new(&format!("^(?:{})$", unquoted(pattern)))
+    let regex = whole_name_regex(pattern)?;
+    Ok(topics.names().filter(|(name, _)| regex.is_match(name.as_str())).map(|(_, id)| id).collect())
+}
+
+/// Compiles a client's RE2 pattern, which must match a name as a whole.
+pub(crate) fn whole_name_regex(pattern: &str) -> Result<regex::Regex, String> {
+    RegexBuilder::new(&format!("^(?:{})$", unquoted(pattern)))
         .size_limit(REGEX_BYTES)
         .build()
-        .map_err(|error| format!("'{pattern}' is not a regular expression: {error}"))?;
-    Ok(topics.names().filter(|(name, _)| regex.is_match(name.as_str())).map(|(_, id)| id).collect())
+        .map_err(|error| format!("'{pattern}' is not a regular expression: {error}"))
 }
 
 /// Escapes what stands between `\Q` and `\E`: RE2 has these, Java's `Pattern.quote` writes them, our engine lacks them.

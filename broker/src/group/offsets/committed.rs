@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use loggos_protocol::ids::{Offset, TopicName};
-use loggos_protocol::registry::group::OffsetRecord;
+use loggos_protocol::ids::TopicName;
+use loggos_protocol::registry::group::{OffsetRecord, TransactionKey};
 use loggos_registry::{GroupFence, Place};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -32,8 +32,14 @@ pub(crate) struct Committed {
 struct Kept {
     offsets: Offsets,
     topics: BTreeSet<TopicName>,
-    /// The latest accepted offsets that aren't written yet.
-    coming: BTreeMap<Place, Offset>,
+    /// The latest accepted changes that aren't written yet; `None` for a deletion.
+    coming: BTreeMap<Place, Option<OffsetRecord>>,
+}
+
+impl Kept {
+    fn latest(&self, place: &Place) -> Option<&OffsetRecord> {
+        self.coming.get(place).map_or_else(|| self.offsets.get(place), Option::as_ref)
+    }
 }
 
 /// A guard that counts one offset as in flight until it is dropped.
@@ -106,31 +112,42 @@ impl Committed {
 
     /// Records that a commit or a deletion was accepted.
     pub(crate) fn expect(&self, place: &Place, value: Option<&OffsetRecord>) {
-        let mut kept = self.kept.lock();
-        match value {
-            Some(value) => kept.coming.insert(place.clone(), value.offset),
-            None => kept.coming.remove(place),
-        };
+        self.kept.lock().coming.insert(place.clone(), value.cloned());
+    }
+
+    /// A partition's record once all accepted changes are written.
+    pub(crate) fn latest(&self, place: &Place) -> Option<OffsetRecord> {
+        self.kept.lock().latest(place).cloned()
+    }
+
+    /// The partitions in which a transaction has a pending offset, written or accepted.
+    pub(crate) fn pending_of(&self, key: TransactionKey) -> BTreeSet<Place> {
+        let kept = self.kept.lock();
+        let coming = kept.coming.iter().filter_map(|(place, record)| Some((place, record.as_ref()?)));
+        let found = kept
+            .offsets
+            .iter()
+            .chain(coming)
+            .filter(|(_, record)| record.pending().iter().any(|one| one.key == key));
+        found.map(|(place, _)| place.clone()).collect()
     }
 
     /// Whether any of these is lower than the offset accepted last.
     pub(crate) fn would_go_back(&self, offsets: &Offsets) -> bool {
         let kept = self.kept.lock();
-        let stands = |place| {
-            let written = || kept.offsets.get(place).map(|record| record.offset);
-            kept.coming.get(place).copied().or_else(written)
-        };
-        offsets.iter().any(|(place, record)| stands(place).is_some_and(|stands| stands > record.offset))
+        offsets
+            .iter()
+            .any(|(place, record)| kept.latest(place).is_some_and(|latest| latest.offset > record.offset))
     }
 
     /// A commit was written, or a deletion: whether it was the topic's last offset.
     pub(crate) fn written(&self, place: &Place, value: Option<OffsetRecord>) -> bool {
         let mut kept = self.kept.lock();
+        if kept.coming.get(place) == Some(&value) {
+            kept.coming.remove(place);
+        }
         match value {
             Some(value) => {
-                if kept.coming.get(place) == Some(&value.offset) {
-                    kept.coming.remove(place);
-                }
                 kept.topics.insert(place.0.clone());
                 if kept.offsets.insert(place.clone(), value).is_none() {
                     self.held.fetch_add(1, Ordering::Relaxed);

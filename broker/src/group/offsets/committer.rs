@@ -136,6 +136,7 @@ impl Committer {
         let is_void = |part: &InFlight| part.value.is_none() && part.committed.get(&part.place).is_none();
         let (void, rest): (Vec<_>, Vec<_>) = fit.into_iter().partition(is_void);
         for part in void {
+            part.committed.written(&part.place, None);
             self.answer(&part.tickets, Ok(()));
         }
         *parts = rest;

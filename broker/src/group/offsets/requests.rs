@@ -91,7 +91,7 @@ impl Groups {
     }
 
     /// A group of consumers that only commit has no generations; its node is made with the first commit.
-    async fn make_sure_it_exists(&self, group: &mut Entered) -> Result<(), ErrorCode> {
+    pub(super) async fn make_sure_it_exists(&self, group: &mut Entered) -> Result<(), ErrorCode> {
         if group.nodes.exist() {
             return Ok(());
         }
@@ -104,7 +104,7 @@ impl Groups {
     }
 
     /// The registry is in every server's memory: what it holds is bounded, each broker having its share.
-    fn has_room(&self, committed: &Committed, fresh: &Offsets) -> Result<(), ErrorCode> {
+    pub(super) fn has_room(&self, committed: &Committed, fresh: &Offsets) -> Result<(), ErrorCode> {
         let added = fresh.keys().filter(|place| committed.get(place).is_none()).count();
         if added == 0 {
             return Ok(());
@@ -125,6 +125,17 @@ impl Groups {
     /// # Errors
     /// As [`Groups::ask`].
     pub async fn committed(
+        &self,
+        id: &GroupId,
+        caller: Option<(MemberId, Generation)>,
+    ) -> Result<Offsets, ErrorCode> {
+        let mut offsets = self.stored_offsets(id, caller).await?;
+        offsets.retain(|_, record| record.is_committed());
+        Ok(offsets)
+    }
+
+    /// The same, including the partitions that have only pending offsets.
+    pub(crate) async fn stored_offsets(
         &self,
         id: &GroupId,
         caller: Option<(MemberId, Generation)>,
@@ -155,7 +166,7 @@ impl Groups {
 
     /// Verifies that no other broker has claimed the group since: it may have accepted newer commits, even if
     /// our view still names us. An answer that writes nothing is fenced by nothing else.
-    async fn be_sure(&self, id: &GroupId, committed: &Arc<Committed>) -> Result<(), ErrorCode> {
+    pub(super) async fn be_sure(&self, id: &GroupId, committed: &Arc<Committed>) -> Result<(), ErrorCode> {
         let before = committed.fence.version();
         let stands = self.registry.group_version(id).await.map_err(|error| code_of(&error))?;
         // In between our own rebalances may have moved it.
@@ -255,10 +266,11 @@ impl Groups {
             group.machine.phase() == Phase::Stable.name()
         };
         let Some(read) = group.machine.topics_read().filter(|_| is_due) else { return BTreeSet::new() };
-        let offsets = group.committed.offsets().into_iter();
-        let old =
-            offsets.filter(|((topic, _), record)| !read.contains(topic) && record.timestamp.raw() <= oldest);
-        old.map(|(place, _)| place).collect()
+        let is_old = |record: OffsetRecord| record.timestamp.raw() <= oldest && record.pending().is_empty();
+        let places = group.committed.offsets().into_keys();
+        places
+            .filter(|place| !read.contains(&place.0) && group.committed.latest(place).is_some_and(is_old))
+            .collect()
     }
 
     /// The commit's time.

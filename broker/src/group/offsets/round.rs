@@ -99,7 +99,8 @@ impl<S: Clone> Commits<S> {
         let (mut round, mut bytes) = (Vec::new(), 0);
         while let Some(key) = self.order.front() {
             let waiting = self.waiting.get(key).expect("what has a turn waits");
-            bytes += PART_BYTES + waiting.value.as_ref().map_or(0, |value| value.metadata.len());
+            bytes += PART_BYTES
+                + waiting.value.as_ref().map_or(0, |value| value.metadata.len() + value.pending_bytes());
             if !round.is_empty() && (round.len() >= ROUND_PARTS || bytes > ROUND_BYTES) {
                 break;
             }

@@ -28,6 +28,7 @@ use crate::group::machine::Machine;
 use crate::group::member_run;
 use crate::group::offsets::committed::{Committed, Offsets};
 use crate::group::offsets::committer::Committer;
+use crate::group::offsets::guards::CommitGuards;
 use crate::group::record::{Change, HeadRecord, Kind, MemberRecord};
 use crate::group::setting::{Setting, setting_of};
 use crate::metadata::Metadata;
@@ -44,6 +45,7 @@ pub(crate) struct Group {
     pub(crate) answers: HashMap<Waiting, oneshot::Sender<Reply>>,
     pub(crate) nodes: GroupNodes,
     pub(crate) committed: Arc<Committed>,
+    pub(crate) guards: CommitGuards,
     /// The group's record, which says since when it is empty.
     pub(crate) head: HeadRecord,
     /// When the log says next whom it waits for, while it does.
@@ -246,7 +248,16 @@ impl Groups {
             (Machine::restore(&setting, head.clone(), members, Instant::now()), head)
         };
         tracing::debug!(group = %id, generation = %head.generation, "group claimed");
-        Ok(Group { machine, answers: HashMap::new(), nodes, committed, head, report_at: None, session })
+        Ok(Group {
+            machine,
+            answers: HashMap::new(),
+            nodes,
+            committed,
+            guards: CommitGuards::default(),
+            head,
+            report_at: None,
+            session,
+        })
     }
 
     /// Takes an event that is answered, now or when the group is ready.

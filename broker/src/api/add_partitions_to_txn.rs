@@ -1,0 +1,108 @@
+//! AddPartitionsToTxn: makes partitions participants of a transaction. Producers send versions 0 to 3. Brokers send the later ones,
+//! for many transactions at once, and may only ask for verification (KIP-890). Results keep the order of the request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use loggos_protocol::ids::{PartitionId, TopicName, TransactionalId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::add_partitions_to_txn_request::{
+    AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
+};
+use loggos_protocol::kafka::messages::add_partitions_to_txn_response::{
+    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResult, AddPartitionsToTxnTopicResult,
+};
+use loggos_protocol::kafka::messages::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
+
+use super::Context;
+use super::transactional::ProducerCall;
+use crate::transaction::machine::{Operation, Request};
+use crate::transaction::{Participant, Producer, is_valid_name};
+
+/// The first version that knows `PRODUCER_FENCED`.
+const FENCED: i16 = 2;
+/// The first version that brokers send.
+const BROKERS: i16 = 4;
+/// How long a transaction that waits for markers may delay the others in a broker's request. That broker asks again.
+const BROKER_WAIT: Duration = Duration::from_millis(10);
+
+pub(super) async fn handle(
+    context: Arc<Context>,
+    call: ProducerCall,
+    request: AddPartitionsToTxnRequest,
+) -> AddPartitionsToTxnResponse {
+    if call.version >= BROKERS {
+        let results = join_all(request.transactions.iter().map(|asked| for_broker(&context, asked))).await;
+        return AddPartitionsToTxnResponse::default().with_results_by_transaction(results);
+    }
+    let topics = &request.v3_and_below_topics;
+    let added =
+        participants(topics, |topic, id| Participant::Partition(TopicName::new(topic), PartitionId::new(id)));
+    let codes = if let Some(codes) = refuse_unknown(&context, &added) {
+        codes
+    } else {
+        let producer = Producer::new(request.v3_and_below_producer_id.0, request.v3_and_below_producer_epoch);
+        let (count, id) = (added.len(), &request.v3_and_below_transactional_id);
+        vec![
+            call.run(&context, id, Operation::Add(producer, added), FENCED).await.err().unwrap_or_default();
+            count
+        ]
+    };
+    AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(results(topics, codes))
+}
+
+async fn for_broker(context: &Context, asked: &AddPartitionsToTxnTransaction) -> AddPartitionsToTxnResult {
+    let id = TransactionalId::new(asked.transactional_id.as_str());
+    let producer = Producer::new(asked.producer_id.0, asked.producer_epoch);
+    let run = |operation| {
+        let request = Request { id: id.clone(), operation, connection: None, max_wait: BROKER_WAIT };
+        async move { context.transactions.request(request).await.err().unwrap_or_default() }
+    };
+    let named = participants(&asked.topics, Participant::from_wire);
+    let count = named.len();
+    let codes = match refuse_unknown(context, &named) {
+        Some(codes) => codes,
+        None if asked.verify_only => {
+            join_all(named.into_iter().map(|one| run(Operation::Verify(producer, one)))).await
+        }
+        None => vec![run(Operation::Add(producer, named)).await; count],
+    };
+    AddPartitionsToTxnResult::default()
+        .with_transactional_id(asked.transactional_id.clone())
+        .with_topic_results(results(&asked.topics, codes))
+}
+
+fn participants(topics: &[AddPartitionsToTxnTopic], parse: fn(&str, i32) -> Participant) -> Vec<Participant> {
+    topics.iter().flat_map(|topic| topic.partitions.iter().map(move |id| parse(&topic.name, *id))).collect()
+}
+
+/// An error for each participant, if any of them doesn't exist.
+fn refuse_unknown(context: &Context, participants: &[Participant]) -> Option<Vec<ErrorCode>> {
+    let view = context.metadata.view();
+    let exists = |participant: &Participant| match participant {
+        Participant::Partition(topic, id) => {
+            view.topics.get(topic).is_some_and(|topic| topic.partitions.contains_key(id))
+        }
+        Participant::Group(group) => is_valid_name(group.as_str()),
+    };
+    let code = |one| {
+        if exists(one) { ErrorCode::OPERATION_NOT_ATTEMPTED } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION }
+    };
+    (!participants.iter().all(exists)).then(|| participants.iter().map(code).collect())
+}
+
+fn results(topics: &[AddPartitionsToTxnTopic], codes: Vec<ErrorCode>) -> Vec<AddPartitionsToTxnTopicResult> {
+    let mut codes = codes.into_iter();
+    let results = topics.iter().map(|topic| {
+        let partitions = topic.partitions.iter().zip(&mut codes).map(|(id, code)| {
+            AddPartitionsToTxnPartitionResult::default()
+                .with_partition_index(*id)
+                .with_partition_error_code(code.raw())
+        });
+        AddPartitionsToTxnTopicResult::default()
+            .with_name(topic.name.clone())
+            .with_results_by_partition(partitions.collect())
+    });
+    results.collect()
+}

@@ -1,0 +1,42 @@
+//! DescribeTransactions: the state of transactional ids, with the partitions that have no marker yet (KIP-664).
+
+use std::sync::Arc;
+
+use futures::StreamExt;
+use loggos_protocol::ids::TransactionalId;
+use loggos_protocol::kafka::messages::describe_transactions_response::{TopicData, TransactionState};
+use loggos_protocol::kafka::messages::{self, DescribeTransactionsRequest, DescribeTransactionsResponse};
+
+use super::{Context, names};
+
+/// Ids that are looked up at the same time.
+const AT_ONCE: usize = 256;
+
+pub(super) async fn handle(
+    context: Arc<Context>,
+    request: DescribeTransactionsRequest,
+) -> DescribeTransactionsResponse {
+    let states = futures::stream::iter(request.transactional_ids).map(|id| describe(&context, id));
+    DescribeTransactionsResponse::default().with_transaction_states(states.buffered(AT_ONCE).collect().await)
+}
+
+async fn describe(context: &Context, id: messages::TransactionalId) -> TransactionState {
+    let found = context.transactions.describe(TransactionalId::new(id.as_str())).await;
+    let answer = TransactionState::default().with_transactional_id(id);
+    let record = match found {
+        Ok(record) => record,
+        Err(code) => return answer.with_error_code(code.raw()),
+    };
+    let topics = record.participants.partitions().iter().map(|(topic, partitions)| {
+        TopicData::default()
+            .with_topic(names::wire_topic(topic))
+            .with_partitions(partitions.iter().map(|id| id.raw()).collect())
+    });
+    answer
+        .with_transaction_state(names::text(record.state.name()))
+        .with_transaction_timeout_ms(record.timeout_ms)
+        .with_transaction_start_time_ms(record.started.raw())
+        .with_producer_id(messages::ProducerId(record.producer.id.raw()))
+        .with_producer_epoch(record.producer.epoch.raw())
+        .with_topics(topics.collect())
+}

@@ -1,0 +1,64 @@
+//! What the handlers of a producer's requests to its transaction coordinator have in common.
+
+use loggos_protocol::ids::TransactionalId;
+use loggos_protocol::kafka::{ErrorCode, messages};
+
+use super::{Context, Origin};
+use crate::transaction::machine::{ConnectionId, Operation, Request};
+use crate::transaction::{CLIENT_WAIT, Producer};
+
+/// The circumstances of a producer's request.
+pub(super) struct ProducerCall {
+    pub origin: Origin,
+    pub connection: ConnectionId,
+    pub version: i16,
+}
+
+impl ProducerCall {
+    /// Passes an operation to the coordinator. Versions before `fenced_from` don't know `PRODUCER_FENCED`.
+    pub(super) async fn run(
+        &self,
+        context: &Context,
+        id: &messages::TransactionalId,
+        operation: Operation,
+        fenced_from: i16,
+    ) -> Result<Producer, ErrorCode> {
+        let request = Request {
+            id: TransactionalId::new(id.as_str()),
+            operation,
+            connection: Some(self.connection),
+            max_wait: CLIENT_WAIT,
+        };
+        match context.transactions.request(request).await.map_err(|code| self.refuse(id, code)) {
+            Err(ErrorCode::PRODUCER_FENCED) if self.version < fenced_from => {
+                Err(ErrorCode::INVALID_PRODUCER_EPOCH)
+            }
+            reply => reply.map(|granted| granted.producer),
+        }
+    }
+
+    /// Logs an error that somebody has to act on, and returns it.
+    pub(super) fn refuse(&self, id: &messages::TransactionalId, code: ErrorCode) -> ErrorCode {
+        let remedy = match code {
+            ErrorCode::PRODUCER_FENCED => {
+                "its transaction timed out, or a newer producer has the same transactional.id"
+            }
+            ErrorCode::INVALID_TXN_STATE => {
+                "it has no ongoing transaction; if that timed out, raise transaction.timeout.ms"
+            }
+            ErrorCode::INVALID_PRODUCER_ID_MAPPING => {
+                "restart the producer; if its id was evicted, raise loggos.transaction.ids.max"
+            }
+            ErrorCode::INVALID_TRANSACTION_TIMEOUT => {
+                "lower transaction.timeout.ms, or raise the broker's transaction.max.timeout.ms"
+            }
+            ErrorCode::POLICY_VIOLATION => {
+                "too many ids (raise loggos.transaction.ids.max), or too many partitions in one transaction"
+            }
+            ErrorCode::INVALID_REQUEST => "use a transactional.id of 1 to 1024 bytes",
+            _ => return code,
+        };
+        self.origin.refused(code, format_args!("transactional id {:?}", id.as_str()), remedy);
+        code
+    }
+}

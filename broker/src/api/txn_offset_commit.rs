@@ -1,0 +1,87 @@
+//! TxnOffsetCommit: offsets that count as committed if and when their transaction commits.
+
+use std::sync::Arc;
+
+use loggos_protocol::ids::{Generation, GroupId, MemberId, TransactionalId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::offset_commit_request::OffsetCommitRequestPartition;
+use loggos_protocol::kafka::messages::txn_offset_commit_response::{
+    TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+};
+use loggos_protocol::kafka::messages::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+
+use super::offset_commit::{Checked, checked};
+use super::transactional::ProducerCall;
+use super::{Context, names};
+use crate::group::event::Caller;
+use crate::transaction::{Enlist, Producer, TransactionalCommit};
+
+/// The first version whose clients retry after `COORDINATOR_LOAD_IN_PROGRESS`.
+const LOADING: i16 = 2;
+/// The first version that knows `TRANSACTION_ABORTABLE`.
+const ABORTABLE: i16 = 4;
+/// The first version that needs no AddOffsetsToTxn (KIP-890).
+const ADDS: i16 = 5;
+
+pub(super) async fn handle(
+    context: Arc<Context>,
+    call: ProducerCall,
+    request: TxnOffsetCommitRequest,
+) -> TxnOffsetCommitResponse {
+    let offsets = check_offsets(&context, &request);
+    let commit = TransactionalCommit {
+        id: TransactionalId::new(request.transactional_id.as_str()),
+        producer: Producer::new(request.producer_id.0, request.producer_epoch),
+        mode: if call.version >= ADDS { Enlist::Add } else { Enlist::Verify },
+        group: GroupId::new(request.group_id.as_str()),
+        caller: Caller {
+            member: MemberId::new(request.member_id.as_str()),
+            instance: request.group_instance_id.as_ref().map(ToString::to_string),
+            generation: Generation::new(request.generation_id),
+        },
+        offsets: offsets.iter().flatten().cloned().collect(),
+    };
+    let code = context.transactions.commit_offsets(commit).await.err().unwrap_or_default();
+    let code = match call.refuse(&request.transactional_id, code) {
+        ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
+        ErrorCode::TRANSACTION_ABORTABLE if call.version < ABORTABLE => ErrorCode::INVALID_TXN_STATE,
+        ErrorCode::COORDINATOR_LOAD_IN_PROGRESS if call.version < LOADING => {
+            ErrorCode::COORDINATOR_NOT_AVAILABLE
+        }
+        code => code,
+    };
+    let mut codes = offsets.into_iter().map(|offset| offset.err().unwrap_or(code));
+    let topics = request.topics.iter().map(|topic| {
+        let partitions = topic.partitions.iter().zip(&mut codes).map(|(partition, code)| {
+            call.origin.answered(
+                code,
+                format_args!("a transactional commit of group {:?}", request.group_id.as_str()),
+            );
+            TxnOffsetCommitResponsePartition::default()
+                .with_partition_index(partition.partition_index)
+                .with_error_code(code.raw())
+        });
+        TxnOffsetCommitResponseTopic::default()
+            .with_name(topic.name.clone())
+            .with_partitions(partitions.collect())
+    });
+    TxnOffsetCommitResponse::default().with_topics(topics.collect())
+}
+
+/// Checks each offset as a plain commit does, in the order of the request.
+fn check_offsets(context: &Context, request: &TxnOffsetCommitRequest) -> Vec<Result<Checked, ErrorCode>> {
+    let view = context.metadata.view();
+    let longest = usize::try_from(context.table.configs().number("offset.metadata.max.bytes")).unwrap_or(0);
+    let offsets = request.topics.iter().flat_map(|topic| {
+        let found = view.topics.get(&names::topic(&topic.name)).map(AsRef::as_ref);
+        topic.partitions.iter().map(move |asked| {
+            let plain = OffsetCommitRequestPartition::default()
+                .with_partition_index(asked.partition_index)
+                .with_committed_offset(asked.committed_offset)
+                .with_committed_leader_epoch(asked.committed_leader_epoch)
+                .with_committed_metadata(asked.committed_metadata.clone());
+            checked(found, &plain, longest)
+        })
+    });
+    offsets.collect()
+}

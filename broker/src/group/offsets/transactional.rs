@@ -1,0 +1,113 @@
+//! Pending offsets: those of a transaction that has not ended. They are stored in the partition's offset node, beside the committed
+//! offset, and written by the same committer. Called by the `transaction` module.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use loggos_protocol::ids::{GroupId, ProducerId, TransactionalId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::group::{OffsetRecord, PendingOffset, TransactionKey};
+use loggos_protocol::registry::transaction::Outcome;
+
+use super::committed::Offsets;
+use super::guards::CommitGuard;
+use crate::group::event::Caller;
+use crate::group::ownership::table::{Entered, Groups};
+
+/// The most bytes of pending offsets for one partition: those of a few hundred transactions.
+const PENDING_BYTES_MAX: usize = 128 << 10;
+
+/// The offsets of a verified transaction.
+pub(crate) struct PendingCommit {
+    pub guard: CommitGuard,
+    pub caller: Caller,
+    pub transactional_id: TransactionalId,
+    pub key: TransactionKey,
+    pub offsets: Offsets,
+}
+
+impl Groups {
+    /// Begins a transactional commit.
+    pub(crate) async fn guard_commit(
+        &self,
+        id: &GroupId,
+        caller: &Caller,
+        producer: ProducerId,
+    ) -> Result<CommitGuard, ErrorCode> {
+        let mut group = self.enter(id).await?;
+        if !group.nodes.exist() && caller.generation.raw() >= 0 && group.machine.is_empty() {
+            return Err(ErrorCode::ILLEGAL_GENERATION);
+        }
+        // With a node, another broker can take a marker only by fencing us.
+        self.make_sure_it_exists(&mut group).await?;
+        Ok(group.guards.take(producer))
+    }
+
+    /// Stores offsets as pending, and returns when they are durable.
+    pub(crate) async fn commit_pending(&self, id: &GroupId, commit: PendingCommit) -> Result<(), ErrorCode> {
+        let PendingCommit { guard, caller, transactional_id, key, offsets } = commit;
+        let mut group = self.enter(id).await?;
+        if !group.guards.is_valid(&guard) {
+            return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+        }
+        check_member(&mut group, &caller, &offsets)?;
+        self.has_room(&group.committed, &offsets)?;
+        let mut changes = Vec::with_capacity(offsets.len());
+        for (place, offset) in offsets {
+            let latest = group.committed.latest(&place);
+            if latest.as_ref().is_some_and(|record| record.pending_bytes() > PENDING_BYTES_MAX) {
+                return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+            }
+            let pending = PendingOffset { transactional_id: transactional_id.clone(), key, offset };
+            changes.push((place, Some(OffsetRecord::with_pending(latest, pending))));
+        }
+        let answer = self.committer.submit(id, &group.committed, changes)?;
+        drop(group);
+        answer.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
+    }
+
+    /// Commits or discards a transaction's pending offsets, and returns when that is durable. Repeating it changes nothing.
+    pub(crate) async fn end_transaction(
+        &self,
+        id: &GroupId,
+        key: TransactionKey,
+        outcome: Outcome,
+    ) -> Result<(), ErrorCode> {
+        let mut group = match self.enter(id).await {
+            // A member-run group has no pending offsets.
+            Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => return Ok(()),
+            entered => entered?,
+        };
+        group.guards.cancel(key.producer);
+        let committed = Arc::clone(&group.committed);
+        let places = committed.pending_of(key);
+        if places.is_empty() {
+            drop(group);
+            return self.be_sure(id, &committed).await;
+        }
+        let changes = places.into_iter().map(|place| {
+            let ended = committed.latest(&place).and_then(|record| record.end_transaction(key, outcome));
+            (place, ended)
+        });
+        let answer = self.committer.submit(id, &committed, changes.collect())?;
+        drop(group);
+        answer.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
+    }
+}
+
+/// Unlike a plain commit, a transactional one is accepted during a rebalance, and from a producer that names no member.
+fn check_member(group: &mut Entered, caller: &Caller, offsets: &Offsets) -> Result<(), ErrorCode> {
+    if caller.generation.raw() < 0 && caller.member.as_str().is_empty() && caller.instance.is_none() {
+        return Ok(());
+    }
+    match group.machine.may_commit(Instant::now(), caller) {
+        ErrorCode::REBALANCE_IN_PROGRESS => Ok(()),
+        ErrorCode::STALE_MEMBER_EPOCH
+            if offsets.keys().all(|place| group.machine.has_held(caller, place)) =>
+        {
+            Ok(())
+        }
+        ErrorCode::STALE_MEMBER_EPOCH => Err(ErrorCode::ILLEGAL_GENERATION),
+        code => code.ok(),
+    }
+}

@@ -1,0 +1,100 @@
+//! Asks other brokers to add or verify participants (KIP-890). One AddPartitionsToTxn request per broker is in flight, and the next
+//! carries all that gathered meanwhile.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use loggos_protocol::ids::{BrokerId, TransactionalId};
+use loggos_protocol::kafka::messages::add_partitions_to_txn_request::{
+    AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
+};
+use loggos_protocol::kafka::messages::{self, AddPartitionsToTxnRequest};
+use loggos_protocol::kafka::{ErrorCode, StrBytes};
+use loggos_protocol::registry::transaction::{Participant, Producer};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+
+use super::peers::{Peers, wire_topics};
+
+/// The most participants in a request, and in the queue behind it.
+const BATCH: usize = 4096;
+/// The version of AddPartitionsToTxn that is sent.
+const VERSION: i16 = 5;
+
+/// What a partition's leader or a group's coordinator asks before a transaction's first write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Enlist {
+    /// Add the participant to the transaction (protocol version 2).
+    Add,
+    /// Check that the producer has added it (protocol version 1).
+    Verify,
+}
+
+/// One question for a coordinator.
+#[derive(Clone)]
+pub(super) struct Enlistment {
+    pub id: TransactionalId,
+    pub producer: Producer,
+    pub participant: Participant,
+    pub mode: Enlist,
+}
+
+type Queued = (Enlistment, oneshot::Sender<ErrorCode>);
+
+pub(super) struct Forwarder {
+    peers: Arc<Peers>,
+    queues: Mutex<HashMap<BrokerId, mpsc::Sender<Queued>>>,
+}
+
+impl Forwarder {
+    pub(super) fn new(peers: Arc<Peers>) -> Self {
+        Self { peers, queues: Mutex::default() }
+    }
+
+    pub(super) async fn ask(&self, broker: BrokerId, enlistment: Enlistment) -> Result<(), ErrorCode> {
+        let start = || {
+            let (sender, queue) = mpsc::channel(BATCH);
+            tokio::spawn(forward(Arc::clone(&self.peers), broker, queue));
+            sender
+        };
+        let queue = self.queues.lock().entry(broker).or_insert_with(start).clone();
+        let (reply, answer) = oneshot::channel();
+        queue.send((enlistment, reply)).await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
+        answer.await.unwrap_or(ErrorCode::COORDINATOR_NOT_AVAILABLE).ok()
+    }
+}
+
+/// Serves one broker's queue until the forwarder is dropped.
+async fn forward(peers: Arc<Peers>, broker: BrokerId, mut queue: mpsc::Receiver<Queued>) {
+    let mut batch = Vec::new();
+    while queue.recv_many(&mut batch, BATCH).await > 0 {
+        // The other partitions of the same Produce request are about to follow; together they cost one write.
+        tokio::task::yield_now().await;
+        batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(BATCH - batch.len()));
+        batch.retain(|(_, reply)| !reply.is_closed());
+        let response = peers.call(broker, &request(&batch), VERSION).await.unwrap_or_default();
+        let topics = response.results_by_transaction.iter().flat_map(|result| &result.topic_results);
+        for ((_, reply), result) in batch.drain(..).zip(topics.flat_map(|topic| &topic.results_by_partition))
+        {
+            // The caller may have given up.
+            let _ = reply.send(ErrorCode::new(result.partition_error_code));
+        }
+    }
+}
+
+fn request(batch: &[Queued]) -> AddPartitionsToTxnRequest {
+    let runs = batch.chunk_by(|(a, _), (b, _)| (&a.id, a.producer, a.mode) == (&b.id, b.producer, b.mode));
+    let transactions = runs.map(|run| {
+        let (first, _) = &run[0];
+        let topics = wire_topics(run.iter().map(|(one, _)| &one.participant)).into_iter();
+        let topics =
+            topics.map(|(name, ids)| AddPartitionsToTxnTopic::default().with_name(name).with_partitions(ids));
+        AddPartitionsToTxnTransaction::default()
+            .with_transactional_id(messages::TransactionalId(StrBytes::from_string(first.id.to_string())))
+            .with_producer_id(messages::ProducerId(first.producer.id.raw()))
+            .with_producer_epoch(first.producer.epoch.raw())
+            .with_verify_only(first.mode == Enlist::Verify)
+            .with_topics(topics.collect())
+    });
+    AddPartitionsToTxnRequest::default().with_transactions(transactions.collect())
+}

@@ -1,0 +1,303 @@
+//! One transactional id in a coordinator's memory: the cached record and the requests that wait for it.
+//!
+//! The cache may be stale, because another broker may have coordinated the id meanwhile. So a request is answered only after a
+//! compare-and-set or a read that began after it arrived. All waiting requests share one such access.
+
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::{ProducerId, TransactionalId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::transaction::TransactionState::{Complete, Ongoing, Prepare};
+use loggos_protocol::registry::transaction::{Marker, Participant, TransactionRecord};
+use loggos_registry::{StoredTransaction, TransactionWrite};
+
+use super::event::{Action, Delivery, Now, ReadResult, Reply, Report, Request, Ticket, WriteResult};
+use super::markers::MarkerQueues;
+use super::ongoing::OngoingTransaction;
+use super::rounds::Rounds;
+use super::transition::{Denied, Transition};
+
+/// Requests that may wait for one id.
+const WAITERS_MAX: usize = 4096;
+/// The pause after a failed access to the registry.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long the state `Complete` waits for the next transaction's write, before it gets a write of its own.
+const COMPLETE_AFTER: Duration = Duration::from_secs(1);
+/// How long an unused record stays cached.
+const CACHED_FOR: Duration = Duration::from_secs(30);
+/// Undelivered markers are reported after this time.
+const STUCK_AFTER: Duration = Duration::from_secs(30);
+
+/// Where entries put the work that they need done.
+#[derive(Default)]
+pub(super) struct Outbox {
+    pub rounds: Rounds,
+    pub markers: MarkerQueues,
+    pub actions: Vec<Action>,
+}
+
+struct Waiter {
+    ticket: Ticket,
+    request: Request,
+    deadline: Instant,
+    /// Whether an access to the registry has begun since it arrived.
+    is_covered: bool,
+    /// Its answer, if the write in flight succeeds.
+    reply: Option<Reply>,
+}
+
+/// The access to the registry that an entry waits for.
+enum Pending {
+    Read,
+    Write { record: Box<TransactionRecord>, timed_out: bool },
+    ProducerId,
+    Retry(Instant),
+}
+
+pub(super) struct Entry {
+    id: TransactionalId,
+    /// The node as last seen, less the participants that have acknowledged their marker since.
+    stored: Option<StoredTransaction>,
+    must_read: bool,
+    pending: Option<Pending>,
+    waiters: Vec<Waiter>,
+    ongoing: Option<OngoingTransaction>,
+    spare: Option<ProducerId>,
+    /// When to write the state `Complete`, which only the cache has yet.
+    complete_at: Option<Instant>,
+    stuck_at: Option<Instant>,
+    evict_at: Instant,
+}
+
+impl Entry {
+    pub(super) const fn new(id: TransactionalId, now: Instant) -> Self {
+        Self {
+            id,
+            stored: None,
+            must_read: true,
+            pending: None,
+            waiters: Vec::new(),
+            ongoing: None,
+            spare: None,
+            complete_at: None,
+            stuck_at: None,
+            evict_at: now,
+        }
+    }
+
+    pub(super) fn record(&self) -> Option<&TransactionRecord> {
+        self.stored.as_ref().map(|stored| &stored.record)
+    }
+
+    pub(super) fn enqueue(&mut self, now: Instant, ticket: Ticket, request: Request, out: &mut Outbox) {
+        if self.waiters.len() >= WAITERS_MAX {
+            out.actions.push(Action::Reply(ticket, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)));
+            return;
+        }
+        let deadline = now + request.max_wait;
+        self.waiters.push(Waiter { ticket, request, deadline, is_covered: false, reply: None });
+    }
+
+    pub(super) const fn invalidate(&mut self) {
+        self.must_read = true;
+    }
+
+    pub(super) fn on_read(&mut self, now: Now, result: ReadResult, out: &mut Outbox) {
+        self.pending = None;
+        // A node that was deleted and created again may repeat a version, but has another producer id.
+        let identity = |stored: &StoredTransaction| (stored.version, stored.record.producer);
+        match result {
+            Ok(stored) if stored.as_ref().map(identity) == self.stored.as_ref().map(identity) => {}
+            Ok(stored) => self.adopt(now, stored, out),
+            Err(code) if code.retriable() => self.back_off(now.instant, out),
+            Err(code) => {
+                self.adopt(now, None, out);
+                self.fail(code, out);
+            }
+        }
+    }
+
+    pub(super) fn on_written(&mut self, now: Now, result: WriteResult, out: &mut Outbox) {
+        let Some(Pending::Write { record, timed_out }) = self.pending.take() else { return };
+        match result {
+            WriteResult::Durable => {
+                self.report(&record, timed_out, out);
+                let version = self.stored.as_ref().map_or(0, |stored| stored.version.wrapping_add(1));
+                self.adopt(now, Some(StoredTransaction { record: *record, version }), out);
+                self.send_replies(out);
+            }
+            WriteResult::Conflict => self.must_read = true,
+            WriteResult::Unknown => self.back_off(now.instant, out),
+        }
+    }
+
+    pub(super) fn on_allocated(&mut self, now: Instant, producer: Option<ProducerId>, out: &mut Outbox) {
+        (self.pending, self.spare) = (None, producer);
+        if producer.is_none() {
+            self.back_off(now, out);
+        }
+    }
+
+    pub(super) fn on_delivered(&mut self, marker: Marker, participant: &Participant) {
+        if let Some(stored) = self.stored.as_mut().filter(|stored| stored.record.state == Prepare(marker)) {
+            stored.record.participants.remove(participant);
+        }
+    }
+
+    /// Answers what can be answered, and begins the next access to the registry if one is needed.
+    pub(super) fn advance(&mut self, now: Now, out: &mut Outbox) {
+        self.pending.take_if(|pending| matches!(pending, Pending::Retry(at) if *at <= now.instant));
+        if self.pending.is_some() {
+            return;
+        }
+        if self.must_read {
+            return self.read(out);
+        }
+        self.check_markers(now.instant, out);
+        let mut draft = self.record().cloned();
+        let timed_out = self.ongoing.as_ref().is_some_and(|ongoing| ongoing.expires <= now.instant);
+        let needs_producer_id = self.evaluate(now, &mut draft, timed_out);
+        let is_changed =
+            draft.as_ref() != self.record() || self.complete_at.is_some_and(|at| at <= now.instant);
+        if let Some(mut record) = draft.filter(|_| is_changed) {
+            record.updated = now.wall;
+            return self.write(record, timed_out, out);
+        }
+        self.send_replies(out);
+        if needs_producer_id {
+            self.pending = Some(Pending::ProducerId);
+            out.actions.push(Action::AllocateProducerId(self.id.clone()));
+        } else if self.waiters.iter().any(|waiter| waiter.reply.is_some()) {
+            self.read(out);
+        }
+    }
+
+    /// When `advance` must run even if no event comes.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        match self.pending {
+            Some(Pending::Retry(at)) => Some(at),
+            Some(_) => None,
+            None if self.is_idle() => Some(self.evict_at),
+            None => {
+                let timers =
+                    [self.ongoing.as_ref().map(|ongoing| ongoing.expires), self.complete_at, self.stuck_at];
+                self.waiters.iter().map(|waiter| waiter.deadline).chain(timers.into_iter().flatten()).min()
+            }
+        }
+    }
+
+    /// Whether the entry can be dropped from memory.
+    pub(super) fn is_expired(&self, now: Instant) -> bool {
+        self.is_idle() && (self.stored.is_none() || self.evict_at <= now)
+    }
+
+    fn is_idle(&self) -> bool {
+        let is_finished = self.record().is_none_or(|record| !record.state.is_unfinished());
+        is_finished && self.pending.is_none() && self.waiters.is_empty() && self.complete_at.is_none()
+    }
+
+    /// Applies the timeout and the waiting requests to `draft`. Returns whether any of them lacks a producer id.
+    fn evaluate(&mut self, now: Now, draft: &mut Option<TransactionRecord>, timed_out: bool) -> bool {
+        let mut transition = Transition { now: now.wall, spare: &mut self.spare };
+        self.waiters.iter_mut().for_each(|waiter| waiter.reply = None);
+        if timed_out && draft.as_mut().is_some_and(|record| transition.time_out(record).is_err()) {
+            return true;
+        }
+        let mut needs_producer_id = false;
+        for waiter in &mut self.waiters {
+            let result =
+                if OngoingTransaction::may_be_late(self.ongoing.as_ref(), draft.as_ref(), &waiter.request) {
+                    Err(ErrorCode::CONCURRENT_TRANSACTIONS.into())
+                } else {
+                    transition.apply(draft, &waiter.request.operation)
+                };
+            needs_producer_id |= result == Err(Denied::AwaitsProducerId);
+            waiter.reply = match result {
+                Ok(granted) => Some(Ok(granted)),
+                Err(Denied::Error(code)) => Some(Err(code)),
+                Err(Denied::AwaitsMarkers) if waiter.deadline <= now.instant => {
+                    Some(Err(ErrorCode::CONCURRENT_TRANSACTIONS))
+                }
+                Err(Denied::AwaitsMarkers | Denied::AwaitsProducerId) => None,
+            };
+        }
+        needs_producer_id
+    }
+
+    /// Completes a decided transaction once all participants have their marker.
+    fn check_markers(&mut self, now: Instant, out: &mut Outbox) {
+        let Some(StoredTransaction { record, .. }) = &mut self.stored else { return };
+        let Prepare(marker) = record.state else { return };
+        let Some(unmarked) = record.participants.iter().next() else {
+            record.state = Complete(marker.outcome);
+            (self.complete_at, self.stuck_at) = (Some(now + COMPLETE_AFTER), None);
+            return;
+        };
+        if self.stuck_at.take_if(|at| *at <= now).is_some() {
+            out.actions.push(Action::Report(self.id.clone(), Report::Stuck(unmarked)));
+        }
+    }
+
+    /// Caches a durable record and starts the work that it asks for.
+    fn adopt(&mut self, now: Now, stored: Option<StoredTransaction>, out: &mut Outbox) {
+        let before = self.ongoing.take();
+        (self.stored, self.complete_at, self.stuck_at) = (stored, None, None);
+        self.evict_at = now.instant + CACHED_FOR;
+        let Some(StoredTransaction { record, .. }) = &self.stored else { return };
+        if record.state == Ongoing {
+            let same = before.filter(|ongoing| ongoing.is_of(record));
+            self.ongoing = Some(same.unwrap_or_else(|| OngoingTransaction::new(now, record)));
+        } else if let Prepare(marker) = record.state {
+            self.stuck_at = Some(now.instant + STUCK_AFTER);
+            for participant in record.participants.iter() {
+                out.markers.push(Delivery { id: self.id.clone(), marker, participant });
+            }
+        }
+    }
+
+    fn report(&self, written: &TransactionRecord, timed_out: bool, out: &mut Outbox) {
+        let report = match written.state {
+            _ if self.stored.is_none() => Report::Created,
+            _ if timed_out => Report::TimedOut(written.timeout_ms),
+            Prepare(marker) => Report::Decided(marker.outcome),
+            _ => return,
+        };
+        out.actions.push(Action::Report(self.id.clone(), report));
+    }
+
+    fn read(&mut self, out: &mut Outbox) {
+        self.must_read = false;
+        out.rounds.read(self.id.clone());
+        self.begin(Pending::Read);
+    }
+
+    fn write(&mut self, record: TransactionRecord, timed_out: bool, out: &mut Outbox) {
+        let expected = self.stored.as_ref().map(|stored| stored.version);
+        out.rounds.write(TransactionWrite { id: self.id.clone(), record: record.clone(), expected });
+        self.begin(Pending::Write { record: Box::new(record), timed_out });
+    }
+
+    fn begin(&mut self, access: Pending) {
+        self.pending = Some(access);
+        self.waiters.iter_mut().for_each(|waiter| waiter.is_covered = true);
+    }
+
+    fn send_replies(&mut self, out: &mut Outbox) {
+        for waiter in self.waiters.extract_if(.., |waiter| waiter.is_covered && waiter.reply.is_some()) {
+            if let Some((ongoing, connection)) = self.ongoing.as_mut().zip(waiter.request.connection) {
+                ongoing.answered(connection);
+            }
+            out.actions.extend(waiter.reply.map(|reply| Action::Reply(waiter.ticket, reply)));
+        }
+    }
+
+    /// After a failure the node is read again even if no request comes: a decision may be durable and need its markers.
+    fn back_off(&mut self, now: Instant, out: &mut Outbox) {
+        (self.must_read, self.pending) = (true, Some(Pending::Retry(now + RETRY_PAUSE)));
+        self.fail(ErrorCode::COORDINATOR_NOT_AVAILABLE, out);
+    }
+
+    fn fail(&mut self, code: ErrorCode, out: &mut Outbox) {
+        out.actions.extend(self.waiters.drain(..).map(|waiter| Action::Reply(waiter.ticket, Err(code))));
+    }
+}

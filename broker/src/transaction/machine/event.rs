@@ -1,0 +1,168 @@
+//! What goes into the transaction coordinator and what comes out.
+
+use std::time::{Duration, Instant};
+
+use loggos_protocol::ids::{BrokerId, ProducerId, Timestamp, TransactionalId};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::transaction::{Marker, Outcome, Participant, Producer, TransactionRecord};
+use loggos_registry::{StoredTransaction, TransactionWrite};
+
+/// The time, on both clocks.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// For deadlines.
+    pub instant: Instant,
+    /// For records, which other brokers read.
+    pub wall: Timestamp,
+}
+
+/// Connects a reply with its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Ticket(pub u64);
+
+/// A client's connection, identified by the moment when this broker accepted it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnectionId(pub Instant);
+
+/// The transaction protocol that an EndTxn request follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// The epoch stays the same from one transaction to the next (KIP-98).
+    V1,
+    /// Each transaction ends with an epoch bump (KIP-890).
+    V2,
+}
+
+/// A producer's request for an epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Init {
+    /// The timeout of its transactions.
+    pub timeout_ms: i32,
+    /// What a running producer believes itself to be (KIP-360); `None` for a new one.
+    pub expected: Option<Producer>,
+    /// Whether there is room for another transactional id.
+    pub may_create: bool,
+}
+
+/// What is asked about a transactional id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// Abort any ongoing transaction and give out a new epoch.
+    Init(Init),
+    /// Add participants, beginning a transaction if necessary.
+    Add(Producer, Vec<Participant>),
+    /// Check that the ongoing transaction has this participant.
+    Verify(Producer, Participant),
+    /// Commit or abort.
+    End(Producer, Outcome, Protocol),
+    /// Return the record.
+    Describe,
+}
+
+/// An operation with its circumstances.
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// The transactional id.
+    pub id: TransactionalId,
+    /// What is asked.
+    pub operation: Operation,
+    /// The connection, if the request comes straight from the producer.
+    pub connection: Option<ConnectionId>,
+    /// How long it may wait for the last transaction's markers before it gets `CONCURRENT_TRANSACTIONS`.
+    pub max_wait: Duration,
+}
+
+/// A successful operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Granted {
+    /// The producer id and epoch to use from now on.
+    pub producer: Producer,
+    /// For `Describe`, the record. Participants that have their marker are left out.
+    pub record: Option<Box<TransactionRecord>>,
+}
+
+/// The answer to a request.
+pub type Reply = Result<Granted, ErrorCode>;
+
+/// The result of reading an id: `None` if it is unknown.
+pub type ReadResult = Result<Option<StoredTransaction>, ErrorCode>;
+
+/// The result of a round of writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteResult {
+    /// The record is durable.
+    Durable,
+    /// Nothing was written, because a node of the round had changed.
+    Conflict,
+    /// The write failed, or its answer was lost.
+    Unknown,
+}
+
+/// Where a marker is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Destination {
+    /// The leader of a partition.
+    Leader(BrokerId),
+    /// The coordinator of a group.
+    GroupCoordinator(BrokerId),
+    /// The partition seems deleted. It needs no marker if the registry confirms that.
+    Deleted,
+}
+
+/// A marker for one participant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delivery {
+    /// The transactional id.
+    pub id: TransactionalId,
+    /// The marker.
+    pub marker: Marker,
+    /// Its recipient.
+    pub participant: Participant,
+}
+
+/// An input. Every action except `Reply` and `Report` must be answered by its event.
+#[derive(Clone, Debug)]
+pub enum Event {
+    /// A request has arrived.
+    Request(Ticket, Request),
+    /// A scan of the registry has found an unfinished transaction.
+    Found(TransactionalId),
+    /// Answers [`Action::Read`].
+    Read(Vec<(TransactionalId, ReadResult)>),
+    /// Answers [`Action::Write`].
+    Written(Vec<TransactionalId>, WriteResult),
+    /// Answers [`Action::AllocateProducerId`]; `None` if that failed.
+    Allocated(TransactionalId, Option<ProducerId>),
+    /// Answers [`Action::SendMarkers`]: whether each participant has its marker, in order. A missing flag is `false`.
+    Delivered(Destination, Vec<bool>),
+}
+
+/// An output.
+#[derive(Clone, Debug)]
+pub enum Action {
+    /// Answer a request.
+    Reply(Ticket, Reply),
+    /// Read these ids, linearizably.
+    Read(Vec<TransactionalId>),
+    /// Make these writes, all or none.
+    Write(Vec<TransactionWrite>),
+    /// Get an unused producer id.
+    AllocateProducerId(TransactionalId),
+    /// Send these markers in one request.
+    SendMarkers(Destination, Vec<Delivery>),
+    /// Count or log something.
+    Report(TransactionalId, Report),
+}
+
+/// Something that an operator may want to know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Report {
+    /// The id is new.
+    Created,
+    /// A transaction was decided.
+    Decided(Outcome),
+    /// A transaction was aborted after this many milliseconds.
+    TimedOut(i32),
+    /// This participant has not taken its marker for a long time.
+    Stuck(Participant),
+}

@@ -1,0 +1,71 @@
+//! Queues of markers, one per destination. One request per destination is in flight, and the next carries all that gathered
+//! meanwhile. A marker that was not acknowledged is routed again after a pause, for ever.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use loggos_protocol::registry::transaction::Participant;
+
+use super::event::{Action, Delivery, Destination};
+
+/// The most markers in a request.
+const REQUEST_MARKERS: usize = 4096;
+/// The pause before failed markers are routed again.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// Finds the destination for a participant's marker; `None` while it has no leader.
+pub type Route<'a> = &'a dyn Fn(&Participant) -> Option<Destination>;
+
+#[derive(Default)]
+struct Queue {
+    waiting: VecDeque<Delivery>,
+    in_flight: Vec<Delivery>,
+}
+
+#[derive(Default)]
+pub(super) struct MarkerQueues {
+    unrouted: Vec<Delivery>,
+    queues: BTreeMap<Destination, Queue>,
+    failed: Vec<Delivery>,
+    retry_at: Option<Instant>,
+}
+
+impl MarkerQueues {
+    pub(super) fn push(&mut self, delivery: Delivery) {
+        self.unrouted.push(delivery);
+    }
+
+    /// Takes the result of a request, and returns the markers that it delivered.
+    pub(super) fn on_delivered(&mut self, destination: Destination, acknowledged: &[bool]) -> Vec<Delivery> {
+        let Queue { waiting, mut in_flight } = self.queues.remove(&destination).unwrap_or_default();
+        let mut flags = acknowledged.iter();
+        self.failed.extend(in_flight.extract_if(.., |_| flags.next() != Some(&true)));
+        // Leaders may have moved while these waited.
+        self.unrouted.extend(waiting);
+        in_flight
+    }
+
+    /// Sends the requests that may be sent.
+    pub(super) fn poll(&mut self, now: Instant, route: Route<'_>, actions: &mut Vec<Action>) {
+        if self.retry_at.take_if(|at| *at <= now).is_some() {
+            self.unrouted.append(&mut self.failed);
+        }
+        for delivery in self.unrouted.drain(..) {
+            match route(&delivery.participant) {
+                Some(destination) => self.queues.entry(destination).or_default().waiting.push_back(delivery),
+                None => self.failed.push(delivery),
+            }
+        }
+        for (destination, queue) in self.queues.iter_mut().filter(|(_, queue)| queue.in_flight.is_empty()) {
+            queue.in_flight = queue.waiting.drain(..queue.waiting.len().min(REQUEST_MARKERS)).collect();
+            actions.push(Action::SendMarkers(*destination, queue.in_flight.clone()));
+        }
+        if !self.failed.is_empty() {
+            self.retry_at.get_or_insert(now + RETRY_PAUSE);
+        }
+    }
+
+    pub(super) const fn next_deadline(&self) -> Option<Instant> {
+        self.retry_at
+    }
+}

@@ -1,0 +1,71 @@
+//! Batches the reads and writes of many transactional ids: while one round is in flight, the next one gathers. An id has at most
+//! one access at a time, which bounds the queues.
+
+use std::collections::VecDeque;
+
+use loggos_protocol::ids::TransactionalId;
+use loggos_registry::TransactionWrite;
+
+use super::event::Action;
+
+/// The most ids in a round.
+const ROUND_IDS: usize = 512;
+/// A round of writes is closed once it has this many bytes. With the largest record, it stays below ZooKeeper's 1 MiB.
+const ROUND_BYTES: usize = 256 << 10;
+/// The bytes of a write without its id and participants.
+const WRITE_BYTES: usize = 320;
+/// Rounds of writes in flight. A round that is not full waits until there is none.
+const WRITE_ROUNDS: usize = 4;
+
+#[derive(Default)]
+pub(super) struct Rounds {
+    reads: VecDeque<TransactionalId>,
+    is_reading: bool,
+    writes: VecDeque<TransactionWrite>,
+    writing: usize,
+}
+
+impl Rounds {
+    pub(super) fn read(&mut self, id: TransactionalId) {
+        self.reads.push_back(id);
+    }
+
+    pub(super) fn write(&mut self, write: TransactionWrite) {
+        self.writes.push_back(write);
+    }
+
+    pub(super) const fn on_read(&mut self) {
+        self.is_reading = false;
+    }
+
+    pub(super) const fn on_written(&mut self) {
+        self.writing -= 1;
+    }
+
+    /// Begins the rounds that may begin.
+    pub(super) fn poll(&mut self, actions: &mut Vec<Action>) {
+        if !self.is_reading && !self.reads.is_empty() {
+            self.is_reading = true;
+            actions.push(Action::Read(self.reads.drain(..self.reads.len().min(ROUND_IDS)).collect()));
+        }
+        while self.writing < WRITE_ROUNDS
+            && self.writes.len() >= if self.writing == 0 { 1 } else { ROUND_IDS }
+        {
+            self.writing += 1;
+            actions.push(Action::Write(self.take_writes()));
+        }
+    }
+
+    fn take_writes(&mut self) -> Vec<TransactionWrite> {
+        let (mut round, mut bytes) = (Vec::new(), 0);
+        while round.len() < ROUND_IDS
+            && bytes < ROUND_BYTES
+            && let Some(write) = self.writes.pop_front()
+        {
+            // Percent-encoding may triple the id.
+            bytes += WRITE_BYTES + 3 * write.id.as_str().len() + write.record.participants.weight();
+            round.push(write);
+        }
+        round
+    }
+}

@@ -1,0 +1,37 @@
+//! Which broker coordinates a transactional id, and which takes a marker. Both follow from the view alone.
+
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::registry::transaction::Participant;
+
+use super::machine::Destination;
+use crate::features::TRANSACTION_VERSION;
+use crate::group::ownership::runner::runner;
+use crate::metadata::View;
+
+/// The live brokers that support transactions.
+pub(super) fn candidates(view: &View) -> impl Iterator<Item = BrokerId> {
+    view.brokers.iter().filter(|(_, broker)| broker.features.contains(TRANSACTION_VERSION)).map(|(id, _)| *id)
+}
+
+/// The coordinator of all ids in a bucket, by rendezvous hashing.
+pub(super) fn coordinator_of_bucket(view: &View, bucket: &str) -> Option<BrokerId> {
+    runner(candidates(view), bucket)
+}
+
+/// Where a participant's marker goes; `None` while no live broker is responsible for it.
+pub(super) fn destination(view: &View, participant: &Participant) -> Option<Destination> {
+    match participant {
+        Participant::Group(group) => {
+            runner(view.brokers.keys().copied(), group.as_str()).map(Destination::GroupCoordinator)
+        }
+        Participant::Partition(topic, id) => {
+            match view.topics.get(topic).and_then(|topic| topic.partitions.get(id)) {
+                Some(partition) => view
+                    .brokers
+                    .contains_key(&partition.leader)
+                    .then_some(Destination::Leader(partition.leader)),
+                None => Some(Destination::Deleted),
+            }
+        }
+    }
+}

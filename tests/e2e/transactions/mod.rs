@@ -1,0 +1,8 @@
+//! The transaction coordinator: its answers, offsets in transactions, failover, and the tools.
+
+mod error_codes;
+mod failover;
+mod offsets;
+mod raw;
+mod tools;
+pub mod versions;
