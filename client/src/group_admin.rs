@@ -12,18 +12,18 @@ use loggos_protocol::kafka::messages::offset_commit_request::{
 };
 use loggos_protocol::kafka::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use loggos_protocol::kafka::messages::{
-    self, ConsumerGroupDescribeRequest, DeleteGroupsRequest, DescribeGroupsRequest, FindCoordinatorRequest,
-    ListGroupsRequest, OffsetCommitRequest, OffsetFetchRequest,
+    self, ConsumerGroupDescribeRequest, DeleteGroupsRequest, DescribeGroupsRequest, ListGroupsRequest,
+    OffsetCommitRequest, OffsetFetchRequest,
 };
-use loggos_protocol::kafka::{ApiKey, ErrorCode, KafkaRequest, StrBytes};
-use tokio::time::{Instant, sleep};
+use loggos_protocol::kafka::{ApiKey, ErrorCode, StrBytes};
 
 use crate::admin::Admin;
+use crate::admin::CoordinatorKey::Group;
 use crate::cluster::{Lane, wire_name, wire_text};
 use crate::error::ClientError;
 
-/// The first version of FindCoordinator, and of OffsetFetch, that asks for many at once.
-const MANY: [i16; 2] = [4, 8];
+/// The first version of OffsetFetch that asks for many at once.
+const MANY: i16 = 8;
 
 /// A group in a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,67 +91,6 @@ impl Admin {
         Ok(found.into_values().collect())
     }
 
-    /// The broker that runs a group.
-    async fn group_broker(&self, group: &GroupId) -> Result<BrokerId, ClientError> {
-        let connection = self.cluster().any().await?;
-        let name = wire_text(group.as_str());
-        let many = connection.version_of(ApiKey::FindCoordinator).is_some_and(|version| version >= MANY[0]);
-        let request = if many {
-            FindCoordinatorRequest::default().with_coordinator_keys(vec![name])
-        } else {
-            FindCoordinatorRequest::default().with_key(name)
-        };
-        let response = connection.call(&request, self.cluster().config().request_timeout).await?;
-        let (code, id) = match response.coordinators.first() {
-            Some(found) => (found.error_code, found.node_id),
-            None => (response.error_code, response.node_id),
-        };
-        let refused = |code| ClientError::refused(format!("looking for the broker of group '{group}'"), code);
-        ErrorCode::new(code).ok().map_err(refused)?;
-        Ok(BrokerId::new(id.0))
-    }
-
-    /// Asks the broker that runs a group, and the next one while it moves. `code` finds the answer's error.
-    async fn ask_group_broker<T: KafkaRequest>(
-        &self,
-        group: &GroupId,
-        what: &str,
-        request: &T,
-        code: impl Fn(&T::Response) -> i16,
-    ) -> Result<(BrokerId, T::Response), ClientError> {
-        let timeout = self.cluster().config().request_timeout;
-        let deadline = Instant::now() + timeout;
-        let mut failures = 0;
-        loop {
-            let outcome = async {
-                let broker = self.group_broker(group).await?;
-                let connection = self.cluster().connection(broker, Lane::Control).await?;
-                let response = connection.call(request, timeout).await?;
-                ErrorCode::new(code(&response)).ok().map_err(|code| ClientError::refused(what, code))?;
-                Ok::<_, ClientError>((broker, response))
-            };
-            let error = match outcome.await {
-                Ok(answer) => return Ok(answer),
-                Err(error) => error,
-            };
-            let moves = error.code().is_none_or(|code| {
-                [
-                    ErrorCode::NOT_COORDINATOR,
-                    ErrorCode::COORDINATOR_NOT_AVAILABLE,
-                    ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
-                ]
-                .contains(&code)
-            });
-            failures += 1;
-            let pause = self.cluster().backoff(failures);
-            if !moves || Instant::now() + pause >= deadline {
-                return Err(error);
-            }
-            sleep(pause).await;
-            self.cluster().refresh_all().await?;
-        }
-    }
-
     /// One group, whichever protocol it follows.
     ///
     /// # Errors
@@ -168,7 +107,7 @@ impl Admin {
                     .first()
                     .map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |group| group.error_code)
             };
-            match self.ask_group_broker(group, &what, &request, code).await {
+            match self.ask_coordinator(Group(group), &what, &request, code).await {
                 Ok((broker, response)) => {
                     let described = response.groups.into_iter().next();
                     return described
@@ -188,7 +127,7 @@ impl Admin {
         let code = |response: &messages::DescribeGroupsResponse| {
             response.groups.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |group| group.error_code)
         };
-        let (broker, response) = self.ask_group_broker(group, &what, &request, code).await?;
+        let (broker, response) = self.ask_coordinator(Group(group), &what, &request, code).await?;
         match response.groups.into_iter().next() {
             Some(described) if described.group_state.as_str() != "Dead" => {
                 Ok(of_classic(group, broker, described))
@@ -207,7 +146,7 @@ impl Admin {
     ) -> Result<BTreeMap<TopicPartition, Offset>, ClientError> {
         let what = format!("fetching the offsets of group '{group}'");
         let version = self.cluster().any().await?.version_of(ApiKey::OffsetFetch);
-        if version.is_none_or(|version| version < MANY[1]) {
+        if version.is_none_or(|version| version < MANY) {
             return Err(ClientError::refused(what, ErrorCode::UNSUPPORTED_VERSION));
         }
         let asked = OffsetFetchRequestGroup::default()
@@ -217,7 +156,7 @@ impl Admin {
         let code = |response: &messages::OffsetFetchResponse| {
             response.groups.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |group| group.error_code)
         };
-        let (_, response) = self.ask_group_broker(group, &what, &request, code).await?;
+        let (_, response) = self.ask_coordinator(Group(group), &what, &request, code).await?;
         let mut found = BTreeMap::new();
         for topic in response.groups.into_iter().flat_map(|group| group.topics) {
             let name = TopicName::new(topic.name.0.as_str());
@@ -260,7 +199,7 @@ impl Admin {
             codes.map(|partition| partition.error_code).find(|code| *code != 0).unwrap_or(0)
         };
         let what = format!("setting the offsets of group '{group}'");
-        self.ask_group_broker(group, &what, &request, code).await.map(|_| ())
+        self.ask_coordinator(Group(group), &what, &request, code).await.map(|_| ())
     }
 
     /// Removes a group that has no members, with its offsets.
@@ -273,7 +212,9 @@ impl Admin {
         let code = |response: &messages::DeleteGroupsResponse| {
             response.results.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |result| result.error_code)
         };
-        self.ask_group_broker(group, &format!("deleting group '{group}'"), &request, code).await.map(|_| ())
+        self.ask_coordinator(Group(group), &format!("deleting group '{group}'"), &request, code)
+            .await
+            .map(|_| ())
     }
 }
 

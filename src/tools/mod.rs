@@ -7,6 +7,7 @@
 //! | `placement` | which brokers are to keep what, for `reassign` and `drain` (pure) |
 //! | `produce`, `input_lines` | `loggos produce`: lines to records |
 //! | `group` | `loggos group list, describe, reset-offsets, delete` |
+//! | `transaction` | `loggos transaction list, describe, abort, find-hanging` |
 //! | `consume`, `consume_group`, `output` | `loggos consume`: records to lines; as a member of a group; the printing |
 //! | `user` | `loggos user create, renew, list, describe, delete` |
 //! | `credentials`, `http` | who a tool is; requests to the HTTP port |
@@ -42,6 +43,7 @@ mod registry;
 mod table;
 mod topic;
 mod user;
+mod transaction;
 
 use clap::Subcommand;
 
@@ -66,6 +68,9 @@ pub enum Tool {
     /// Create, renew, list and delete users, and write the files that their clients need
     #[command(subcommand)]
     User(user::Command),
+    /// List, describe and abort transactions
+    #[command(subcommand)]
+    Transaction(transaction::Command),
     /// Measure throughput and latency
     #[command(subcommand)]
     Perf(perf::Command),
@@ -88,6 +93,7 @@ pub async fn run(tool: Tool) -> Result<(), Failure> {
         Tool::Consume(options) => consume::run(*options).await,
         Tool::Group(command) => group::run(command).await,
         Tool::User(command) => user::run(command).await,
+        Tool::Transaction(command) => transaction::run(command).await,
         Tool::Perf(command) => perf::run(command).await,
         Tool::Registry(command) => registry::run(command).await,
         Tool::DumpLog(options) => dump_log::run(&options),

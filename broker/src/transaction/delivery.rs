@@ -14,6 +14,7 @@ use loggos_protocol::kafka::messages::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
 };
 use loggos_protocol::kafka::messages::{self, WriteTxnMarkersRequest, WriteTxnMarkersResponse};
+use loggos_protocol::kafka::write_txn_markers::set_transaction_version;
 use loggos_protocol::registry::group::TransactionKey;
 use loggos_protocol::registry::transaction::{Outcome, Participant};
 use loggos_registry::RegistryError;
@@ -23,7 +24,9 @@ use super::peers::wire_topics;
 use super::service::{Transactions, is_valid_name};
 
 /// The version of WriteTxnMarkers that is sent.
-const VERSION: i16 = 1;
+const VERSION: i16 = 2;
+/// Partitions recognize a repeated marker by its number, so the epoch rule of transaction version 1 serves both protocols.
+const TRANSACTION_VERSION: i8 = 1;
 /// How long one group may delay the response for the others.
 const GROUP_DEADLINE: Duration = Duration::from_secs(1);
 
@@ -129,12 +132,14 @@ fn request(deliveries: &[Delivery]) -> WriteTxnMarkersRequest {
         let topics = wire_topics(run.iter().map(|one| &one.participant)).into_iter();
         let topics = topics
             .map(|(name, ids)| WritableTxnMarkerTopic::default().with_name(name).with_partition_indexes(ids));
-        WritableTxnMarker::default()
+        let mut entry = WritableTxnMarker::default()
             .with_producer_id(messages::ProducerId(marker.producer.id.raw()))
             .with_producer_epoch(marker.producer.epoch.raw())
             .with_transaction_result(marker.outcome == Outcome::Commit)
             .with_coordinator_epoch(marker.number)
-            .with_topics(topics.collect())
+            .with_topics(topics.collect());
+        set_transaction_version(&mut entry, TRANSACTION_VERSION);
+        entry
     });
     WriteTxnMarkersRequest::default().with_markers(markers.collect())
 }

@@ -4,9 +4,11 @@
 //! Called by the tools.
 
 mod acls;
+mod coordinator;
 mod quotas;
 mod reassignment;
 mod users;
+mod transaction;
 
 use std::collections::BTreeMap;
 
@@ -31,7 +33,9 @@ use crate::cluster::{Cluster, Lane, wire_name};
 use crate::error::ClientError;
 use crate::metadata::{Node, TopicMetadata};
 
+pub(crate) use coordinator::CoordinatorKey;
 pub use reassignment::{Election, Outcome, Reassignment};
+pub use transaction::{ActiveProducer, TransactionDescription, TransactionListing, UNFINISHED_STATES};
 
 /// Kafka's number for "a topic's configuration".
 const TOPIC_RESOURCE: i8 = 2;

@@ -230,6 +230,23 @@ mod tests {
     }
 
     #[test]
+    fn snapshots_become_rarer_as_they_grow() {
+        let options = Options { snapshot_entries: 20, ..Options::default() };
+        let slots_until_due = |bytes| {
+            let mut learner = Learner::new(Some(SnapshotMark { slot: Slot::ZERO, bytes }));
+            (1..100).find(|&n| {
+                learner.learn(Slot::new(n), value(n), Ballot::NONE).unwrap();
+                learner.advance();
+                learner.wants_snapshot(&options, 0)
+            })
+        };
+        assert_eq!(
+            [0, 1, 4].map(|times| slots_until_due(times * options.snapshot_bytes)),
+            [10, 10, 40].map(Some)
+        );
+    }
+
+    #[test]
     fn a_snapshot_from_elsewhere_replaces_the_prefix() {
         let mut learner = filled(2);
         learner.learn(Slot::new(9), value(9), Ballot::NONE).unwrap();

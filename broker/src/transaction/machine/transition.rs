@@ -123,8 +123,7 @@ impl Transition<'_> {
             return Err(ErrorCode::POLICY_VIOLATION.into());
         }
         if record.state != Ongoing && !new.is_empty() {
-            // Odd numbers are left to aborts that bypass the coordinator.
-            record.number = record.number.wrapping_add(2) & i32::MAX;
+            record.number = record.number.wrapping_add(1) & i32::MAX;
             (record.state, record.started, record.previous) = (Ongoing, self.now, None);
         }
         Ok(())
