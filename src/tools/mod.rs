@@ -42,8 +42,8 @@ mod reassign;
 mod registry;
 mod table;
 mod topic;
-mod user;
 mod transaction;
+mod user;
 
 use clap::Subcommand;
 

@@ -445,9 +445,18 @@ fn begin_group(
 }
 
 /// The requests of transactions.
-fn begin_transaction(context: Arc<Context>, sessions: &Sessions, origin: Origin, request: Call<'_>) -> Result<Answer, Stopped> {
-    let call =
-        ProducerCall { origin, connection: ConnectionId(sessions.accepted), version: request.header.version };
+fn begin_transaction(
+    context: Arc<Context>,
+    sessions: &Sessions,
+    origin: Origin,
+    request: Call<'_>,
+) -> Result<Answer, Stopped> {
+    let call = ProducerCall {
+        origin,
+        connection: ConnectionId(sessions.accepted),
+        presence: sessions.presence(),
+        version: request.header.version,
+    };
     match request.header.key() {
         ApiKey::InitProducerId => in_time(request, move |body| init_producer_id::handle(context, call, body)),
         ApiKey::AddPartitionsToTxn => {

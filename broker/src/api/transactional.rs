@@ -4,6 +4,7 @@ use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::kafka::{ErrorCode, messages};
 
 use super::{Context, Origin};
+use crate::group::Presence;
 use crate::transaction::machine::{ConnectionId, Operation, Request};
 use crate::transaction::{CLIENT_WAIT, Producer};
 
@@ -11,6 +12,7 @@ use crate::transaction::{CLIENT_WAIT, Producer};
 pub(super) struct ProducerCall {
     pub origin: Origin,
     pub connection: ConnectionId,
+    pub presence: Presence,
     pub version: i16,
 }
 

@@ -40,6 +40,7 @@ pub(super) async fn handle(
             generation: Generation::new(request.generation_id),
         },
         offsets: offsets.iter().flatten().cloned().collect(),
+        presence: call.presence.clone(),
     };
     let code = context.transactions.commit_offsets(commit).await.err().unwrap_or_default();
     let code = match call.refuse(&request.transactional_id, code) {

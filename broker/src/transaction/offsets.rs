@@ -12,7 +12,7 @@ use super::forwarder::Enlist;
 use super::machine::verify;
 use super::service::{Transactions, is_valid_name, unavailable};
 use crate::group::event::Caller;
-use crate::group::{Offsets, PendingCommit};
+use crate::group::{Offsets, PendingCommit, Presence};
 
 /// A TxnOffsetCommit request.
 pub(crate) struct TransactionalCommit {
@@ -22,12 +22,13 @@ pub(crate) struct TransactionalCommit {
     pub group: GroupId,
     pub caller: Caller,
     pub offsets: Offsets,
+    pub presence: Presence,
 }
 
 impl Transactions {
     /// Stores offsets as pending, and returns when they are durable.
     pub(crate) async fn commit_offsets(&self, commit: TransactionalCommit) -> Result<(), ErrorCode> {
-        let TransactionalCommit { id, producer, mode, group, caller, offsets } = commit;
+        let TransactionalCommit { id, producer, mode, group, caller, offsets, presence } = commit;
         if !is_valid_name(group.as_str()) {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
@@ -49,8 +50,12 @@ impl Transactions {
             read.into_iter().flatten().flatten().next().ok_or(ErrorCode::INVALID_PRODUCER_ID_MAPPING)?;
         verify(&stored.record, producer, &participant)?;
         let key = TransactionKey { producer: producer.id, number: stored.record.number };
+        let presence = (mode == Enlist::Verify).then_some(presence);
         self.groups
-            .commit_pending(&group, PendingCommit { guard, caller, transactional_id: id, key, offsets })
+            .commit_pending(
+                &group,
+                PendingCommit { guard, caller, transactional_id: id, key, offsets, presence },
+            )
             .await
     }
 

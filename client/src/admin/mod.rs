@@ -7,8 +7,8 @@ mod acls;
 mod coordinator;
 mod quotas;
 mod reassignment;
-mod users;
 mod transaction;
+mod users;
 
 use std::collections::BTreeMap;
 

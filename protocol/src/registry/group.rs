@@ -156,6 +156,11 @@ impl OffsetRecord {
         &self.pending
     }
 
+    /// The offset that arrived last, pending or committed.
+    pub fn last_accepted(&self) -> Offset {
+        self.pending.last().map_or(self.offset, |last| last.offset.offset)
+    }
+
     /// Roughly the bytes that they take.
     pub fn pending_bytes(&self) -> usize {
         /// Field names and numbers.

@@ -48,6 +48,22 @@ fn the_offset_that_arrived_last_wins() {
 }
 
 #[test]
+fn an_abandoned_request_does_not_take_the_next_transaction_back() {
+    let server = server(&[]);
+    let mut raw = RawProducer::start(&server, "a");
+    assert_eq!([raw.add_group(3, "g"), raw.commit_offset(3, "g", 20)], [OK; 2]);
+    let mut abandoned = Client::connect(&server);
+    server.pause();
+    abandoned.send(3, &raw.offset_request("g", 10)).unwrap();
+    abandoned.hang_up();
+    server.resume();
+    drop(abandoned.receive::<TxnOffsetCommitRequest>(3));
+    assert_eq!((raw.end(3, COMMIT), offset(&server, "g", true)), (OK, Ok(20)));
+    assert_eq!([raw.add_group(3, "g"), raw.commit_offset(3, "g", 10), raw.end(3, COMMIT)], [OK; 3]);
+    assert_eq!(offset(&server, "g", true), Ok(10), "a client that waits may rewind");
+}
+
+#[test]
 fn deletions_remove_pending_offsets() {
     let server = server(&[]);
     let mut raw = RawProducer::start(&server, "a");

@@ -135,9 +135,9 @@ impl Committed {
     /// Whether any of these is lower than the offset accepted last.
     pub(crate) fn would_go_back(&self, offsets: &Offsets) -> bool {
         let kept = self.kept.lock();
-        offsets
-            .iter()
-            .any(|(place, record)| kept.latest(place).is_some_and(|latest| latest.offset > record.offset))
+        offsets.iter().any(|(place, record)| {
+            kept.latest(place).is_some_and(|latest| latest.last_accepted() > record.offset)
+        })
     }
 
     /// A commit was written, or a deletion: whether it was the topic's last offset.

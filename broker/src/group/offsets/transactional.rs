@@ -11,6 +11,7 @@ use loggos_protocol::registry::transaction::Outcome;
 
 use super::committed::Offsets;
 use super::guards::CommitGuard;
+use super::presence::Presence;
 use crate::group::event::Caller;
 use crate::group::ownership::table::{Entered, Groups};
 
@@ -24,6 +25,8 @@ pub(crate) struct PendingCommit {
     pub transactional_id: TransactionalId,
     pub key: TransactionKey,
     pub offsets: Offsets,
+    /// The client, if its request may be a late one of an earlier transaction with the same epoch.
+    pub presence: Option<Presence>,
 }
 
 impl Groups {
@@ -45,8 +48,16 @@ impl Groups {
 
     /// Stores offsets as pending, and returns when they are durable.
     pub(crate) async fn commit_pending(&self, id: &GroupId, commit: PendingCommit) -> Result<(), ErrorCode> {
-        let PendingCommit { guard, caller, transactional_id, key, offsets } = commit;
+        let PendingCommit { guard, caller, transactional_id, key, offsets, presence } = commit;
         let mut group = self.enter(id).await?;
+        // As in `Groups::commit`, only a client that still waits for the answer may take a group back.
+        if let Some(mut presence) = presence.filter(|_| group.committed.would_go_back(&offsets)) {
+            drop(group);
+            if !presence.is_lasting().await {
+                return Err(ErrorCode::REQUEST_TIMED_OUT);
+            }
+            group = self.enter(id).await?;
+        }
         if !group.guards.is_valid(&guard) {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
