@@ -1,11 +1,13 @@
 //! The start-up banner: the listeners, the advertised address, the next commands to type; on stdout for
 //! people, and in `<data-dir>/addresses.json` for programs. Called by `roles`.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use loggos_broker::BrokerOptions;
+use loggos_broker::listeners::ListenerSpec;
 use loggos_trust::{Mode, Trust};
 use serde::Serialize;
 
@@ -31,6 +33,9 @@ pub struct Addresses {
     /// Kafka's clients.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kafka: Option<SocketAddr>,
+    /// The listeners of `--set listeners`; the first of that list is also `kafka`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub listeners: BTreeMap<String, SocketAddr>,
     /// ZooKeeper's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub coordinator: Option<SocketAddr>,
@@ -73,8 +78,20 @@ pub fn keep_peer(dir: &Path, peer: SocketAddr) -> Result<(), String> {
         .map_err(|error| format!("--data-dir: can't write {}: {error}", path.display()))
 }
 
-/// The advertised address, as one line.
-pub fn told(given: &BrokerOptions, bound: SocketAddr) -> String {
+/// The advertised addresses, as one line.
+pub fn told_by_all(given: &BrokerOptions, listeners: &[ListenerSpec]) -> String {
+    let named = |listener: &ListenerSpec| {
+        let (host, port) = given.advertised(listener);
+        format!("{} on {} ({})", shown(&host, port), listener.name, listener.protocol_name())
+    };
+    match listeners {
+        [default] if default.protocol.is_none() => told(given, default.listen),
+        _ => format!("are told {}", listeners.iter().map(named).collect::<Vec<_>>().join(", ")),
+    }
+}
+
+/// That of the default listener.
+fn told(given: &BrokerOptions, bound: SocketAddr) -> String {
     let (host, port) = given.registered(bound);
     let address = shown(&host, port);
     if given.advertise.is_some() {

@@ -80,8 +80,14 @@ pub struct ServeOptions {
     #[arg(long, env = "LOGGOS_SESSION_TIMEOUT_MS", value_name = "MS", default_value_t = 600)]
     pub session_timeout_ms: u32,
 
-    /// One of Kafka's broker configs, as KEY=VALUE; may be given many times (env: separated by ';')
-    #[arg(long = "set", env = "LOGGOS_SET", value_name = "KEY=VALUE", value_delimiter = ';')]
+    /// One of Kafka's broker configs, as KEY=VALUE, KEY=@FILE or KEY=env:NAME; may be given many times (env: separated by ';')
+    #[arg(
+        long = "set",
+        env = "LOGGOS_SET",
+        value_name = "KEY=VALUE",
+        value_delimiter = ';',
+        hide_env_values = true
+    )]
     #[serde(default)]
     pub set: Vec<String>,
 }
@@ -419,24 +425,11 @@ pub fn dump<O: RoleOptions>(options: &O) -> Result<String, String> {
     let mut table = Table::try_from(options).map_err(|error| error.to_string())?;
     if let Some(Value::Array(settings)) = table.remove("set") {
         let pairs: Vec<String> = settings.iter().filter_map(Value::as_str).map(str::to_owned).collect();
-        let pairs = settings_map(&pairs)?;
+        let pairs = crate::settings::redacted(&pairs)?;
         let pairs = pairs.into_iter().map(|(key, value)| (key, Value::String(value))).collect();
         table.insert("set".to_owned(), Value::Table(pairs));
     }
     toml::to_string(&table).map_err(|error| error.to_string())
-}
-
-/// `KEY=VALUE` pairs as a map; a later pair wins.
-pub fn settings_map(pairs: &[String]) -> Result<BTreeMap<String, String>, String> {
-    pairs
-        .iter()
-        .map(|pair| match pair.split_once('=') {
-            Some((key, value)) if !key.trim().is_empty() => {
-                Ok((key.trim().to_owned(), value.trim().to_owned()))
-            }
-            _ => Err(format!("--set: '{pair}' is not KEY=VALUE, as in --set num.partitions=12")),
-        })
-        .collect()
 }
 
 fn is_silent(matches: &ArgMatches, id: &str) -> bool {

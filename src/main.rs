@@ -16,6 +16,7 @@ mod load;
 mod mirror;
 mod roles;
 mod security_options;
+mod settings;
 mod signals;
 mod telemetry;
 mod tools;

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use loggos_broker::listeners::ListenerSpec;
 use loggos_broker::{Beside, Broker, BrokerHandle, BrokerOptions};
 use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
 use loggos_protocol::ids::BrokerId;
@@ -15,7 +16,7 @@ use loggos_trust::Trust;
 use tokio::runtime::Runtime;
 
 use crate::banner::{self, Addresses};
-use crate::config::{CellOptions, CommonOptions, CoordinatorRoleOptions, ServeOptions, settings_map};
+use crate::config::{CellOptions, CommonOptions, CoordinatorRoleOptions, ServeOptions};
 use crate::http::{Names, Port, coordinator_routes};
 use crate::security_options::{self, Reach};
 use crate::signals::Shutdown;
@@ -84,8 +85,8 @@ fn live(
 async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Result<Up, String> {
     let external = !options.coordinator.is_empty();
     let trust = security_options::open(&options.common, reach(&options.cell, Some(&broker_options))?)?;
-    let advertised = broker_options.advertise.iter().map(|(host, _)| host.clone());
-    let port = open_http(&options.common, &options.cell, advertised).await?;
+    let advertised: Vec<_> = endpoints::advertised_hosts(&broker_options.listeners()?).collect();
+    let port = open_http(&options.common, &options.cell, advertised, &trust).await?;
     let coordinator = if external {
         tracing::info!(
             ensemble = options.coordinator,
@@ -124,7 +125,11 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
         Broker::start_with(broker_options, trust.clone()).await.map_err(|error| error.to_string())?;
     let cell = coordinator_options(&options.common.data_dir, &options.cell)?;
     if cell.spans_machines() || host_address::towards(&options.coordinator).is_some() {
-        warn_of_itself(&given, broker.kafka_addr());
+        broker
+            .listeners()
+            .iter()
+            .filter(|one| one.is_inter_broker)
+            .for_each(|one| warn_of_itself(&given, one));
     }
     Ok(Up { trust, port, coordinator, broker: Some((broker, given)) })
 }
@@ -137,7 +142,7 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, String> {
     let common = options.common.clone();
     let starting = async {
         let trust = security_options::open(&options.common, reach(&options.cell, None)?)?;
-        let port = open_http(&options.common, &options.cell, None).await?;
+        let port = open_http(&options.common, &options.cell, None, &trust).await?;
         port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cell yet");
         let coordinator =
             start_coordinator(&options.common.data_dir, &options.cell, options.witness, &trust).await?;
@@ -161,10 +166,14 @@ fn reach(cell: &CellOptions, broker: Option<&BrokerOptions>) -> Result<Reach, St
         reach.spans_machines = own.spans_machines();
     }
     if let Some(broker) = broker {
-        reach.listeners.push(broker.listen);
-        reach.hosts.extend(
-            broker.advertise.iter().chain(&broker.replication_advertise).map(|(host, _)| host.clone()),
-        );
+        let listeners = broker.listeners()?;
+        reach.listeners.extend(listeners.iter().map(|listener| listener.listen));
+        reach.hosts.extend(endpoints::advertised_hosts(&listeners));
+        reach.hosts.extend(broker.replication_advertise.clone().map(|(host, _)| host));
+        reach.has_secured_listener = listeners
+            .iter()
+            .filter_map(|listener| listener.protocol)
+            .any(|one| one.has_tls() || one.has_sasl());
     }
     Ok(reach)
 }
@@ -174,12 +183,13 @@ async fn open_http(
     common: &CommonOptions,
     cell: &CellOptions,
     advertised: impl IntoIterator<Item = String>,
+    trust: &Trust,
 ) -> Result<Port, String> {
     let servers = server_hosts(cell);
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let own = servers.chain(advertised).chain([machine]).collect();
     let names = Names { own, given: common.http_host.clone() };
-    Port::open(common.http_listen, names, common.data_dir.clone()).await
+    Port::open(common.http_listen, names, common.data_dir.clone(), trust.clone()).await
 }
 
 /// After start-up: prints the banner, waits for a signal, and stops in reverse order.
@@ -191,6 +201,12 @@ async fn run(
 ) -> Result<ExitCode, String> {
     let addresses = Addresses {
         kafka: broker.as_ref().map(|(broker, _)| broker.kafka_addr()),
+        listeners: broker
+            .iter()
+            .flat_map(|(broker, _)| broker.listeners())
+            .filter(|one| one.protocol.is_some())
+            .map(|one| (one.name.clone(), one.listen))
+            .collect(),
         coordinator: coordinator
             .as_ref()
             .filter(|own| own.takes_clients())
@@ -199,13 +215,21 @@ async fn run(
         http: port.address(),
         pid: std::process::id(),
     };
+    port.guard().started(broker.as_ref().map(|(broker, _)| broker));
+    if let Some((broker, given)) = &broker
+        && given.configs.keys().any(|name| name.ends_with(".location"))
+    {
+        let authentication = broker.authentication();
+        crate::signals::on_hangup(move || authentication.reload_certificates())
+            .map_err(|error| error.to_string())?;
+    }
     // Before the addresses are published: a script that waits for them may ask at once.
     port.start(
         coordinator.as_ref().map(|own| coordinator_routes::router(own.operator())),
         loggos_broker::troubles,
     );
     addresses.keep(&common.data_dir)?;
-    let told = broker.as_ref().map(|(broker, given)| banner::told(given, broker.kafka_addr()));
+    let told = broker.as_ref().map(|(broker, given)| banner::told_by_all(given, broker.listeners()));
     banner::announce(&common.data_dir, &addresses, told.as_deref(), &trust, started.elapsed());
     let mut coordinator = coordinator;
     let signal = tokio::select! {
@@ -217,6 +241,7 @@ async fn run(
     };
     tracing::info!(signal, "stopping");
     port.readiness().wait("stopping");
+    port.guard().stopping();
     let stopping = async {
         if let Some((broker, _)) = broker {
             broker.shutdown().await;
@@ -279,14 +304,14 @@ async fn in_cell(options: BrokerOptions, handle: &CoordinatorHandle) -> BrokerOp
 }
 
 /// Brokers on other machines copy from this one. Told an address that means each machine itself, they can't.
-fn warn_of_itself(given: &BrokerOptions, bound: SocketAddr) {
-    let (host, port) = given.replication_advertise.clone().unwrap_or_else(|| given.registered(bound));
+fn warn_of_itself(given: &BrokerOptions, listener: &ListenerSpec) {
+    let (host, port) = given.replication_advertise.clone().unwrap_or_else(|| given.advertised(listener));
     if is_here(&host) {
         tracing::warn!(
             "brokers on other machines are told {}, which leads them to themselves: give --listen 0.0.0.0:{}, or \
              --replication-advertise HOST:PORT",
             endpoints::shown(&host, port),
-            bound.port()
+            listener.listen.port()
         );
     }
 }
@@ -298,24 +323,16 @@ fn is_here(host: &str) -> bool {
 }
 
 fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, String> {
-    let mut configs = settings_map(&options.set)?;
-    let spelled = endpoints::take(&mut configs)?;
+    let configs = crate::settings::resolved(&options.set)?;
     let replication_advertise = advertised("--replication-advertise", &options.replication_advertise)?;
-    let advertise = advertised("--advertise", &options.advertise)?.or(spelled.advertise);
+    let advertise = advertised("--advertise", &options.advertise)?;
     let mut listen = options.listen;
-    if let Some(spelled) = spelled.listen {
-        if listen != BrokerOptions::default().listen && listen != spelled {
-            let why = format!("--listen {listen} and --set listeners ({spelled}) disagree: give one of them");
-            return Err(why);
-        }
-        listen = spelled;
-    }
     if coordinator_options(&options.common.data_dir, &options.cell)?.spans_machines()
         && listen == BrokerOptions::default().listen
     {
         listen.set_ip(std::net::Ipv4Addr::UNSPECIFIED.into());
     }
-    Ok(BrokerOptions {
+    let mut broker = BrokerOptions {
         data_dir: options.common.data_dir.join("broker"),
         listen,
         advertise,
@@ -327,7 +344,22 @@ fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, String> {
         rack: (!options.rack.is_empty()).then(|| options.rack.clone()),
         configs,
         session_timeout: Duration::from_millis(options.session_timeout_ms.into()),
-    })
+    };
+    let first = endpoints::listeners(&broker)?.swap_remove(0);
+    let usual = BrokerOptions::default().listen;
+    if first.protocol.is_none() {
+        // Kafka's spelling of the default listener.
+        broker.configs.retain(|name, _| name != "listeners" && name != "advertised.listeners");
+        broker.advertise = first.advertise;
+    }
+    if options.listen != usual && options.listen != first.listen {
+        let (given, spelled) = (options.listen, first.listen);
+        return Err(format!("--listen {given} and --set listeners ({spelled}) disagree: give one of them"));
+    }
+    if first.listen != usual {
+        broker.listen = first.listen;
+    }
+    Ok(broker)
 }
 
 /// An address that others are told, if there is one.

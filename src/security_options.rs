@@ -18,6 +18,8 @@ pub struct Reach {
     pub hosts: Vec<String>,
     /// Whether its cell has servers on other machines.
     pub spans_machines: bool,
+    /// Whether a listener is configured for TLS or SASL, which calls for a secret even on loopback.
+    pub has_secured_listener: bool,
 }
 
 /// Opens the security state of the data directory.
@@ -30,8 +32,10 @@ pub fn open(common: &CommonOptions, mut reach: Reach) -> Result<Trust, String> {
     }
     reach.listeners.push(common.http_listen);
     let listening = || reach.listeners.iter().map(SocketAddr::ip);
-    let is_exposed =
-        reach.spans_machines || given().next().is_some() || listening().any(|ip| !ip.is_loopback());
+    let is_exposed = reach.spans_machines
+        || reach.has_secured_listener
+        || given().next().is_some()
+        || listening().any(|ip| !ip.is_loopback());
     let addresses = listening().filter(|ip| !ip.is_unspecified()).chain(host_address::all());
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let hosts = reach.hosts.iter().chain(&common.http_host).map(String::as_str);

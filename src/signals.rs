@@ -52,6 +52,17 @@ pub async fn wait() {
     }
 }
 
+/// Calls `reload` at each SIGHUP, which then no longer ends the process.
+pub fn on_hangup(reload: impl Fn() + Send + 'static) -> std::io::Result<()> {
+    let mut hangups = signal(SignalKind::hangup())?;
+    tokio::spawn(async move {
+        while hangups.recv().await.is_some() {
+            reload();
+        }
+    });
+    Ok(())
+}
+
 /// A container's first process hears no signal that it has no handler for. This handler exits, until a role
 /// installs its own.
 pub fn handle_as_pid_1() {

@@ -15,14 +15,17 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::api::Context;
+use crate::authentication::{Authentication, Settings};
 use crate::config::BrokerConfigs;
 use crate::controller::{Admin, Controller};
+use crate::dialer::{BrokerCredentials, Dialer};
 use crate::error::BrokerError;
 use crate::group::ownership::table::Groups;
 use crate::health;
 use crate::identity::{Identity, IdentityFiles};
 use crate::joining::{self, Joined, Start};
 use crate::lag;
+use crate::listeners::ListenerSpec;
 use crate::log::{JournalMode, LogDir, LogDirOptions, LogError};
 use crate::metadata::{Metadata, PartitionView, View};
 use crate::options::BrokerOptions;
@@ -30,7 +33,7 @@ use crate::partition::{Table, follower, isr};
 use crate::registration::Presence;
 use crate::repair;
 use crate::security::Security;
-use crate::server::Listener;
+use crate::server::Listeners;
 use crate::transaction::{Peers, Transactions};
 
 /// How long a start waits for its partitions to have their leaders.
@@ -60,6 +63,9 @@ pub struct BrokerHandle {
     id: BrokerId,
     identity: Identity,
     address: SocketAddr,
+    listeners: Vec<ListenerSpec>,
+    authentication: Arc<Authentication>,
+    dialer: Dialer,
     registry: Registry,
     metadata: Metadata,
     admin: Admin,
@@ -97,16 +103,26 @@ impl Broker {
 
 async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, BrokerError> {
     let configs = BrokerConfigs::from_start(options.configs.clone()).map_err(BrokerError::Config)?;
-    let failed = |source| BrokerError::Listen { address: options.listen, source };
-    let listener = Listener::bind(options.listen).map_err(failed)?;
-    let address = listener.address().map_err(failed)?;
+    let mut listeners = options.listeners().map_err(BrokerError::Config)?;
+    let expects_secret = options.beside.is_some() || trust.credentials().is_some();
+    let settings =
+        Settings::read_all(&configs.start, &listeners, expects_secret).map_err(BrokerError::Config)?;
+    let credentials = BrokerCredentials::new(&configs.start, &listeners).map_err(BrokerError::Config)?;
+    let sockets = Listeners::bind(&mut listeners)?;
+    let address = listeners[0].listen;
     let configs = configs.at(address, &options.coordinator, options.session_timeout);
     // The disk and the ensemble are waited for side by side.
     let opening = open_logs(options.data_dir.clone(), log_options(&configs));
     let connecting = connect(&options);
     let (dir, registry) = tokio::join!(opening, connecting);
     let (dir, registry) = (Arc::new(dir?), registry?);
-    let beginning = Start { options: &options, address, has_logs: !dir.logs().is_empty() };
+    let beginning = Start {
+        options: &options,
+        trust: &trust,
+        listeners: &listeners,
+        token_digest: credentials.token_digest(),
+        has_logs: !dir.logs().is_empty(),
+    };
     let Joined { registration, epoch, session, metadata } = joining::join(&beginning, &registry).await?;
     let identity = registration.identity.clone();
     let id = identity.broker_id;
@@ -118,14 +134,18 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let admin = Admin::new(id, registry.clone(), metadata.clone());
     let presence = Presence::new(registration, registry.clone(), metadata.clone(), Arc::clone(&table));
     let controlling = tokio::spawn(Controller::new(id, registry.clone(), metadata.clone(), start).run());
+    let dialer = Dialer::new(id, metadata.clone(), trust.clone(), credentials);
+    let authentication =
+        Arc::new(Authentication::new(settings, trust.clone(), Arc::clone(&security), registry.clone()));
     let mut tasks = vec![
+        tokio::spawn(Arc::clone(&authentication).run(registry.clone())),
         tokio::spawn(presence.keep(session)),
         tokio::spawn(securing),
         tokio::spawn(follow(metadata.clone(), Arc::clone(&table))),
         tokio::spawn(expire(Arc::clone(&table))),
         tokio::spawn(repair::scrub(Arc::clone(&table))),
         tokio::spawn(repair::run(admin.clone(), Arc::clone(&table))),
-        tokio::spawn(follower::run(id, metadata.clone(), Arc::clone(&table))),
+        tokio::spawn(follower::run(id, metadata.clone(), Arc::clone(&table), dialer.clone())),
         tokio::spawn(isr::run(registry.clone(), metadata.clone(), Arc::clone(&table))),
     ];
     settle(&metadata, &table, id, epoch).await;
@@ -138,8 +158,12 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let groups = Arc::new(Groups::new(id, registry.clone(), metadata.clone(), configs, holds));
     tasks.push(tokio::spawn(Arc::clone(&groups).run()));
     tasks.push(tokio::spawn(lag::keep(Arc::clone(&groups), Arc::clone(&table))));
-    let (transactions, queue) =
-        Transactions::new(id, admin.clone(), Arc::clone(&groups), Peers::new(id, metadata.clone()));
+    let (transactions, queue) = Transactions::new(
+        id,
+        admin.clone(),
+        Arc::clone(&groups),
+        Peers::new(dialer.clone(), metadata.clone()),
+    );
     transactions.try_enable().await;
     let context = Arc::new(Context {
         me: id,
@@ -152,12 +176,12 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         backpressure: dir.backpressure(),
         groups,
         transactions: Arc::clone(&transactions),
-        tells_reached: options.advertise.is_none() && address.ip().is_unspecified(),
+        listeners: listeners.clone(),
+        dialer: dialer.clone(),
     });
     tasks.push(tokio::spawn(transactions.run(queue, crate::api::local_markers(Arc::clone(&context)))));
     let (stop, stopping) = watch::channel(false);
-    let listener = listener.open().map_err(failed)?;
-    let serving = tokio::spawn(listener.run(context, stopping));
+    let serving = sockets.serve(context, &authentication, &stopping)?;
     tasks.push(tokio::spawn(gauges(Arc::clone(&table))));
     tasks.push(tokio::spawn(health::keep(id, metadata.clone(), Arc::clone(&table))));
     tracing::info!(broker = %id, %address, "broker started");
@@ -165,6 +189,9 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         id,
         identity,
         address,
+        listeners,
+        authentication,
+        dialer,
         registry,
         metadata,
         admin,
@@ -182,6 +209,21 @@ impl BrokerHandle {
     /// Where clients connect.
     pub const fn kafka_addr(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Its listeners, with the ports that they have bound.
+    pub fn listeners(&self) -> &[ListenerSpec] {
+        &self.listeners
+    }
+
+    /// Its checks of passwords, tokens and certificates.
+    pub fn authentication(&self) -> Arc<Authentication> {
+        Arc::clone(&self.authentication)
+    }
+
+    /// Its way to the cluster's brokers.
+    pub fn dialer(&self) -> Dialer {
+        self.dialer.clone()
     }
 
     /// Its id.
@@ -225,6 +267,7 @@ impl BrokerHandle {
         if let Err(error) = self.registry.deregister_broker(self.id).await {
             tracing::debug!(%error, "the registration is left to expire");
         }
+        drop((self.authentication, self.dialer));
         drop((self.metadata, self.admin, self.security, self.table));
         self.registry.end(GOODBYE_DEADLINE).await;
         let (dir, identity) = (self.dir, self.identity);

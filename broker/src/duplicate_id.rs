@@ -3,12 +3,14 @@
 
 use std::time::Duration;
 
+use loggos_client::Security;
 use loggos_client::connection::Connection;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::DescribeConfigsRequest;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
 use loggos_registry::{BrokerNumber, Holder, Registry, RegistryError};
+use loggos_trust::Trust;
 use tokio::time::Instant;
 
 use crate::error::BrokerError;
@@ -31,7 +33,12 @@ const BROKER: i8 = 4;
 ///
 /// # Errors
 /// `Taken` when that one lives; the registry's.
-pub async fn wait_out(registry: &Registry, me: BrokerId, first: &BrokerNumber) -> Result<(), BrokerError> {
+pub async fn wait_out(
+    registry: &Registry,
+    trust: &Trust,
+    me: BrokerId,
+    first: &BrokerNumber,
+) -> Result<(), BrokerError> {
     let (mut number, mut since, mut told) = (first.clone(), Instant::now(), None::<Instant>);
     while let Some(holder) = number.holder.clone() {
         let address = holder.address.clone().unwrap_or_else(|| "an address that it doesn't say".to_owned());
@@ -45,7 +52,8 @@ pub async fn wait_out(registry: &Registry, me: BrokerId, first: &BrokerNumber) -
                 Err(RegistryError::Timeout) => false,
                 Err(error) => return Err(error.into()),
             },
-            () = answer_of(&holder, me) => true,
+            () = answer_of(&holder, me, Some(Security::plaintext())) => true,
+            () = answer_of(&holder, me, trust.credentials().map(|own| Security::tls(own.client_config()))) => true,
         };
         let now = registry.number(me).await?;
         if now.holder.as_ref().map(|holder| holder.session) != Some(holder.session) {
@@ -66,10 +74,13 @@ pub async fn wait_out(registry: &Registry, me: BrokerId, first: &BrokerNumber) -
 
 /// Is done when somebody at the holder's address says that it is broker `me`: only that one tells the configs of this
 /// number.
-async fn answer_of(holder: &Holder, me: BrokerId) {
+async fn answer_of(holder: &Holder, me: BrokerId, security: Option<Security>) {
     let asked = async {
         let address = holder.address.as_ref()?;
-        let connection = Connection::open(address, "namesake", Instant::now() + LOOK).await.ok()?;
+        let connection =
+            Connection::open_with_security(address, "namesake", &security?, Instant::now() + LOOK)
+                .await
+                .ok()?;
         let resource = DescribeConfigsResource::default()
             .with_resource_type(BROKER)
             .with_resource_name(me.to_string().into())
@@ -88,12 +99,12 @@ async fn answer_of(holder: &Holder, me: BrokerId) {
 ///
 /// # Errors
 /// `Taken` when it lives; the registry's.
-pub async fn give_precedence(registry: &Registry, me: BrokerId) -> Result<(), BrokerError> {
+pub async fn give_precedence(registry: &Registry, trust: &Trust, me: BrokerId) -> Result<(), BrokerError> {
     let (mut seen, mut since, mut told) = (None, Instant::now(), false);
     loop {
         let number = registry.number(me).await?;
         if number.holder.is_some() {
-            wait_out(registry, me, &number).await?;
+            wait_out(registry, trust, me, &number).await?;
         }
         if number.holder.is_some() || seen != Some(number.lives) {
             (seen, since) = (Some(number.lives), Instant::now());

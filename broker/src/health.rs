@@ -241,6 +241,7 @@ mod tests {
             (
                 id,
                 BrokerView {
+                    endpoints: Default::default(),
                     host,
                     port: 9092,
                     replication,

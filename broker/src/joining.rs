@@ -1,20 +1,22 @@
 //! How a broker joins its cluster: who it is, by its options, its data directory or the ensemble, and its registration.
 //! Called by `broker` at a start.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, TopicId};
+use loggos_protocol::registry::endpoints::{Endpoint, Endpoints};
 use loggos_protocol::registry::path;
 use loggos_registry::Registry;
 use loggos_registry::stalls;
+use loggos_trust::Trust;
 use parking_lot::Mutex;
 
 use crate::duplicate_id;
 use crate::error::BrokerError;
 use crate::identity::{Found, Identity, IdentityFiles, Refused};
 use crate::last_life::LastLife;
+use crate::listeners::ListenerSpec;
 use crate::lives::Lives;
 use crate::metadata::Metadata;
 use crate::options::BrokerOptions;
@@ -42,7 +44,11 @@ pub struct Start<'a> {
     /// The options.
     pub options: &'a BrokerOptions,
     /// Where it listens.
-    pub address: SocketAddr,
+    pub listeners: &'a [ListenerSpec],
+    /// The digest of its token.
+    pub token_digest: String,
+    /// Its security mode and credentials.
+    pub trust: &'a Trust,
     /// Whether there is any log in its data directory.
     pub has_logs: bool,
 }
@@ -91,7 +97,7 @@ async fn once(
     let (lives, is_guest) = lives(&found, id, (start.has_logs, *given == Some(id)), name);
     // A directory that never had this id yields to the broker that has it.
     if is_guest && found.refused.is_some_and(|refused| refused.broker_id == id) {
-        duplicate_id::give_precedence(registry, id).await?;
+        duplicate_id::give_precedence(registry, start.trust, id).await?;
     }
     let identity = Identity::new(id, cluster_id.clone(), lives);
     let registration = registration(start, identity.clone());
@@ -167,12 +173,21 @@ fn lives(found: &Found, id: BrokerId, (has_logs, is_new): (bool, bool), name: St
 
 fn registration(start: &Start<'_>, identity: Identity) -> Registration {
     let options = start.options;
-    let address = start.address;
-    let (host, port) = options.registered(address);
+    let endpoint = |listener: &ListenerSpec| {
+        let (host, port) = options.advertised(listener);
+        Endpoint { name: listener.name.clone(), protocol: listener.protocol_name().to_owned(), host, port }
+    };
+    let named =
+        start.listeners.iter().find(|listener| listener.is_inter_broker && listener.protocol.is_some());
+    let endpoints = Endpoints {
+        listeners: start.listeners.iter().map(endpoint).collect(),
+        inter_broker: named.map(|listener| listener.name.clone()),
+        token_digest: Some(start.token_digest.clone()),
+    };
     let (replication, rack) = (options.replication_advertise.clone(), options.rack.clone());
     let life = LastLife::open(&options.data_dir).map(|life| Arc::new(Mutex::new(life)));
     let beside = options.beside.as_ref().map(|beside| beside.server);
-    Registration { identity, host, port, replication, rack, life, beside }
+    Registration { identity, endpoints, trust: start.trust.clone(), replication, rack, life, beside }
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@
 //! | [`api`] | one handler per API key |
 //! | `server` | sockets, frames in, answers out in order |
 //! | [`security`] | ACLs, quotas, the audit log |
+//! | [`listeners`], [`authentication`] | where clients connect; who they are |
+//! | `dialer` | connections to other brokers |
 //! | [`config`] | Kafka's configs, as far as they are known |
 //! | `repair` | finds and repairs corrupt batches |
 //! | `joining` | how this broker joins its cluster |
@@ -28,9 +30,11 @@
 //! | [`broker`] | the wiring: [`Broker::start`] |
 
 pub mod api;
+pub mod authentication;
 pub mod broker;
 pub mod config;
 pub mod controller;
+mod dialer;
 mod duplicate_id;
 pub mod error;
 mod features;
@@ -40,6 +44,7 @@ mod identity;
 mod joining;
 mod lag;
 mod last_life;
+pub mod listeners;
 pub mod lives;
 pub mod log;
 pub mod metadata;
@@ -54,6 +59,7 @@ mod server;
 pub mod transaction;
 
 pub use broker::{Broker, BrokerHandle};
+pub use dialer::Dialer;
 pub use error::BrokerError;
 pub use health::troubles;
 pub use options::{Beside, BrokerOptions};

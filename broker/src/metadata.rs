@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid};
+use loggos_protocol::registry::endpoints::Endpoints;
 use loggos_protocol::registry::path::{self, Subject};
 use loggos_registry::{Registry, RegistryError, StoredState, StoredTopic, TreeWatch};
 use tokio::sync::{mpsc, watch};
@@ -29,6 +30,8 @@ pub struct BrokerView {
     pub port: u16,
     /// Where other brokers connect, as `host:port`.
     pub replication: String,
+    /// Its listeners.
+    pub endpoints: Endpoints,
     /// Its rack.
     pub rack: Option<String>,
     /// The features that it supports.
@@ -290,9 +293,12 @@ async fn read(
                 let brokers = registry.brokers().await?.into_iter().map(|(id, stored)| {
                     let (record, epoch, lives) = (stored.record, stored.epoch, stored.lives);
                     let features = record.features().map(str::to_owned).collect();
-                    let replication = record.replication_address();
+                    let (replication, endpoints) = (record.replication_address(), record.listeners());
                     let (host, port, rack, held) = (record.host, record.port, record.rack, record.lives);
-                    (id, BrokerView { host, port, replication, rack, features, epoch, lives, held })
+                    (
+                        id,
+                        BrokerView { host, port, replication, endpoints, rack, features, epoch, lives, held },
+                    )
                 });
                 view.brokers = brokers.collect();
             }

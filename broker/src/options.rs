@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use loggos_protocol::ids::BrokerId;
 
+use crate::listeners::{self, ListenerSpec};
+
 /// A broker's start-up options.
 #[derive(Clone, Debug)]
 pub struct BrokerOptions {
@@ -55,6 +57,27 @@ impl Default for BrokerOptions {
 }
 
 impl BrokerOptions {
+    /// The listeners that the options and configs describe, at least one.
+    ///
+    /// # Errors
+    /// A sentence that names the config and the fix.
+    pub fn listeners(&self) -> Result<Vec<ListenerSpec>, String> {
+        let all =
+            listeners::parse(&self.configs, ListenerSpec::default_at(self.listen, self.advertise.clone()))?;
+        if self.replication_advertise.is_some() && all[0].protocol.is_some() {
+            return Err(
+                "--replication-advertise: with --set listeners, give inter.broker.listener.name instead"
+                    .to_owned(),
+            );
+        }
+        Ok(all)
+    }
+
+    /// The address to register for a bound listener.
+    pub fn advertised(&self, listener: &ListenerSpec) -> (String, u16) {
+        listener.advertise.clone().unwrap_or_else(|| self.registered(listener.listen))
+    }
+
     /// The client address to register for a broker that listens on `bound`.
     pub fn registered(&self, bound: SocketAddr) -> (String, u16) {
         let host = || match &self.host {

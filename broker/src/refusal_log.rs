@@ -20,10 +20,16 @@ const NAME_MAX: usize = 100;
 /// Why a client is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// It speaks TLS.
+    /// Its TLS handshake failed, or the listener has no TLS.
     Tls,
-    /// It wants to log in.
+    /// It speaks without TLS where that is required.
+    Plaintext,
+    /// It and the listener disagree on SASL or its mechanism.
     Sasl,
+    /// Its password, token or certificate is not accepted.
+    Login,
+    /// What it was accepted by no longer holds.
+    Revoked,
     /// It speaks another protocol.
     Protocol,
     /// Its request is too large.
@@ -43,7 +49,10 @@ impl Kind {
     fn name(self) -> &'static str {
         match self {
             Self::Tls => "tls",
+            Self::Plaintext => "plaintext",
             Self::Sasl => "sasl",
+            Self::Login => "login",
+            Self::Revoked => "revoked",
             Self::Protocol => "protocol",
             Self::Size => "size",
             Self::Version => "version",

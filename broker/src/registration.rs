@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::ids::BrokerEpoch;
+use loggos_protocol::registry::endpoints::Endpoints;
 use loggos_protocol::registry::record::BrokerRecord;
 use loggos_registry::clock;
 use loggos_registry::keep_alive::KeepAlive;
 use loggos_registry::{Registry, RegistryError};
+use loggos_trust::Trust;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -32,10 +34,10 @@ const SUSPICION: Duration = Duration::from_secs(10);
 pub struct Registration {
     /// Its id, and the lives that its data directory holds; the last is the current one.
     pub identity: Identity,
-    /// Where clients connect.
-    pub host: String,
-    /// And on which port.
-    pub port: u16,
+    /// Its listeners.
+    pub endpoints: Endpoints,
+    /// Its credentials, with which it asks a broker that has its id.
+    pub trust: Trust,
     /// Where other brokers connect, if that is another place.
     pub replication: Option<(String, u16)>,
     /// Its rack.
@@ -69,7 +71,7 @@ impl Registration {
         loop {
             let number = registry.number(self.identity.broker_id).await?;
             if number.holder.as_ref().is_some_and(|holder| holder.session != registry.session().id()) {
-                duplicate_id::wait_out(registry, self.identity.broker_id, &number).await?;
+                duplicate_id::wait_out(registry, &self.trust, self.identity.broker_id, &number).await?;
             }
             if let Some(begun) = self.try_to_register(registry).await? {
                 return Ok(begun);
@@ -108,7 +110,7 @@ impl Registration {
     }
 
     fn record(&self) -> BrokerRecord {
-        let record = BrokerRecord::plaintext(&self.host, self.port, self.rack.clone(), clock::now().raw())
+        let record = BrokerRecord::listening(&self.endpoints, self.rack.clone(), clock::now().raw())
             .with_features(crate::features::SUPPORTED)
             .with_lives(self.identity.lives.names());
         match &self.replication {

@@ -35,6 +35,7 @@ const MEANINGS: &[(&str, &str)] = &[
     ("loggos_broker_partitions_led", "Partitions that this broker leads"),
     ("loggos_broker_scrubbed_bytes", "Bytes of logs that were read again to find damage"),
     ("loggos_build_info", "Always 1; the label is the version that runs"),
+    ("loggos_certificate_expires_seconds", "Seconds until the certificate in a listener's keystore expires"),
     ("loggos_connections", "Connected Kafka clients"),
     ("loggos_connections_refused_total", "Kafka clients that were refused, by reason; the log names them"),
     ("loggos_disk_bytes", "The file system of the data directory: its size (total), and what is free of it"),
@@ -49,6 +50,7 @@ const MEANINGS: &[(&str, &str)] = &[
     ("loggos_group_offsets_written_total", "Committed offsets that were written"),
     ("loggos_groups", "Consumer groups that this broker runs"),
     ("loggos_log_bytes", "Bytes of a topic's logs that this broker keeps"),
+    ("loggos_logins_total", "Kafka clients that authenticated, by listener and mechanism"),
     ("loggos_mirror_lag_records", "Records of a partition that aren't mirrored yet"),
     ("loggos_mirror_records_total", "Records that the target has acknowledged"),
     (

@@ -4,13 +4,17 @@
 //! |---|---|
 //! | `routes` | the server; `/`, `/metrics`, `/healthz` (the process answers), `/readyz` (it serves clients), `/status` |
 //! | `coordinator_routes`, `origin_check` | `/commands/*`, and its protection from foreign web pages |
+//! | `listener`, `login` | TLS; who calls, and whether they may |
 //! | `metrics`, `metrics_help` | the body of `/metrics`, and its HELP texts |
 
 pub mod coordinator_routes;
+mod listener;
+mod login;
 mod metrics;
 mod metrics_help;
 mod origin_check;
 mod routes;
 
+pub use login::Caller;
 pub use origin_check::Names;
 pub use routes::{Port, bind, serve_status};

@@ -5,20 +5,23 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
+use loggos_trust::Trust;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tower_service::Service as _;
 
-use super::metrics;
+use super::listener::Listener;
+use super::login::{self, Guard, Peer};
 use super::origin_check::{self, Names};
+use super::{Caller, metrics};
 
 /// Samples of histograms are put into their buckets so often, whether somebody asks for them or not.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
@@ -63,13 +66,20 @@ struct Role {
 struct Shared {
     metrics: PrometheusHandle,
     ready: Readiness,
+    guard: Arc<Guard>,
     role: Arc<OnceLock<Role>>,
     data_dir: Option<PathBuf>,
 }
 
 impl Shared {
     fn new(data_dir: Option<PathBuf>) -> Result<Self, String> {
-        Ok(Self { metrics: metrics::install()?, ready: Readiness::default(), role: Arc::default(), data_dir })
+        Ok(Self {
+            metrics: metrics::install()?,
+            ready: Readiness::default(),
+            guard: Arc::default(),
+            role: Arc::default(),
+            data_dir,
+        })
     }
 
     fn start(&self, role: Role) {
@@ -92,10 +102,15 @@ impl Port {
     ///
     /// # Errors
     /// A sentence that names the option.
-    pub async fn open(address: SocketAddr, names: Names, data_dir: PathBuf) -> Result<Self, String> {
+    pub async fn open(
+        address: SocketAddr,
+        names: Names,
+        data_dir: PathBuf,
+        trust: Trust,
+    ) -> Result<Self, String> {
         let listener = bind(address).await?;
         let address = listener.local_addr().map_err(|error| format!("--http-listen: {error}"))?;
-        let shared = Shared::new(Some(data_dir))?;
+        let shared = Shared { guard: Arc::new(Guard::new(trust)), ..Shared::new(Some(data_dir))? };
         let (stop, stopped) = oneshot::channel();
         let server = tokio::spawn(answer(listener, shared.clone(), async move { drop(stopped.await) }));
         Ok(Self { address, shared, names: Arc::new(names), server, stop })
@@ -104,6 +119,11 @@ impl Port {
     /// Where it listens.
     pub const fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Who may use the port.
+    pub fn guard(&self) -> &Guard {
+        &self.shared.guard
     }
 
     /// The state behind `/readyz`.
@@ -136,13 +156,16 @@ async fn answer(
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
     let metrics = shared.metrics.clone();
+    let listener = Listener::new(listener, Arc::clone(&shared.guard));
     let app = Router::new()
         .route("/", get(index))
         .route("/metrics", get(render_metrics))
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(show_readiness))
         .fallback(route_of_role)
-        .with_state(shared);
+        .layer(from_fn_with_state(Arc::clone(&shared.guard), login::check))
+        .with_state(shared)
+        .into_make_service_with_connect_info::<Peer>();
     let upkeep = async {
         loop {
             tokio::time::sleep(UPKEEP_EVERY).await;
@@ -205,13 +228,17 @@ async fn render_metrics(State(shared): State<Shared>) -> ([(&'static str, &'stat
     ([("content-type", "text/plain; version=0.0.4; charset=utf-8")], text)
 }
 
-async fn show_readiness(State(shared): State<Shared>) -> (StatusCode, String) {
+async fn show_readiness(
+    State(shared): State<Shared>,
+    Extension(caller): Extension<Caller>,
+) -> (StatusCode, String) {
     match shared.ready.get() {
         // Problems elsewhere are no reason to send clients away from here.
         "" => {
             let troubles = shared
                 .role
                 .get()
+                .filter(|_| shared.guard.shows_details(&caller))
                 .into_iter()
                 .flat_map(|role| (role.troubles)())
                 .map(|trouble| trouble + "\n");

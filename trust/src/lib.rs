@@ -2,7 +2,9 @@
 
 pub mod client;
 pub mod https;
+pub mod issuer;
 pub mod jaas;
+pub mod jwt;
 pub mod keystore;
 pub mod password;
 pub mod principal;

@@ -29,13 +29,13 @@ pub(super) fn handle(
             .with_error_code(ErrorCode::UNSUPPORTED_ENDPOINT_TYPE.raw())
             .with_error_message(Some(names::text("There are no endpoints but those of brokers.")));
     }
-    let brokers = view.brokers.iter().map(|(id, broker)| {
-        let told = context.tell(client, *id, broker);
-        DescribeClusterBroker::default()
-            .with_broker_id(told.id)
-            .with_host(told.host)
-            .with_port(told.port)
-            .with_rack(told.rack)
-    });
+    let brokers =
+        view.brokers.iter().filter_map(|(id, broker)| context.tell(client, *id, broker)).map(|told| {
+            DescribeClusterBroker::default()
+                .with_broker_id(told.id)
+                .with_host(told.host)
+                .with_port(told.port)
+                .with_rack(told.rack)
+        });
     answer.with_brokers(brokers.collect())
 }

@@ -10,10 +10,12 @@ use loggos_protocol::kafka::messages::{DescribeConfigsRequest, DescribeConfigsRe
 
 use super::{Context, Reached, names, no_topic};
 use crate::config::{
-    BROKER_KEYS, BrokerConfigs, Candidate, Configs, KEPT_KEYS, Key, LISTENER, PLACE_KEYS, Set, Source,
-    TOPIC_KEYS, TopicConfig, broker_key,
+    BROKER_KEYS, BrokerConfigs, Candidate, Configs, KEPT_KEYS, Key, LISTENER_KEYS, PLACE_KEYS, Set, Source,
+    TOPIC_KEYS, TopicConfig, broker_key, is_sensitive, scope,
 };
 use crate::controller::AdminError;
+use crate::listeners::ListenerSpec;
+use crate::listeners::address::shown;
 use crate::security::{AUTHORIZER_CONFIG, STANDARD_AUTHORIZER};
 
 /// The resource is a topic.
@@ -26,6 +28,9 @@ pub(super) const BROKER_LOGGER: i8 = 8;
 pub(super) const CLIENT_METRICS: i8 = 16;
 /// The resource is a consumer group.
 pub(super) const GROUP: i8 = 32;
+
+/// The config type of a secret.
+const PASSWORD: i8 = 9;
 
 /// A group's configs, each with the broker's that gives it.
 const GROUP_CONFIGS: [(&str, &str); 2] = [
@@ -61,7 +66,7 @@ pub(super) fn handle(
 
 /// One config entry of the response.
 struct ConfigEntry {
-    name: &'static str,
+    name: String,
     key: &'static Key,
     value: Option<String>,
     read_only: bool,
@@ -104,14 +109,14 @@ fn describe(
             }
             let told = |key| ConfigEntry::of_broker(key, brokers.broker(key));
             let known = PLACE_KEYS.iter().chain(KEPT_KEYS).map(told).filter(|told| !told.synonyms.is_empty());
-            Ok(BROKER_KEYS.iter().map(told).chain(known).collect())
+            Ok(BROKER_KEYS.iter().map(told).chain(known).chain(of_listeners(&brokers.start)).collect())
         }
         GROUP if name.is_empty() => refused("Group name must not be empty".to_owned()),
         GROUP => {
             let told = GROUP_CONFIGS.iter().filter_map(|(name, broker)| {
                 let key = broker_key(broker)?;
                 Some(ConfigEntry {
-                    name,
+                    name: (*name).to_owned(),
                     read_only: true,
                     ..ConfigEntry::of_broker(key, brokers.broker(key))
                 })
@@ -145,9 +150,24 @@ fn of_topic(own: &Configs, brokers: &BrokerConfigs) -> Vec<ConfigEntry> {
         let first = key.broker.first().map(|(name, _)| *name);
         let is_lesser = |said: &Candidate| said.source != Source::Topic && said.name != first;
         let synonyms = said.into_iter().skip_while(is_lesser).filter(|said| said.name.is_some()).collect();
-        ConfigEntry { name: key.name, key, value, read_only: false, synonyms }
+        ConfigEntry { name: key.name.to_owned(), key, value, read_only: false, synonyms }
     });
     told.collect()
+}
+
+/// The listener configs that this broker was started with, with and without a listener's prefix.
+fn of_listeners(start: &Configs) -> impl Iterator<Item = ConfigEntry> {
+    start.iter().filter_map(|(name, value)| {
+        let key =
+            LISTENER_KEYS.iter().find(|key| key.name == name).or_else(|| Some(scope::split(name)?.1))?;
+        let alone =
+            BrokerConfigs { start: [(key.name.to_owned(), value.clone())].into(), ..Default::default() };
+        Some(ConfigEntry {
+            name: name.clone(),
+            read_only: true,
+            ..ConfigEntry::of_broker(key, alone.broker(key))
+        })
+    })
 }
 
 /// The read-only configs with this broker's id and addresses.
@@ -158,12 +178,19 @@ fn place(context: &Context, client: Reached) -> Configs {
     say("broker.id", context.me.to_string());
     say("node.id", context.me.to_string());
     say("log.dirs", context.log_dir().display().to_string());
-    say("inter.broker.listener.name", LISTENER.to_owned());
-    say("listener.security.protocol.map", format!("{LISTENER}:{LISTENER}"));
+    let list = |entry: fn(&ListenerSpec) -> Option<String>| {
+        context.listeners.iter().filter_map(entry).collect::<Vec<_>>().join(",")
+    };
+    say("listeners", list(|one| Some(format!("{}://{}", one.name, one.listen))));
+    say("inter.broker.listener.name", list(|one| one.is_inter_broker.then(|| one.name.clone())));
+    say("listener.security.protocol.map", list(|one| Some(format!("{}:{}", one.name, one.protocol_name()))));
     if let Some(me) = view.brokers.get(&context.me) {
-        let told = context.tell(client, context.me, me);
-        let host = if told.host.contains(':') { format!("[{}]", told.host) } else { told.host.to_string() };
-        say("advertised.listeners", format!("{LISTENER}://{host}:{}", told.port));
+        let advertised = context.listeners.iter().enumerate().filter_map(|(listener, spec)| {
+            let address = client.address.filter(|_| listener == client.listener);
+            let told = context.tell(Reached { address, listener }, context.me, me)?;
+            Some(format!("{}://{}", spec.name, shown(&told.host, told.port.try_into().ok()?)))
+        });
+        say("advertised.listeners", advertised.collect::<Vec<_>>().join(","));
         if let Some(rack) = &me.rack {
             say("broker.rack", rack.clone());
         }
@@ -174,22 +201,24 @@ fn place(context: &Context, client: Reached) -> Configs {
 impl ConfigEntry {
     fn of_broker(key: &'static Key, synonyms: Vec<Candidate>) -> Self {
         let value = synonyms.first().map(Candidate::converted);
-        Self { name: key.name, key, value, read_only: key.set != Set::Always, synonyms }
+        Self { name: key.name.to_owned(), key, value, read_only: key.set != Set::Always, synonyms }
     }
 
     fn result(self, request: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
         let source = self.synonyms.first().map_or(Source::Default, |first| first.source);
+        let is_secret = is_sensitive(self.key.name);
         let mut result = DescribeConfigsResourceResult::default()
-            .with_name(names::text(self.name))
-            .with_value(names::optional(self.value))
+            .with_name(names::text(&self.name))
+            .with_value(names::optional(self.value.filter(|_| !is_secret)))
+            .with_is_sensitive(is_secret)
             .with_read_only(self.read_only)
             .with_config_source(source.wire())
-            .with_config_type(self.key.kind.wire());
+            .with_config_type(if is_secret { PASSWORD } else { self.key.kind.wire() });
         if request.include_synonyms {
             let synonyms = self.synonyms.into_iter().map(|said| {
                 DescribeConfigsSynonym::default()
-                    .with_name(names::text(said.name.unwrap_or(self.name)))
-                    .with_value(Some(names::text(&said.value)))
+                    .with_name(names::text(said.name.unwrap_or(&self.name)))
+                    .with_value((!is_secret).then(|| names::text(&said.value)))
                     .with_source(said.source.wire())
             });
             result.synonyms = synonyms.collect();

@@ -21,6 +21,8 @@ use super::fetch_session::{Member, MemberKey, Session, Sessions, Wanted};
 use super::{Answer, Call, Context, Outcome, READ_COMMITTED, Stopped, leader_hints, names, throttling};
 use crate::log::LogSlice;
 use crate::partition::{self, Asker, Partition};
+use crate::refusal_log::{self, Kind, Reason};
+use crate::security::Principal;
 use crate::security::{Access, Throttle};
 
 /// The first version that names topics by their ids.
@@ -31,6 +33,8 @@ const RACKS: i16 = 11;
 const FINAL_EPOCH: i32 = -1;
 /// The replica id of a consumer that reads every replica to compare them (kafka-replica-verification).
 const DEBUGGER: i32 = -2;
+/// The first version whose response has an error code of its own.
+const TOP_LEVEL_ERROR: i16 = 7;
 /// The longest that a fetch waits, whatever it says.
 const MAX_WAIT: Duration = Duration::from_secs(120);
 
@@ -78,7 +82,12 @@ async fn handle(
     body: FetchRequest,
     arrived: Instant,
 ) -> Outcome {
-    let session = match session_for(sessions, header, &body).await {
+    let session = match check_replica(context, sessions, header, &body) {
+        Ok(()) => session_for(sessions, header, &body).await,
+        Err(error) if header.version < TOP_LEVEL_ERROR => return Outcome::Close(error.to_string()),
+        Err(error) => Err(error),
+    };
+    let session = match session {
         Ok(session) => session,
         Err(error) => {
             let (topics, endpoints) = (Vec::new(), Vec::new());
@@ -217,6 +226,29 @@ fn update(context: &Context, header: &RequestHeader, body: &FetchRequest, sessio
 fn look_up(context: &Context, session: &mut Session, wanted: Wanted) {
     let partition = context.replica(wanted.topic(), wanted.partition).ok();
     session.set(wanted, partition);
+}
+
+/// A replica's fetch moves the high watermark, so only a broker may send one. The exception is a live broker of a
+/// version that can't prove it.
+fn check_replica(
+    context: &Context,
+    sessions: &Sessions,
+    header: &RequestHeader,
+    body: &FetchRequest,
+) -> Result<(), ErrorCode> {
+    let Asker::Follower(id, _) = asker_of(header, body, false) else { return Ok(()) };
+    let is_older = || {
+        context.metadata.view().brokers.get(&id).is_some_and(|broker| broker.endpoints.token_digest.is_none())
+    };
+    if sessions.identity().principal == Principal::Server || is_older() {
+        return Ok(());
+    }
+    let (code, remedy) =
+        (ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "only brokers may; a consumer's replica id is -1");
+    let reason =
+        Reason::new(Kind::Answer(code.raw()), format_args!("{code} for a fetch as replica {id}"), remedy);
+    refusal_log::tell(sessions.peer(), header.client_id.as_deref(), &reason);
+    Err(code)
 }
 
 /// The sender.

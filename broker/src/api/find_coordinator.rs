@@ -65,11 +65,8 @@ fn find(context: &Context, client: Reached, key: &str, key_type: i8) -> Coordina
         _ => runner(view.brokers.keys().copied(), key),
     };
     let chosen = coordinator.and_then(|id| view.brokers.get_key_value(&id));
-    match chosen {
-        Some((id, broker)) => {
-            let told = context.tell(client, *id, broker);
-            answer.with_node_id(told.id).with_host(told.host).with_port(told.port)
-        }
+    match chosen.and_then(|(id, broker)| context.tell(client, *id, broker)) {
+        Some(told) => answer.with_node_id(told.id).with_host(told.host).with_port(told.port),
         None => answer.with_error_code(ErrorCode::COORDINATOR_NOT_AVAILABLE.raw()),
     }
 }

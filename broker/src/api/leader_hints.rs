@@ -29,6 +29,6 @@ pub(super) fn endpoints<E>(
     let view = context.metadata.view();
     named
         .into_iter()
-        .filter_map(|id| Some(endpoint(context.tell(client, id, view.brokers.get(&id)?))))
+        .filter_map(|id| Some(endpoint(context.tell(client, id, view.brokers.get(&id)?)?)))
         .collect()
 }

@@ -65,16 +65,20 @@ pub(super) async fn handle(
         topic.topic_authorized_operations =
             operations::if_asked(request.include_topic_authorized_operations, operations::TOPIC);
     }
-    let brokers = view.brokers.iter().map(|(id, broker)| {
-        let told = context.tell(client, *id, broker);
-        MetadataResponseBroker::default()
-            .with_node_id(told.id)
-            .with_host(told.host)
-            .with_port(told.port)
-            .with_rack(told.rack)
-    });
+    let brokers =
+        view.brokers.iter().filter_map(|(id, broker)| context.tell(client, *id, broker)).map(|told| {
+            MetadataResponseBroker::default()
+                .with_node_id(told.id)
+                .with_host(told.host)
+                .with_port(told.port)
+                .with_rack(told.rack)
+        });
+    let brokers: Vec<_> = brokers.collect();
+    if brokers.len() < view.brokers.len() {
+        hide_unreachable_leaders(&mut topics, &brokers, &origin);
+    }
     MetadataResponse::default()
-        .with_brokers(brokers.collect())
+        .with_brokers(brokers)
         .with_cluster_id(Some(names::text(&view.cluster_id)))
         .with_controller_id(names::broker(view.controller.unwrap_or(BrokerId::NONE)))
         .with_topics(topics)
@@ -82,6 +86,26 @@ pub(super) async fn handle(
             request.include_cluster_authorized_operations,
             operations::CLUSTER,
         ))
+}
+
+/// Reports partitions as leaderless whose leader lacks the client's listener.
+fn hide_unreachable_leaders(
+    topics: &mut [MetadataResponseTopic],
+    brokers: &[MetadataResponseBroker],
+    origin: &Origin,
+) {
+    for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        if partition.error_code == 0 && brokers.iter().all(|broker| broker.node_id != partition.leader_id) {
+            let leader = std::mem::replace(&mut partition.leader_id, names::broker(BrokerId::NONE)).0;
+            partition.error_code = ErrorCode::LISTENER_NOT_FOUND.raw();
+            let remedy = "give all brokers the same listener names";
+            origin.refused(
+                ErrorCode::LISTENER_NOT_FOUND,
+                format_args!("a partition on broker {leader}"),
+                remedy,
+            );
+        }
+    }
 }
 
 /// Auto-creates a topic with the defaults. The client's next request finds it.

@@ -11,6 +11,7 @@ mod addresses;
 mod alter_configs;
 mod alter_partition_reassignments;
 mod alter_replica_log_dirs;
+mod alter_user_scram_credentials;
 mod api_versions;
 mod call;
 mod client_quotas;
@@ -29,6 +30,7 @@ mod describe_producers;
 mod describe_quorum;
 mod describe_topic_partitions;
 mod describe_transactions;
+mod describe_user_scram_credentials;
 mod elect_leaders;
 mod end_txn;
 mod fetch;
@@ -77,7 +79,9 @@ use loggos_registry::Registry;
 
 use crate::config::Configs;
 use crate::controller::{Admin, AdminError, Defaults, Entity};
+use crate::dialer::Dialer;
 use crate::group::ownership::table::Groups;
+use crate::listeners::ListenerSpec;
 use crate::log::{Backpressure, LogSlice};
 use crate::metadata::Metadata;
 use crate::partition::{Partition, Table};
@@ -108,6 +112,7 @@ pub const SERVED: &[ApiKey] = &[
     ApiKey::SyncGroup,
     ApiKey::DescribeGroups,
     ApiKey::ListGroups,
+    ApiKey::SaslHandshake,
     ApiKey::ApiVersions,
     ApiKey::CreateTopics,
     ApiKey::DeleteTopics,
@@ -126,6 +131,7 @@ pub const SERVED: &[ApiKey] = &[
     ApiKey::AlterConfigs,
     ApiKey::AlterReplicaLogDirs,
     ApiKey::DescribeLogDirs,
+    ApiKey::SaslAuthenticate,
     ApiKey::CreatePartitions,
     ApiKey::DeleteGroups,
     ApiKey::ElectLeaders,
@@ -135,6 +141,8 @@ pub const SERVED: &[ApiKey] = &[
     ApiKey::OffsetDelete,
     ApiKey::DescribeClientQuotas,
     ApiKey::AlterClientQuotas,
+    ApiKey::DescribeUserScramCredentials,
+    ApiKey::AlterUserScramCredentials,
     ApiKey::DescribeQuorum,
     ApiKey::DescribeCluster,
     ApiKey::DescribeProducers,
@@ -178,8 +186,10 @@ pub struct Context {
     pub groups: Arc<Groups>,
     /// Its transaction coordinator.
     pub transactions: Arc<Transactions>,
-    /// Whether clients are told the address by which they reached us, instead of the one that we registered.
-    pub tells_reached: bool,
+    /// Its listeners.
+    pub listeners: Vec<ListenerSpec>,
+    /// Its way to other brokers.
+    pub dialer: Dialer,
 }
 
 impl Context {
@@ -396,6 +406,12 @@ fn dispatch(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Call<'_>)
         ApiKey::DescribeCluster => at_once(&request, |body| describe_cluster::handle(&context, client, body)),
         ApiKey::AlterReplicaLogDirs => {
             at_once(&request, |body| alter_replica_log_dirs::handle(&context, body))
+        }
+        ApiKey::DescribeUserScramCredentials => {
+            in_time(request, move |body| describe_user_scram_credentials::handle(context, body))
+        }
+        ApiKey::AlterUserScramCredentials => {
+            in_time(request, move |body| alter_user_scram_credentials::handle(context, body))
         }
         ApiKey::DescribeQuorum => {
             in_time(request, move |body| describe_quorum::handle(context, version, body))

@@ -74,8 +74,9 @@ impl Of {
             }
             Self::Broker => {
                 let unknown = || Refusal::Request(format!("Unknown broker config name: {name}"));
-                let key = broker_key(name).ok_or_else(unknown)?;
-                if key.set == Set::Always {
+                let key =
+                    broker_key(name).or_else(|| Some(super::scope::split(name)?.1)).ok_or_else(unknown)?;
+                if key.set == Set::Always && key.name == name {
                     return Ok(key);
                 }
                 Err(Refusal::Request(format!("Cannot update these configs dynamically: [{name}]")))

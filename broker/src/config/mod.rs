@@ -6,6 +6,7 @@
 //! | `mod` | which value is in force |
 //! | `keys` | which names there are |
 //! | `value`, `throttled` | how a value is written, and what it is then |
+//! | `scope` | configs for one listener |
 //! | `change` | what becomes of an entity's configs when some are set, appended to, taken away |
 //!
 //! Called by the api, which reports them, and by `partition`, which obeys them.
@@ -14,6 +15,7 @@ pub mod change;
 pub mod keys;
 #[cfg(test)]
 mod page;
+pub(crate) mod scope;
 mod throttled;
 pub mod value;
 
@@ -25,7 +27,8 @@ use crate::log::LogConfig;
 
 pub use change::Refusal;
 pub use keys::{
-    BROKER_KEYS, FORGOTTEN, KEPT_KEYS, Key, LISTENER, PLACE_KEYS, Set, TOPIC_KEYS, broker_key, topic_key,
+    BROKER_KEYS, FORGOTTEN, KEPT_KEYS, Key, LISTENER, LISTENER_KEYS, PLACE_KEYS, Set, TOPIC_KEYS, broker_key,
+    is_sensitive, topic_key,
 };
 pub use throttled::Throttled;
 pub use value::Kind;
@@ -95,8 +98,11 @@ impl BrokerConfigs {
     /// An unknown name, or a value that can't be, in a sentence.
     pub fn from_start(start: Configs) -> Result<Self, String> {
         let read = |(name, value): (String, String)| {
-            let refused = |why: &str| format!("--set {name}={value}: {why}");
-            let key = broker_key(&name).ok_or_else(|| refused("Loggos has no broker config of that name"))?;
+            let name = if name.starts_with("listener.name.") { name.to_ascii_lowercase() } else { name };
+            let shown = if is_sensitive(&name) { "***" } else { &value };
+            let refused = |why: &str| format!("--set {name}={shown}: {why}");
+            let key = broker_key(&name).or_else(|| Some(scope::split(&name)?.1));
+            let key = key.ok_or_else(|| refused("Loggos has no broker config of that name"))?;
             if let Set::ByOption(option) = key.set {
                 return Err(refused(&format!("that is said by {option}")));
             }
@@ -302,9 +308,8 @@ mod tests {
 
     #[test]
     fn places_are_told_and_not_set() {
-        let refused =
-            BrokerConfigs::from_start(configs(&[("listeners", "PLAINTEXT://:1")])).expect_err("refused");
-        assert!(refused.contains("--listen"), "{refused}");
+        let refused = BrokerConfigs::from_start(configs(&[("log.dirs", "/data")])).expect_err("refused");
+        assert!(refused.contains("--data-dir"), "{refused}");
         let broker = BrokerConfigs::default().at(
             ([127, 0, 0, 1], 9092).into(),
             "zk1:2181,zk2:2181/kafka",

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{BROKER_KEYS, FORGOTTEN, KEPT_KEYS, Key, PLACE_KEYS, Set, TOPIC_KEYS};
+use super::{BROKER_KEYS, FORGOTTEN, KEPT_KEYS, Key, LISTENER_KEYS, PLACE_KEYS, Set, TOPIC_KEYS};
 
 const PAGE: &str = "../docs/reference/configuration.md";
 
@@ -34,6 +34,12 @@ fn brokers() -> String {
     };
     let head = ["| config | default | meaning |", "|---|---|---|"].map(str::to_owned);
     head.into_iter().chain(BROKER_KEYS.iter().map(row)).collect::<Vec<_>>().join("\n")
+}
+
+fn listeners() -> String {
+    let row = |key: &Key| format!("| `{}` | {} | {} |", key.name, default(key), key.doc);
+    let head = ["| listener config | default | meaning |", "|---|---|---|"].map(str::to_owned);
+    head.into_iter().chain(LISTENER_KEYS.iter().map(row)).collect::<Vec<_>>().join("\n")
 }
 
 fn kept() -> String {
@@ -69,7 +75,7 @@ fn with_table(page: &str, table: &str) -> String {
 fn the_page_says_what_the_code_says() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE);
     let page = std::fs::read_to_string(&path).expect("the page");
-    let tables = [topics(), brokers(), kept(), places()];
+    let tables = [topics(), brokers(), listeners(), kept(), places()];
     let right = tables.iter().fold(page.clone(), |page, table| with_table(&page, table));
     if std::env::var("LOGGOS_CONFIGURATION_PAGE").is_ok_and(|wish| wish == "write") {
         std::fs::write(&path, &right).expect("a page");

@@ -175,6 +175,15 @@ pub(super) fn words(list: &str) -> Vec<&str> {
     if trim(list).is_empty() { Vec::new() } else { trim(list).split(',').map(trim).collect() }
 }
 
+/// The entries of `HOST:COUNT,…`; `None` if one is malformed.
+pub(crate) fn host_counts(list: &str) -> Option<Vec<(&str, usize)>> {
+    let entries = words(list).into_iter().map(|entry| {
+        let (host, count) = entry.rsplit_once(':')?;
+        Some((trim(host).trim_matches(['[', ']']), trim(count).parse().ok()?))
+    });
+    entries.collect()
+}
+
 /// A number as Java reads it, which may end in the letter of its type.
 fn fraction(text: &str) -> Option<f64> {
     let digits = text.strip_suffix(['d', 'D', 'f', 'F']).unwrap_or(text);

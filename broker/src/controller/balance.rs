@@ -54,6 +54,7 @@ mod tests {
                 host: String::new(),
                 port: 1,
                 replication: String::new(),
+                endpoints: Default::default(),
                 rack: None,
                 features: Default::default(),
                 epoch: BrokerEpoch::new(1),

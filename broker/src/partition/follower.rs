@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use super::divergence::Verdict;
 use super::follower_session::{FETCH_WAIT, FollowerSession, Member};
 use super::{Table, waiters};
+use crate::dialer::Dialer;
 use crate::log::LogError;
 use crate::metadata::Metadata;
 
@@ -43,7 +44,7 @@ const INLINE_BYTES: usize = 256 << 10;
 const VERSION: i16 = 17;
 
 /// Keeps one loop for each broker that leads something of ours, until the task is ended.
-pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>) {
+pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Dialer) {
     let mut applied = table.applied();
     let mut loops: BTreeMap<(BrokerId, BrokerEpoch), Loop> = BTreeMap::new();
     loop {
@@ -60,7 +61,13 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>) {
         loops.retain(|leader, _| wanted.contains_key(leader));
         for (key, address) in wanted {
             loops.entry(key).or_insert_with(|| {
-                let copier = ReplicaFetcher { me, leader: key.0, address, table: Arc::clone(&table) };
+                let copier = ReplicaFetcher {
+                    me,
+                    leader: key.0,
+                    address,
+                    table: Arc::clone(&table),
+                    dialer: dialer.clone(),
+                };
                 Loop(tokio::spawn(copier.run()))
             });
         }
@@ -85,6 +92,7 @@ struct ReplicaFetcher {
     leader: BrokerId,
     address: String,
     table: Arc<Table>,
+    dialer: Dialer,
 }
 
 impl ReplicaFetcher {
@@ -92,7 +100,7 @@ impl ReplicaFetcher {
         let mut report_at = Instant::now() + UNREACHABLE_AFTER;
         loop {
             let deadline = Instant::now() + CONNECT_DEADLINE;
-            match Connection::open(&self.address, &format!("broker-{}", self.me), deadline).await {
+            match self.dialer.connect(self.leader, deadline).await {
                 Ok(connection) => {
                     if let Err(reason) = self.copy(&connection).await {
                         tracing::debug!(leader = %self.leader, reason, "copying is interrupted");

@@ -1,17 +1,17 @@
 //! Explains to a client's operator why its bytes aren't Kafka's protocol, or not a version that is served.
-//! Decides nothing. Called by `connection`.
+//! Decides nothing. Called by `pipeline` and `gate`.
 
 use bytes::{Bytes, BytesMut};
 use loggos_protocol::error::WireError;
 use loggos_protocol::frame::{FrameError, PREFIX_LEN, put_frame};
-use loggos_protocol::kafka::{ApiKey, ErrorCode, api};
+use loggos_protocol::kafka::{ApiKey, ErrorCode, RequestHeader, api};
+use loggos_trust::sasl::Mechanism;
 
 use crate::refusal_log::{Kind, Reason};
 
 /// The first bytes of HTTP requests.
 const METHODS: [&[u8]; 9] = [b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI "];
-/// SaslHandshake and SaslAuthenticate.
-const SASL: [i16; 2] = [17, 36];
+
 /// The API keys of transactions: AddPartitionsToTxn to TxnOffsetCommit.
 const TRANSACTIONS: std::ops::RangeInclusive<i16> = 24..=28;
 
@@ -19,10 +19,6 @@ const TRANSACTIONS: std::ops::RangeInclusive<i16> = 24..=28;
 pub(super) fn foreign(first: &[u8]) -> Option<Reason> {
     let first = first.first_chunk::<PREFIX_LEN>()?;
     let other = |what: &str, remedy: &str| Some(Reason::new(Kind::Protocol, what, remedy));
-    if first[0] == 0x16 && first[1] == 3 {
-        let remedy = "there is no TLS here, let the client have security.protocol=PLAINTEXT";
-        return Some(Reason::new(Kind::Tls, "it speaks TLS", remedy));
-    }
     if METHODS.contains(&first.as_slice()) {
         return other("it speaks HTTP", "this port is Kafka's; metrics and health are at --http-listen");
     }
@@ -57,10 +53,6 @@ pub(super) fn request(frame: &[u8], error: &WireError) -> Reason {
         return Reason::new(Kind::Protocol, "it speaks ZooKeeper's protocol", remedy);
     }
     match error {
-        WireError::UnknownKey { key } if SASL.contains(key) => {
-            let remedy = "there are no users here, let it have security.protocol=PLAINTEXT";
-            Reason::new(Kind::Sasl, "it wants to log in by SASL", remedy)
-        }
         WireError::UnknownKey { key } => {
             let name =
                 ApiKey::try_from(*key).map_or_else(|_| format!("API key {key}"), |key| format!("{key:?}"));
@@ -90,18 +82,30 @@ fn malformed(error: &WireError) -> Reason {
     Reason::new(Kind::Request, error, "no client that follows the protocol sends that")
 }
 
-/// The answer to a SaslHandshake, which is the one request of a login that has a code for this: its client then says what
-/// is wrong, and not that it was cut off.
-pub(super) fn no_login(frame: &[u8]) -> Option<Bytes> {
-    let head = frame.first_chunk::<8>()?;
-    let is_handshake = head[..3] == [0, 17, 0] && head[3] <= 1;
-    let mut answer = BytesMut::with_capacity(14);
-    // The code, and no mechanism that is offered.
-    put_frame(
-        &mut answer,
-        &[&head[4..], &ErrorCode::ILLEGAL_SASL_STATE.raw().to_be_bytes()[..], &[0; 4]].concat(),
-    );
-    is_handshake.then(|| answer.freeze())
+/// A frame that only a client that has logged in may send.
+pub(super) fn frame_before_login(error: &FrameError) -> Reason {
+    let remedy = "check its security.protocol, or for a large token raise sasl.server.max.receive.size";
+    Reason::new(Kind::Size, format_args!("before a login, {error}"), remedy)
+}
+
+/// The answer to a first request without TLS, after which clients report a failed authentication instead of
+/// reconnecting in silence: the code and an empty list. Clients read a failed ApiVersions as version 0.
+pub(super) fn tls_required(header: &RequestHeader) -> Option<Bytes> {
+    let mut answer = BytesMut::new();
+    let code = ErrorCode::SASL_AUTHENTICATION_FAILED.raw().to_be_bytes();
+    put_frame(&mut answer, &[&header.correlation_id.to_be_bytes()[..], &code, &[0; 4]].concat());
+    matches!(header.key(), ApiKey::ApiVersions | ApiKey::SaslHandshake).then(|| answer.freeze())
+}
+
+/// What a client is told of its failed login. It is the same whether or not the user exists.
+pub(super) fn failed_login(code: ErrorCode, mechanism: Option<Mechanism>) -> &'static str {
+    match (code, mechanism) {
+        (ErrorCode::ILLEGAL_SASL_STATE, _) => "SaslAuthenticate must follow a SaslHandshake",
+        (_, Some(Mechanism::OAuthBearer)) => {
+            "Authentication failed: invalid_token; the broker's log says why"
+        }
+        _ => "Authentication failed: Invalid username or password",
+    }
 }
 
 /// Whether a frame is what ZooKeeper's clients begin with: version 0, zxid, time-out, session, a password of 16 bytes.
@@ -129,7 +133,7 @@ mod tests {
     #[test]
     fn other_protocols_are_told_by_their_first_bytes() {
         let kind = |first: &[u8]| foreign(first).map(|reason| reason.kind);
-        assert_eq!(kind(&[0x16, 3, 1, 2, 0, 1]), Some(Kind::Tls));
+
         assert_eq!(kind(b"GET / HTTP/1.1"), Some(Kind::Protocol));
         assert_eq!(kind(b"ruok"), Some(Kind::Protocol));
         assert_eq!(kind(b"\r\n\r\n\0\r\nQUIT\n"), Some(Kind::Protocol));
@@ -144,19 +148,11 @@ mod tests {
         assert_eq!(old.kind, Kind::Version);
         assert!(old.text.contains("CreateTopics in version 0"), "{}", old.text);
         let unserved = |key| request(&[], &WireError::UnknownKey { key });
-        assert_eq!(unserved(17).kind, Kind::Sasl);
+
         assert!(unserved(24).text.contains("transaction"));
         let mut zookeeper = vec![0; 45];
         zookeeper[27] = 16;
         assert!(said(&zookeeper).text.contains("ZooKeeper"));
-    }
-
-    #[test]
-    fn a_login_is_refused_in_its_own_words() {
-        let handshake = [0, 17, 0, 1, 0, 0, 0, 7, 0xff, 0xff, 0, 5, b'P', b'L', b'A', b'I', b'N'];
-        let answer = no_login(&handshake).expect("told");
-        assert_eq!(answer.as_ref(), [0, 0, 0, 10, 0, 0, 0, 7, 0, 34, 0, 0, 0, 0]);
-        assert_eq!(no_login(&[0, 36, 0, 1, 0, 0, 0, 7]), None);
     }
 
     #[test]

@@ -1,17 +1,26 @@
 //! Accepts connections until it is told to stop, and then waits for those that are open to end.
 
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
+use parking_lot::Mutex;
 use socket2::{Domain, Protocol, Socket, Type};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 
-use super::connection;
+use super::connection::Port;
+use super::limits::{Allowance, Limits, Rate, resolve_overrides};
 use crate::api::Context;
-use crate::refusal_log::{self, Kind, Reason};
+use crate::authentication::Authentication;
+use crate::config::BrokerConfigs;
+use crate::config::scope::Scope;
+use crate::error::BrokerError;
+use crate::listeners::ListenerSpec;
+use crate::refusal_log;
 
 /// Connections that the system may hold for us before we accept them.
 const BACKLOG: i32 = 1024;
@@ -22,81 +31,169 @@ const COMPLAIN: Duration = Duration::from_secs(10);
 /// How long open connections may take to send their last answers.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// A port that is ours. Nobody can connect yet: a client that is taken in before there is an answer waits for it, and
+/// Ports that are ours. Nobody can connect yet: a client that is taken in before there is an answer waits for it, and
 /// one that is refused asks elsewhere, or again.
-pub(crate) struct Listener {
-    socket: Socket,
-}
+pub(crate) struct Listeners(Vec<Socket>);
 
-impl Listener {
-    /// Binds; port 0 takes a free one.
-    pub fn bind(address: SocketAddr) -> std::io::Result<Self> {
-        let domain = if address.is_ipv6() { Domain::IPV6 } else { Domain::IPV4 };
-        let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
-        // A port whose last server has just ended is free.
-        socket.set_reuse_address(true)?;
-        socket.set_nonblocking(true)?;
-        socket.bind(&address.into())?;
-        Ok(Self { socket })
+impl Listeners {
+    /// Binds, and replaces each port 0 by the free one that it took.
+    pub fn bind(specs: &mut [ListenerSpec]) -> Result<Self, BrokerError> {
+        let sockets =
+            specs.iter_mut().map(|spec| bind(&mut spec.listen).map_err(|source| failed(spec, source)));
+        sockets.collect::<Result<_, _>>().map(Self)
     }
 
-    /// Where it will listen.
-    pub fn address(&self) -> std::io::Result<SocketAddr> {
-        self.socket.local_addr()?.as_socket().ok_or_else(|| std::io::ErrorKind::AddrNotAvailable.into())
-    }
-
-    /// Lets clients connect.
-    pub fn open(self) -> std::io::Result<OpenListener> {
-        self.socket.listen(BACKLOG)?;
-        Ok(OpenListener { socket: TcpListener::from_std(self.socket.into())? })
+    /// Lets clients connect, and serves them until `stop` says so.
+    pub fn serve(
+        self,
+        context: Arc<Context>,
+        authentication: &Authentication,
+        stop: &watch::Receiver<bool>,
+    ) -> Result<JoinHandle<()>, BrokerError> {
+        let (limits, broker_rate, mut accepting) = (Limits::new(), Arc::default(), Vec::new());
+        for (index, socket) in self.0.into_iter().enumerate() {
+            let spec = &context.listeners[index];
+            warn_if_unprotected(spec, &context);
+            let socket = socket.listen(BACKLOG).and_then(|()| TcpListener::from_std(socket.into()));
+            let authenticator = Arc::clone(&authentication.listeners()[index]);
+            let acceptor = Acceptor {
+                port: Arc::new(Port {
+                    index,
+                    authenticator,
+                    context: Arc::clone(&context),
+                    stop: stop.clone(),
+                }),
+                limits: Arc::clone(&limits),
+                // A listener that brokers have to themselves doesn't wait for the others' clients.
+                broker_rate: (!spec.is_inter_broker || context.listeners.len() == 1)
+                    .then(|| Arc::clone(&broker_rate)),
+                own_rate: Rate::default(),
+                overrides: Default::default(),
+                connections: JoinSet::new(),
+            };
+            accepting.push(acceptor.run(socket.map_err(|source| failed(spec, source))?));
+        }
+        Ok(tokio::spawn(async {
+            tokio::select! {
+                _ = join_all(accepting) => {}
+                () = refusal_log::keep_count() => {}
+            }
+        }))
     }
 }
 
-/// Where clients connect.
-pub(crate) struct OpenListener {
-    socket: TcpListener,
+fn bind(address: &mut SocketAddr) -> std::io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(*address), Type::STREAM, Some(Protocol::TCP))?;
+    // A port whose last server has just ended is free.
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&(*address).into())?;
+    *address = socket.local_addr()?.as_socket().ok_or(std::io::ErrorKind::AddrNotAvailable)?;
+    Ok(socket)
 }
 
-impl OpenListener {
-    /// Serves until `stop` says so.
-    pub async fn run(self, context: Arc<Context>, stop: watch::Receiver<bool>) {
-        let mut connections = JoinSet::new();
-        let mut stopping = stop.clone();
-        let mut counting = std::pin::pin!(refusal_log::keep_count());
-        let open = metrics::gauge!("loggos_connections");
+fn failed(spec: &ListenerSpec, source: std::io::Error) -> BrokerError {
+    match spec.protocol {
+        None => BrokerError::Listen { address: spec.listen, source },
+        Some(_) => BrokerError::Config(format!(
+            "--set listeners: {} can't listen on {}: {source}",
+            spec.name, spec.listen
+        )),
+    }
+}
+
+fn warn_if_unprotected(spec: &ListenerSpec, context: &Context) {
+    if context.trust.mode() == loggos_trust::Mode::Required
+        && spec.protocol.is_some_and(|protocol| !protocol.has_tls())
+    {
+        tracing::warn!(
+            listener = spec.name,
+            "this listener has no TLS, as --set listeners asks; ACLs still apply"
+        );
+    }
+}
+
+/// One listener's accept loop.
+struct Acceptor {
+    port: Arc<Port>,
+    limits: Arc<Limits>,
+    broker_rate: Option<Arc<Mutex<Rate>>>,
+    own_rate: Rate,
+    /// The text of `max.connections.per.ip.overrides`, and what it resolved to.
+    overrides: (String, BTreeMap<IpAddr, usize>),
+    connections: JoinSet<()>,
+}
+
+impl Acceptor {
+    async fn run(mut self, socket: TcpListener) {
+        let (port, open) = (Arc::clone(&self.port), metrics::gauge!("loggos_connections"));
         let mut complained: Option<Instant> = None;
         loop {
-            open.set(u32::try_from(connections.len()).unwrap_or(u32::MAX));
             tokio::select! {
-                accepted = self.socket.accept() => match accepted {
-                    Ok((stream, peer)) => {
-                        let most = context.table.configs().number("max.connections");
-                        if i64::try_from(connections.len()).unwrap_or(i64::MAX) >= most {
-                            let what = format_args!("{most} connections are open");
-                            let remedy = "let clients keep theirs, or raise max.connections";
-                            refusal_log::tell(peer, None, &Reason::new(Kind::Limit, what, remedy));
-                            continue;
-                        }
-                        connections.spawn(connection::serve(stream, peer, Arc::clone(&context), stop.clone()));
-                    }
+                accepted = socket.accept() => match accepted {
+                    Ok((tcp, peer)) => open.increment(u8::from(self.admit(tcp, peer).await)),
                     Err(error) => {
                         if complained.is_none_or(|at| at.elapsed() >= COMPLAIN) {
                             complained = Some(Instant::now());
-                            let open = connections.len();
+                            let open = self.connections.len();
                             tracing::warn!(%error, open, "connections can't be accepted; is `ulimit -n` too low?");
                         }
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 },
-                Some(_) = connections.join_next(), if !connections.is_empty() => {}
-                () = &mut counting => {}
-                () = connection::told_to_stop(&mut stopping) => break,
+                Some(_) = self.connections.join_next() => open.decrement(1),
+                () = port.stopped() => break,
             }
         }
-        drop(self.socket);
-        let all = async { while connections.join_next().await.is_some() {} };
-        if tokio::time::timeout(CLOSE_DEADLINE, all).await.is_err() {
-            connections.abort_all();
+        drop(socket);
+        open.decrement(self.connections.len() as f64);
+        // Those that are left end with the set.
+        let _ = tokio::time::timeout(CLOSE_DEADLINE, async {
+            while self.connections.join_next().await.is_some() {}
+        })
+        .await;
+    }
+
+    /// Starts to serve a connection, unless a limit closes it.
+    async fn admit(&mut self, tcp: TcpStream, peer: SocketAddr) -> bool {
+        let (configs, host) = (self.port.context.table.configs(), peer.ip().to_canonical());
+        self.wait_for_rate(&configs).await;
+        let allowed = Allowance {
+            of_address: self
+                .override_for(host, &configs)
+                .await
+                .unwrap_or(configs.number("max.connections.per.ip") as usize),
+            total: configs.number("max.connections") as usize,
+            of_listener: self.own_limit("max.connections", &configs).map_or(usize::MAX, |most| most as usize),
+            address_rate: self.port.context.security.store.connection_creation_rate(host),
+        };
+        let slot = self.limits.admit(self.port.index, host, &allowed, Instant::now());
+        let Ok(slot) = slot.inspect_err(|reason| refusal_log::tell(peer, None, reason)) else { return false };
+        self.connections.spawn(Arc::clone(&self.port).serve(tcp, peer, slot));
+        true
+    }
+
+    /// Meanwhile, later clients wait in the backlog.
+    async fn wait_for_rate(&mut self, configs: &BrokerConfigs) {
+        let (name, now) = ("max.connection.creation.rate", Instant::now());
+        let shared =
+            self.broker_rate.as_ref().map(|rate| rate.lock().take(1.0, configs.number(name) as f64, now));
+        let own = self.own_limit(name, configs).map(|limit| self.own_rate.take(1.0, limit.into(), now));
+        if let Some(delay) = shared.max(own).filter(|delay| !delay.is_zero()) {
+            tokio::time::sleep(delay).await;
         }
+    }
+
+    fn own_limit(&self, name: &str, configs: &BrokerConfigs) -> Option<u32> {
+        Scope::new(&configs.start, &self.port.authenticator.settings.name).own(name)?.parse().ok()
+    }
+
+    async fn override_for(&mut self, host: IpAddr, configs: &BrokerConfigs) -> Option<usize> {
+        let text = configs.text("max.connections.per.ip.overrides");
+        if text != self.overrides.0 {
+            self.overrides =
+                (text.clone(), tokio::task::spawn_blocking(move || resolve_overrides(&text)).await.ok()?);
+        }
+        self.overrides.1.get(&host).copied()
     }
 }

@@ -2,8 +2,10 @@
 //!
 //! | file | what it knows |
 //! |---|---|
-//! | `listener` | accepting, limits, the end |
-//! | `connection` | one connection's two halves: requests begun in order, answers sent in order |
+//! | `listener`, `limits` | accepting; how many connections, and how fast |
+//! | `connection` | one connection's life: TLS, deadlines, the end |
+//! | `gate`, `login` | which requests pass before and after a login; the SASL state machine (pure) |
+//! | `pipeline` | its two halves: requests begun in order, answers sent in order |
 //! | `diagnosis` | what is wrong with bytes that aren't Kafka's, in words (pure) |
 //! | `request_metrics` | how many requests there were, how large, how long |
 //! | `send` | an answer's pieces onto the socket, those in files by sendfile |
@@ -12,8 +14,12 @@
 
 mod connection;
 mod diagnosis;
+mod gate;
+mod limits;
 mod listener;
+mod login;
+mod pipeline;
 mod request_metrics;
 mod send;
 
-pub(crate) use listener::Listener;
+pub(crate) use listener::Listeners;

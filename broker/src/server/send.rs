@@ -1,14 +1,15 @@
 //! An answer's pieces onto the socket: bytes by send, slices of files by sendfile, so that records never pass
-//! through this process (docs/decisions/0003). The one file that knows the platform.
+//! through this process (docs/decisions/0003). The one file that knows the platform. With TLS, slices are read and
+//! encrypted in steps that stay in the processor's cache.
 
 use std::io;
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use loggos_protocol::kafka::fetch_response::Part;
+use loggos_trust::stream::Stream;
 use rustix::net::SendFlags;
 use tokio::io::Interest;
-use tokio::net::TcpStream;
 
 use crate::log::LogSlice;
 
@@ -23,7 +24,7 @@ const PIECE_BYTES: usize = 1 << 20;
 ///
 /// # Errors
 /// The socket's; `UnexpectedEof` when a file is shorter than its slice: the connection must then be closed.
-pub(super) async fn send(stream: &TcpStream, parts: Vec<Part<LogSlice>>) -> io::Result<()> {
+pub(super) async fn send(stream: &Stream, parts: Vec<Part<LogSlice>>) -> io::Result<()> {
     if let [Part::Bytes(bytes)] = parts.as_slice() {
         // An answer in one piece needs no copy.
         return send_bytes(stream, bytes, false).await;
@@ -60,7 +61,11 @@ fn is_cached(slice: &LogSlice, position: u64, len: usize) -> bool {
 }
 
 /// Sends bytes; `more` tells the kernel to wait for what follows.
-async fn send_bytes(stream: &TcpStream, bytes: &[u8], more: bool) -> io::Result<()> {
+async fn send_bytes(stream: &Stream, bytes: &[u8], more: bool) -> io::Result<()> {
+    if stream.is_tls() {
+        return stream.send(bytes).await;
+    }
+    let stream = stream.tcp();
     let flags = if more { SendFlags::NOSIGNAL | SendFlags::MORE } else { SendFlags::NOSIGNAL };
     let mut sent = 0;
     while sent < bytes.len() {
@@ -70,7 +75,7 @@ async fn send_bytes(stream: &TcpStream, bytes: &[u8], more: bool) -> io::Result<
     Ok(())
 }
 
-async fn send_slice(stream: &TcpStream, slice: LogSlice) -> io::Result<()> {
+async fn send_slice(stream: &Stream, slice: LogSlice) -> io::Result<()> {
     if slice.file().descriptor().is_none() {
         return send_bytes(stream, &slice.read()?, false).await;
     }
@@ -97,8 +102,11 @@ async fn send_slice(stream: &TcpStream, slice: LogSlice) -> io::Result<()> {
 }
 
 /// Has the kernel send up to `count` bytes of the file from `offset` on; gives how many it took.
-async fn send_file(stream: &TcpStream, slice: &LogSlice, offset: u64, count: usize) -> io::Result<u64> {
-    let mut next = offset;
+async fn send_file(stream: &Stream, slice: &LogSlice, offset: u64, count: usize) -> io::Result<u64> {
+    if stream.is_tls() {
+        return encrypt_file(stream, slice, offset, count).await;
+    }
+    let (stream, mut next) = (stream.tcp(), offset);
     let sent = stream
         .async_io(Interest::WRITABLE, || {
             let descriptor = slice.file().descriptor().ok_or(io::ErrorKind::Unsupported)?;
@@ -106,4 +114,19 @@ async fn send_file(stream: &TcpStream, slice: &LogSlice, offset: u64, count: usi
         })
         .await?;
     if sent == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(sent as u64) }
+}
+
+/// Sends `count` cached bytes of the file through TLS.
+async fn encrypt_file(stream: &Stream, slice: &LogSlice, offset: u64, count: usize) -> io::Result<u64> {
+    let mut buffer = vec![0; count.min(GATHER_BYTES)];
+    for done in (0..count).step_by(GATHER_BYTES) {
+        let step = &mut buffer[..(count - done).min(GATHER_BYTES)];
+        slice.file().read_exact_at(step, offset + done as u64)?;
+        stream.send(step).await?;
+    }
+    // Other connections of this thread get their turn between pieces.
+    if count == PIECE_BYTES {
+        tokio::task::yield_now().await;
+    }
+    Ok(count as u64)
 }

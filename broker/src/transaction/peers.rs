@@ -12,6 +12,7 @@ use loggos_protocol::registry::transaction::Participant;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::dialer::Dialer;
 use crate::metadata::{Metadata, View};
 
 /// How long a call may take, connecting included.
@@ -19,14 +20,14 @@ const CALL_DEADLINE: Duration = Duration::from_secs(3);
 
 /// A pool of connections. There are at most three per broker, one for each kind of request.
 pub(crate) struct Peers {
-    me: BrokerId,
+    dialer: Dialer,
     metadata: Metadata,
     idle: Mutex<HashMap<BrokerId, Vec<Connection>>>,
 }
 
 impl Peers {
-    pub(crate) fn new(me: BrokerId, metadata: Metadata) -> Self {
-        Self { me, metadata, idle: Mutex::default() }
+    pub(crate) fn new(dialer: Dialer, metadata: Metadata) -> Self {
+        Self { dialer, metadata, idle: Mutex::default() }
     }
 
     /// Sends a request; `None` if that fails. Gives up as soon as the broker loses its registration.
@@ -60,13 +61,7 @@ impl Peers {
         if let Some(connection) = idle.filter(|connection| !connection.is_broken()) {
             return Ok(connection);
         }
-        let address = self.metadata.view().brokers.get(&broker).map(|known| known.replication.clone());
-        Connection::open(
-            &address.unwrap_or_default(),
-            &format!("broker-{}", self.me),
-            Instant::now() + CALL_DEADLINE,
-        )
-        .await
+        self.dialer.connect(broker, Instant::now() + CALL_DEADLINE).await
     }
 }
 

@@ -12,6 +12,7 @@
 //! Called by the client's registry.
 
 pub mod access;
+pub mod endpoints;
 pub mod group;
 pub mod path;
 pub mod record;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::endpoints::{Endpoint, Endpoints, REPLICATION};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
 
 /// A node's bytes that aren't what they should be.
@@ -42,8 +43,10 @@ pub trait Record: Serialize + for<'de> Deserialize<'de> {
 pub struct BrokerRecord {
     version: i32,
     /// Where clients connect.
+    #[serde(deserialize_with = "or_default")]
     pub host: String,
     /// And on which port.
+    #[serde(deserialize_with = "or_default")]
     pub port: u16,
     /// The same for newer readers.
     pub endpoints: Vec<String>,
@@ -62,6 +65,19 @@ pub struct BrokerRecord {
     /// The lives of which its data directory holds everything, this one last (ours).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lives: Vec<String>,
+    /// Ours, as [`Endpoints::inter_broker`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    inter_broker_listener: Option<String>,
+    /// Ours, as [`Endpoints::token_digest`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    token_digest: Option<String>,
+}
+
+/// A Kafka broker without a plaintext listener registers the host `null` and the port -1.
+fn or_default<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
+    from: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(serde_json::Value::deserialize(from)?).unwrap_or_default())
 }
 
 const fn no_port() -> i32 {
@@ -83,6 +99,8 @@ impl BrokerRecord {
             rack,
             features: BTreeMap::new(),
             lives: Vec::new(),
+            inter_broker_listener: None,
+            token_digest: None,
         }
     }
 
@@ -114,20 +132,55 @@ impl BrokerRecord {
         self
     }
 
-    /// Where other brokers connect, as `host:port`: the listener of that name, or else where clients do.
+    /// A broker with these listeners.
+    pub fn listening(endpoints: &Endpoints, rack: Option<String>, now_ms: i64) -> Self {
+        let listeners = || endpoints.listeners.iter();
+        let record = Self {
+            endpoints: listeners().map(|one| format!("{}://{}", one.name, one.address())).collect(),
+            listener_security_protocol_map: listeners()
+                .map(|one| (one.name.clone(), one.protocol.clone()))
+                .collect(),
+            inter_broker_listener: endpoints.inter_broker.clone(),
+            token_digest: endpoints.token_digest.clone(),
+            ..Self::plaintext("", 0, rack, now_ms)
+        };
+        record.with_host()
+    }
+
+    /// Fills a missing host and port, which are all that some readers know.
+    fn with_host(self) -> Self {
+        match self.listeners().primary().filter(|_| self.host.is_empty()) {
+            Some(primary) => Self { host: primary.host.clone(), port: primary.port, ..self },
+            None => self,
+        }
+    }
+
+    /// Its listeners.
+    pub fn listeners(&self) -> Endpoints {
+        let parse = |text: &String| Endpoint::parse(text, &self.listener_security_protocol_map);
+        Endpoints {
+            listeners: self.endpoints.iter().filter_map(parse).collect(),
+            inter_broker: self.inter_broker_listener.clone(),
+            token_digest: self.token_digest.clone(),
+        }
+    }
+
+    /// Where other brokers connect, as `host:port`.
     pub fn replication_address(&self) -> String {
-        let own = self.endpoints.iter().find_map(|endpoint| {
-            endpoint.strip_prefix(REPLICATION).and_then(|rest| rest.strip_prefix("://"))
-        });
-        own.map_or_else(|| format!("{}:{}", self.host, self.port), str::to_owned)
+        self.listeners()
+            .for_brokers()
+            .map_or_else(|| format!("{}:{}", self.host, self.port), Endpoint::address)
     }
 }
 
-/// The name of the listener that other brokers use, where it isn't the clients'.
-const REPLICATION: &str = "REPLICATION";
-
 impl Record for BrokerRecord {
     const WHAT: &'static str = "a broker's registration";
+
+    fn from_bytes(bytes: &[u8]) -> Result<Self, RecordError> {
+        serde_json::from_slice(bytes)
+            .map(Self::with_host)
+            .map_err(|error| RecordError { what: Self::WHAT, reason: error.to_string() })
+    }
 }
 
 /// The last life of a broker, whether it lasts or not. A node without data is that of a life without a name.

@@ -5,7 +5,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
 use crate::support::process::{Server, loggos_ok};
-use crate::support::wire::{Client, batch, describe_quorum, name, text};
+use crate::support::wire::{Client, batch, describe_quorum, name, set_password, text};
 
 fn acls(client: &mut Client) {
     let creation = |version| {
@@ -554,6 +554,23 @@ fn markers(client: &mut Client) {
     );
 }
 
+fn logins(client: &mut Client, server: &Server) {
+    client.sweep(|_| set_password("ann", "secret"), |_, answer| assert_eq!(answer.results[0].error_code, 0));
+    client.sweep(
+        |_| DescribeUserScramCredentialsRequest::default(),
+        |_, answer| assert_eq!(answer.results[0].user, text("ann")),
+    );
+    let handshake = SaslHandshakeRequest::default().with_mechanism(text("PLAIN"));
+    assert_eq!(Client::connect(server).call(0, &handshake).error_code, 0);
+    for version in 0..=2 {
+        let mut fresh = Client::connect(server);
+        assert_eq!(fresh.call(1, &handshake).error_code, 0);
+        let login = SaslAuthenticateRequest::default().with_auth_bytes("\0ann\0secret".into());
+        assert_eq!(fresh.call(version, &login).error_code, 0);
+        client.called.extend(fresh.called);
+    }
+}
+
 fn tools(client: &mut Client, server: &Server) {
     client.sweep::<DescribeQuorumRequest>(
         |_| describe_quorum(),
@@ -617,6 +634,7 @@ fn every_advertised_version_is_answered() {
     configs(&mut client);
     acls(&mut client);
     quotas(&mut client);
+    logins(&mut client, &server);
     cluster(&mut client);
     markers(&mut client);
     moves(&mut client);

@@ -122,13 +122,15 @@ fn what_is_not_served_is_refused_and_offsets_outside_are_told() {
             .with_session_epoch(-1)
             .with_topics(vec![topic]);
         let answer = client.call(11, &request);
-        ErrorCode::new(answer.responses[0].partitions[0].error_code)
+        ErrorCode::new(
+            answer.responses.first().map_or(answer.error_code, |topic| topic.partitions[0].error_code),
+        )
     };
     for offset in [-1, 1, i64::MAX] {
         assert_eq!(fetch(offset, -1), ErrorCode::OFFSET_OUT_OF_RANGE, "offset {offset}");
     }
     assert_eq!(fetch(0, -1), ErrorCode::NONE);
-    assert_eq!(fetch(0, 99), ErrorCode::NOT_LEADER_OR_FOLLOWER, "no replica of it, as far as is known here");
+    assert_eq!(fetch(0, 99), ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "a client is no replica");
 }
 
 #[test]

@@ -60,7 +60,7 @@ fn who_is_cut_off_is_named_with_the_reason_and_not_again_and_again() {
         ("TLS", &tls_hello[..], "security.protocol=PLAINTEXT"),
         ("HTTP", b"GET /metrics HTTP/1.1\r\n\r\n", "--http-listen"),
         ("CreateTopics in version 0", &old, "update"),
-        ("SASL", &frame(36, 0, &[0; 8]), "security.protocol=PLAINTEXT"),
+        ("SASL", &frame(36, 0, &[0; 4]), "security.protocol=PLAINTEXT"),
         ("announces 2147483647 bytes", &i32::MAX.to_be_bytes(), "socket.request.max.bytes"),
         ("malformed", &frame(3, 9, &[0xff; 40]), "follows the protocol"),
     ] {
@@ -79,13 +79,13 @@ fn who_is_cut_off_is_named_with_the_reason_and_not_again_and_again() {
 }
 
 #[test]
-fn who_wants_to_log_in_is_told_that_nobody_can() {
+fn an_unsupported_mechanism_is_answered_with_code_33() {
     let server = Server::start(&[]);
     let mut socket = connect(&server);
-    socket.write_all(&frame(17, 1, &[0, 5, b'P', b'L', b'A', b'I', b'N'])).expect("a request");
+    socket.write_all(&frame(17, 1, b"\0\x06GSSAPI")).expect("a request");
     let mut answer = [0_u8; 14];
     socket.read_exact(&mut answer).expect("an answer");
-    assert_eq!(answer[8..10], 34_i16.to_be_bytes(), "ILLEGAL_SASL_STATE");
+    assert_eq!(answer[8..10], 33_i16.to_be_bytes(), "UNSUPPORTED_SASL_MECHANISM");
 }
 
 #[test]

@@ -11,15 +11,21 @@ use crate::support::wire::{Client, name};
 const TOPIC: &str = "quiet";
 const RECORDS: usize = 100;
 
-/// In which life a broker is.
-fn life(cluster: &Cluster, broker: i32) -> i64 {
+/// Makes a registration look like that of a version without tokens, whose fetches need no proof. Gives its epoch.
+fn downgrade(cluster: &Cluster, broker: i32) -> i64 {
     let coordinator = cluster.first.as_ref().and_then(|server| server.addresses().coordinator);
     let address = coordinator.expect("a combined server").to_string();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
         let client = zookeeper_client::Client::connect(&address).await.expect("a session");
-        let stat = client.check_stat(&format!("/brokers/ids/{broker}")).await.expect("an answer");
-        stat.expect("it is registered").czxid
+        let path = format!("/brokers/ids/{broker}");
+        let record =
+            String::from_utf8(client.get_data(&path).await.expect("it is registered").0).expect("JSON");
+        client
+            .set_data(&path, record.replace("token_digest", "unknown").as_bytes(), None)
+            .await
+            .expect("an answer")
+            .czxid
     })
 }
 
@@ -60,7 +66,12 @@ fn a_follower_is_in_sync_again_whatever_arrives_late_of_it() {
     let follower = follower.parse().expect("a number");
     let asked = metadata_request::MetadataRequestTopic::default().with_name(Some(name(TOPIC)));
     let known = client.call(12, &MetadataRequest::default().with_topics(Some(vec![asked])));
-    let question = late_question(&known, follower, life(&cluster, follower));
+    assert_eq!(
+        client.call(17, &late_question(&known, follower, -1)).error_code,
+        31,
+        "a client is no replica"
+    );
+    let question = late_question(&known, follower, downgrade(&cluster, follower));
     // It may say anew where it stands before anybody looks.
     eventually("the leader believes what it hears", || {
         client.call(17, &question);

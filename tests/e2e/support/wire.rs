@@ -49,6 +49,20 @@ impl Client {
         self.socket.write_all(&frame)
     }
 
+    /// Exchanges frames without headers, as SASL does after a handshake of version 0.
+    pub fn call_raw(&mut self, message: &[u8]) -> std::io::Result<Vec<u8>> {
+        self.socket.write_all(&[&(message.len() as u32).to_be_bytes(), message].concat())?;
+        self.frame()
+    }
+
+    fn frame(&mut self) -> std::io::Result<Vec<u8>> {
+        let mut length = [0; 4];
+        self.socket.read_exact(&mut length)?;
+        let mut frame = vec![0; u32::from_be_bytes(length) as usize];
+        self.socket.read_exact(&mut frame)?;
+        Ok(frame)
+    }
+
     /// Closes its half of the connection: as a client that waits no more, but for what this test wants to know.
     pub fn hang_up(&self) {
         self.socket.shutdown(Shutdown::Write).expect("an open socket");
@@ -56,10 +70,7 @@ impl Client {
 
     /// Takes the answer to what was sent last.
     pub fn receive<T: KafkaRequest>(&mut self, version: i16) -> std::io::Result<T::Response> {
-        let mut length = [0; 4];
-        self.socket.read_exact(&mut length)?;
-        let mut answer = vec![0; u32::from_be_bytes(length) as usize];
-        self.socket.read_exact(&mut answer)?;
+        let answer = self.frame()?;
         let (id, response) = decode_response::<T>(Bytes::from(answer), version)
             .unwrap_or_else(|error| panic!("key {} version {version}: {error}", T::KEY));
         assert_eq!(id, self.correlation_id);
@@ -150,6 +161,19 @@ impl Client {
 /// A topic's name.
 pub fn name(text: &str) -> messages::TopicName {
     messages::TopicName(StrBytes::from_string(text.to_owned()))
+}
+
+/// The request that gives a user this password for both SCRAM mechanisms.
+pub fn set_password(user: &str, password: &str) -> messages::AlterUserScramCredentialsRequest {
+    let upsertions = loggos_trust::sasl::scram::Hash::ALL.map(|hash| {
+        messages::alter_user_scram_credentials_request::ScramCredentialUpsertion::default()
+            .with_name(text(user))
+            .with_mechanism(hash.code())
+            .with_iterations(4096)
+            .with_salt("salt".into())
+            .with_salted_password(hash.salted_password(password, b"salt", 4096).into())
+    });
+    messages::AlterUserScramCredentialsRequest::default().with_upsertions(upsertions.into())
 }
 
 /// A text.

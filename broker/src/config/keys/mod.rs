@@ -5,17 +5,20 @@
 //! |---|---|
 //! | `topic` | topic configs |
 //! | `broker` | broker configs |
+//! | `listener` | listeners, TLS and SASL |
 //! | `kept` | broker configs accepted for the sake of tools, without effect |
 //! | `place` | a broker's id and addresses, for tools to read |
 
 mod broker;
 mod kept;
+mod listener;
 mod place;
 mod topic;
 
 use super::value::{Kind, words};
 pub use broker::BROKER_KEYS;
 pub use kept::KEPT_KEYS;
+pub use listener::{LISTENER_KEYS, is_sensitive};
 pub use place::{LISTENER, PLACE_KEYS};
 pub use topic::TOPIC_KEYS;
 
@@ -69,6 +72,12 @@ impl Key {
     /// # Errors
     /// A sentence that names the config, the value, and what is taken.
     pub fn read(&self, value: &str) -> Result<String, String> {
+        if self.name == "max.connections.per.ip.overrides" && super::value::host_counts(value).is_none() {
+            return Err(format!(
+                "Invalid value {value} for configuration {}: Expected HOST:COUNT,…",
+                self.name
+            ));
+        }
         self.kind.read(self.name, value)
     }
 
@@ -94,7 +103,7 @@ pub fn topic_key(name: &str) -> Option<&'static Key> {
 
 /// The broker config of that name.
 pub fn broker_key(name: &str) -> Option<&'static Key> {
-    [BROKER_KEYS, KEPT_KEYS, PLACE_KEYS].into_iter().find_map(|keys| find(keys, name))
+    [BROKER_KEYS, KEPT_KEYS, LISTENER_KEYS, PLACE_KEYS].into_iter().find_map(|keys| find(keys, name))
 }
 
 /// The tables are in the order of their names.
@@ -108,7 +117,7 @@ mod tests {
 
     #[test]
     fn names_are_in_order_and_every_default_is_allowed() {
-        for keys in [TOPIC_KEYS, BROKER_KEYS, KEPT_KEYS, PLACE_KEYS] {
+        for keys in [TOPIC_KEYS, BROKER_KEYS, KEPT_KEYS, LISTENER_KEYS, PLACE_KEYS] {
             assert!(keys.is_sorted_by(|a, b| a.name < b.name));
             for key in keys {
                 let default = key.default.unwrap_or_default();

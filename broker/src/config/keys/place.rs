@@ -3,7 +3,7 @@
 use super::{Key, Set};
 use crate::config::value::{ANY, Kind, at_least};
 
-/// The one listener's name, and what is spoken there.
+/// The default listener's name.
 pub const LISTENER: &str = "PLAINTEXT";
 
 const fn place(name: &'static str, kind: Kind, option: &'static str, doc: &'static str) -> Key {
@@ -15,17 +15,8 @@ const LISTS: Kind = Kind::List(&[]);
 
 /// Each is reported if its value is known.
 pub const PLACE_KEYS: &[Key] = &[
-    place("advertised.listeners", LISTS, "--advertise", "Where clients are told to connect."),
     place("broker.id", Kind::Int(at_least(0)), "--broker-id", ID),
     place("broker.rack", Kind::Text, "--rack", "The rack or zone of this machine."),
-    place("inter.broker.listener.name", Kind::Text, "--listen", "The listener that other brokers use."),
-    place(
-        "listener.security.protocol.map",
-        Kind::Text,
-        "--listen",
-        "The security protocol of each listener.",
-    ),
-    place("listeners", LISTS, "--listen", "Where clients connect."),
     place("log.dirs", LISTS, "--data-dir", "Where the logs are."),
     place("node.id", Kind::Int(at_least(0)), "--broker-id", ID),
     place("zookeeper.connect", Kind::Text, "--coordinator", "The coordination servers."),

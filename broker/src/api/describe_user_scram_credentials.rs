@@ -1,0 +1,64 @@
+//! DescribeUserScramCredentials: each user's mechanisms and iteration counts (KIP-554).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::describe_user_scram_credentials_response::{
+    CredentialInfo, DescribeUserScramCredentialsResult as UserResult,
+};
+use loggos_protocol::kafka::messages::{
+    DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
+};
+use loggos_trust::sasl::scram::Hash;
+
+use super::{Context, names};
+use crate::authentication::credential_in;
+use crate::config::Configs;
+
+pub(super) async fn handle(
+    context: Arc<Context>,
+    request: DescribeUserScramCredentialsRequest,
+) -> DescribeUserScramCredentialsResponse {
+    let store = &context.security.store;
+    store.catch_up().await;
+    let mut asked: BTreeMap<&str, usize> = BTreeMap::new();
+    for user in request.users.iter().flatten() {
+        *asked.entry(&user.name).or_default() += 1;
+    }
+    let one = |(user, times): (&str, usize)| match times {
+        1 => store.user_config(user).and_then(|configs| describe(user, &configs)).unwrap_or_else(|| {
+            failed(
+                user,
+                ErrorCode::RESOURCE_NOT_FOUND,
+                "Attempt to describe a user credential that does not exist",
+            )
+        }),
+        _ => failed(
+            user,
+            ErrorCode::DUPLICATE_RESOURCE,
+            "Cannot describe SCRAM credentials for the same user twice",
+        ),
+    };
+    let results = match asked.is_empty() {
+        true => store.user_configs().iter().filter_map(|(user, configs)| describe(user, configs)).collect(),
+        false => asked.into_iter().map(one).collect(),
+    };
+    DescribeUserScramCredentialsResponse::default().with_error_message(None).with_results(results)
+}
+
+/// `None` for a user that has only quotas.
+fn describe(user: &str, configs: &Configs) -> Option<UserResult> {
+    let info = |hash: Hash| {
+        let iterations = credential_in(configs, hash)?.iterations().try_into().ok()?;
+        Some(CredentialInfo::default().with_mechanism(hash.code()).with_iterations(iterations))
+    };
+    let infos: Vec<_> = Hash::ALL.into_iter().filter_map(info).collect();
+    let result = UserResult::default().with_user(names::text(user)).with_error_message(None);
+    (!infos.is_empty()).then(|| result.with_credential_infos(infos))
+}
+
+fn failed(user: &str, code: ErrorCode, message: &str) -> UserResult {
+    let message = Some(names::text(&format!("{message}: {user}")));
+    UserResult::default().with_user(names::text(user)).with_error_code(code.raw()).with_error_message(message)
+}

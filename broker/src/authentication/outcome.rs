@@ -1,0 +1,93 @@
+//! The result of authenticating a client.
+
+use std::fmt::Display;
+use std::time::Instant;
+
+use loggos_protocol::kafka::ErrorCode;
+use loggos_trust::sasl::scram::{Credential, Hash};
+use loggos_trust::sasl::{Mechanism, SaslError};
+use rustls::pki_types::CertificateDer;
+
+use crate::security::Principal;
+
+/// An accepted client.
+#[derive(Clone, Debug)]
+pub struct Grant {
+    /// Whom its requests are authorized as.
+    pub principal: Principal,
+    pub(crate) basis: Basis,
+    /// When it must have logged in again.
+    pub(crate) expires: Option<Instant>,
+}
+
+/// What a grant rests on. When that changes, the connection is closed.
+#[derive(Clone, Debug)]
+pub(crate) enum Basis {
+    /// Nothing that changes while the broker runs.
+    Fixed,
+    /// The cluster not requiring security.
+    OpenMode,
+    /// A credential in the registry.
+    Credential(Hash, Credential),
+    /// A certificate chain from the cluster's authority.
+    Certificate(Vec<CertificateDer<'static>>),
+}
+
+impl Grant {
+    pub(crate) const fn new(principal: Principal, basis: Basis) -> Self {
+        Self { principal, basis, expires: None }
+    }
+
+    pub(crate) fn by_credential(user: &str, hash: Hash, credential: Credential) -> Self {
+        Self::new(Principal::user(user), Basis::Credential(hash, credential))
+    }
+
+    pub(crate) fn user(&self) -> Option<&str> {
+        matches!(self.principal, Principal::User(_)).then(|| self.principal.name())
+    }
+}
+
+/// A rejected client. The details are for the log; the client is told nothing that depends on the user.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    pub(crate) what: String,
+    pub(crate) remedy: &'static str,
+    pub(crate) user: Option<String>,
+    pub(crate) code: ErrorCode,
+}
+
+impl Failure {
+    pub(crate) fn new(what: impl Display, remedy: &'static str) -> Self {
+        Self {
+            what: printable(&what.to_string()),
+            remedy,
+            user: None,
+            code: ErrorCode::SASL_AUTHENTICATION_FAILED,
+        }
+    }
+
+    pub(crate) fn unknown_user(user: &str, mechanism: Mechanism) -> Self {
+        let remedy = "check the user name and sasl.mechanism, or run loggos user create";
+        Self::new(format_args!("there is no {} credential", mechanism.name()), remedy).of(user)
+    }
+
+    pub(crate) fn of(self, user: &str) -> Self {
+        Self { user: Some(printable(user)), ..self }
+    }
+
+    pub(crate) fn with_code(self, code: ErrorCode) -> Self {
+        Self { code, ..self }
+    }
+}
+
+impl From<SaslError> for Failure {
+    fn from(error: SaslError) -> Self {
+        Self::new(error, "check the client's user name, password and sasl.mechanism")
+    }
+}
+
+/// Text that a client has influenced, made fit for one line of the log.
+fn printable(text: &str) -> String {
+    const CHARACTERS_MAX: usize = 400;
+    text.chars().take(CHARACTERS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}

@@ -1,0 +1,138 @@
+//! How a broker connects to another, and proves that it is a broker (docs/decisions/0022).
+//!
+//! Where security is required, it shows the server certificate of the cluster's authority. Elsewhere it logs in with
+//! a random token whose digest is in its registration, which needs no secret and leaves replication on `sendfile`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use loggos_client::connection::Connection;
+use loggos_client::{ClientError, Security};
+use loggos_protocol::ids::BrokerId;
+use loggos_trust::client::Sasl;
+use loggos_trust::password::Password;
+use loggos_trust::sasl::scram::Hash;
+use loggos_trust::{Mode, Trust};
+use tokio::time::Instant;
+
+use crate::config::scope::Scope;
+use crate::config::{Configs, LISTENER_KEYS};
+use crate::listeners::{ListenerSpec, Protocol};
+use crate::metadata::{BrokerView, Metadata, View};
+
+/// The user name that goes with a broker's token.
+pub(crate) const TOKEN_USER: &str = "loggos:broker";
+/// How a broker's client id starts. It proves nothing, but lets the client try a token.
+pub(crate) const CLIENT_ID_PREFIX: &str = "broker-";
+/// How long a token's registration may take to reach this broker's view.
+const REGISTRATION_DEADLINE: Duration = Duration::from_secs(1);
+
+/// What a broker has besides the cluster's secret to identify itself.
+pub(crate) struct BrokerCredentials {
+    token: Password,
+    /// TLS by the inter-broker listener's own stores.
+    own_tls: Option<Security>,
+}
+
+impl BrokerCredentials {
+    pub fn new(configs: &Configs, listeners: &[ListenerSpec]) -> Result<Self, String> {
+        let listener = listeners
+            .iter()
+            .find(|spec| spec.is_inter_broker && spec.protocol.is_some_and(Protocol::has_tls));
+        let own_tls = listener.map(|listener| {
+            let scope = Scope::new(configs, &listener.name);
+            let names = LISTENER_KEYS.iter().map(|key| key.name).filter(|name| is_for_clients(name));
+            let pairs = names.filter_map(|name| Some((name, scope.store_setting(name)?)));
+            Security::from_properties(&pairs.chain([("security.protocol", "SSL")]).collect::<Vec<_>>())
+        });
+        let own_tls = own_tls.transpose().map_err(|error| format!("the inter-broker listener: {error}"))?;
+        // Not from the TLS library, whose generator takes milliseconds to seed at a start.
+        Ok(Self { token: BASE64_STANDARD.encode(rand::random::<[u8; 24]>()).into(), own_tls })
+    }
+
+    /// What is registered of the token.
+    pub fn token_digest(&self) -> String {
+        digest(&self.token)
+    }
+}
+
+fn is_for_clients(config: &str) -> bool {
+    config.starts_with("ssl.") && !["ssl.client.auth", "ssl.principal.mapping.rules"].contains(&config)
+}
+
+fn digest(token: &Password) -> String {
+    BASE64_STANDARD.encode(Hash::Sha256.digest(token.expose().as_bytes()))
+}
+
+/// Opens connections to the brokers of this cluster, as one of its servers.
+#[derive(Clone)]
+pub struct Dialer {
+    me: BrokerId,
+    metadata: Metadata,
+    trust: Trust,
+    credentials: Arc<BrokerCredentials>,
+}
+
+impl Dialer {
+    pub(crate) fn new(
+        me: BrokerId,
+        metadata: Metadata,
+        trust: Trust,
+        credentials: BrokerCredentials,
+    ) -> Self {
+        Self { me, metadata, trust, credentials: Arc::new(credentials) }
+    }
+
+    /// Connects to a live broker's inter-broker listener.
+    ///
+    /// # Errors
+    /// The broker is not registered, can't be reached, or doesn't accept this one.
+    pub async fn connect(&self, broker: BrokerId, deadline: Instant) -> Result<Connection, ClientError> {
+        let absent = || ClientError::Unreachable { last: format!("broker {broker} is not registered") };
+        let peer = self.metadata.view().brokers.get(&broker).cloned().ok_or_else(absent)?;
+        Connection::open_with_security(
+            &peer.replication,
+            &self.client_id(),
+            &self.security_for(&[&peer]),
+            deadline,
+        )
+        .await
+    }
+
+    /// The client id that [`security`](Self::security) needs.
+    pub fn client_id(&self) -> String {
+        format!("{CLIENT_ID_PREFIX}{}", self.me)
+    }
+
+    /// The settings that suit all live brokers in the current mode.
+    pub fn security(&self) -> Security {
+        self.security_for(&self.metadata.view().brokers.values().collect::<Vec<_>>())
+    }
+
+    fn security_for(&self, peers: &[&BrokerView]) -> Security {
+        let has_tls = peers
+            .iter()
+            .filter_map(|peer| Protocol::from_name(&peer.endpoints.for_brokers()?.protocol))
+            .any(Protocol::has_tls);
+        // Older brokers, and Kafka's, know neither tokens nor the cluster's authority.
+        let is_understood = peers.iter().all(|peer| peer.endpoints.token_digest.is_some());
+        let needs_certificate = self.trust.mode() == Mode::Required || has_tls;
+        if let Some(credentials) = self.trust.credentials().filter(|_| is_understood && needs_certificate) {
+            return Security::tls(credentials.client_config());
+        }
+        let transport = self.credentials.own_tls.clone().filter(|_| has_tls).unwrap_or_default();
+        match is_understood {
+            true => transport.with_sasl(Sasl::plain(TOKEN_USER, self.credentials.token.expose())),
+            false => transport,
+        }
+    }
+
+    /// Whether a token is that of a live broker.
+    pub(crate) async fn is_registered(&self, token: &Password) -> bool {
+        let digest = Some(digest(token));
+        let has_it =
+            |view: &View| view.brokers.values().any(|broker| broker.endpoints.token_digest == digest);
+        self.metadata.wait_for(REGISTRATION_DEADLINE, has_it).await.is_some()
+    }
+}

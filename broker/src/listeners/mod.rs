@@ -1,0 +1,226 @@
+//! A broker's listeners: the default one of `--listen`, or those of Kafka's `listeners` and its companion configs.
+
+pub mod address;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+
+use crate::config::{Configs, LISTENER};
+
+const LISTENERS: &str = "listeners";
+const ADVERTISED: &str = "advertised.listeners";
+const PROTOCOLS: &str = "listener.security.protocol.map";
+const INTER_BROKER: [&str; 2] = ["inter.broker.listener.name", "security.inter.broker.protocol"];
+
+/// Kafka's security protocols.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// Neither TLS nor a login.
+    Plaintext,
+    /// TLS; a client certificate names the user.
+    Ssl,
+    /// A login without TLS.
+    SaslPlaintext,
+    /// TLS and a login.
+    SaslSsl,
+}
+
+impl Protocol {
+    /// Its name in configs.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Plaintext => "PLAINTEXT",
+            Self::Ssl => "SSL",
+            Self::SaslPlaintext => "SASL_PLAINTEXT",
+            Self::SaslSsl => "SASL_SSL",
+        }
+    }
+
+    /// The protocol of this name, in any letter case.
+    pub fn from_name(name: &str) -> Option<Self> {
+        let all = [Self::Plaintext, Self::Ssl, Self::SaslPlaintext, Self::SaslSsl];
+        all.into_iter().find(|protocol| protocol.name().eq_ignore_ascii_case(name))
+    }
+
+    /// Whether clients must use TLS.
+    pub const fn has_tls(self) -> bool {
+        matches!(self, Self::Ssl | Self::SaslSsl)
+    }
+
+    /// Whether clients must log in.
+    pub const fn has_sasl(self) -> bool {
+        matches!(self, Self::SaslPlaintext | Self::SaslSsl)
+    }
+}
+
+/// One listener.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ListenerSpec {
+    /// Its name, in capitals.
+    pub name: String,
+    /// What clients must speak; `None` for the default listener, which follows the cluster's security mode.
+    pub protocol: Option<Protocol>,
+    /// The address to bind.
+    pub listen: SocketAddr,
+    /// The address that clients are told, if one was given.
+    pub advertise: Option<(String, u16)>,
+    /// Whether other brokers connect here.
+    pub is_inter_broker: bool,
+}
+
+impl ListenerSpec {
+    /// The listener of `--listen` and `--advertise`.
+    pub fn default_at(listen: SocketAddr, advertise: Option<(String, u16)>) -> Self {
+        Self { name: LISTENER.to_owned(), protocol: None, listen, advertise, is_inter_broker: true }
+    }
+
+    /// Its protocol, as it is registered and reported.
+    pub fn protocol_name(&self) -> &'static str {
+        self.protocol.unwrap_or(Protocol::Plaintext).name()
+    }
+}
+
+/// The listeners that the configs describe, at least one. A lone `PLAINTEXT` is another spelling of `default`.
+///
+/// # Errors
+/// A sentence that names the config and the fix.
+pub fn parse(configs: &Configs, default: ListenerSpec) -> Result<Vec<ListenerSpec>, String> {
+    let protocols = entries(configs, PROTOCOLS, ":")?.into_iter().collect();
+    let named = entries(configs, LISTENERS, "://")?
+        .into_iter()
+        .map(|(name, address)| named(name, address, &protocols));
+    let mut all: Vec<_> = named.collect::<Result<_, _>>().map_err(|why| refusal(configs, LISTENERS, &why))?;
+    match &mut all[..] {
+        [] if protocols.get(LISTENER).is_some_and(|protocol| !protocol.eq_ignore_ascii_case(LISTENER)) => {
+            return Err(refusal(configs, PROTOCOLS, "it applies only to the names in --set listeners"));
+        }
+        [] => all.push(default.clone()),
+        [only] if only.name == LISTENER && only.protocol == Some(Protocol::Plaintext) => only.protocol = None,
+        _ if default.advertise.is_some() => {
+            return Err(refusal(configs, LISTENERS, "give advertised.listeners instead of --advertise"));
+        }
+        _ => {}
+    }
+    for (name, address) in entries(configs, ADVERTISED, "://")? {
+        let listener = find(&mut all, &name).map_err(|why| refusal(configs, ADVERTISED, &why))?;
+        // An empty host stands for this machine, as when nothing is advertised.
+        if address != format!(":{}", listener.listen.port()) {
+            listener.advertise = Some(address::dialable("--set advertised.listeners", address)?);
+        }
+    }
+    all[0].advertise = default.advertise.or(all[0].advertise.take());
+    inter_broker(configs, &mut all)?.is_inter_broker = true;
+    let addresses: Vec<_> = all.iter().map(|listener| listener.listen).filter(|at| at.port() != 0).collect();
+    match (1..addresses.len()).find(|index| addresses[..*index].contains(&addresses[*index])) {
+        Some(_) => Err(refusal(configs, LISTENERS, "give each listener a port of its own")),
+        None => Ok(all),
+    }
+}
+
+fn named(name: String, given: &str, protocols: &BTreeMap<String, &str>) -> Result<ListenerSpec, String> {
+    if name == "CONTROLLER" {
+        return Err("there is no controller listener; leave it out".to_owned());
+    }
+    let protocol = Protocol::from_name(protocols.get(&name).copied().unwrap_or(&name)).ok_or_else(|| {
+        format!("{name} has no security protocol; add {name}:SASL_SSL (or SSL, SASL_PLAINTEXT, PLAINTEXT) to {PROTOCOLS}")
+    })?;
+    let resolve = || given.to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6);
+    let listen = address::listen(given).ok().or_else(resolve);
+    let listen =
+        listen.ok_or_else(|| format!("{given} is no address of this machine; give {name}://0.0.0.0:PORT"))?;
+    // As in Kafka, a host name to listen on is also what clients are told.
+    let advertise =
+        address::dialable(LISTENERS, given).ok().filter(|(host, _)| host.parse::<IpAddr>().is_err());
+    Ok(ListenerSpec { name, protocol: Some(protocol), listen, advertise, is_inter_broker: false })
+}
+
+/// The listener that the configs name for brokers; else PLAINTEXT, as in Kafka; else the first.
+fn inter_broker<'a>(configs: &Configs, all: &'a mut [ListenerSpec]) -> Result<&'a mut ListenerSpec, String> {
+    match INTER_BROKER.iter().filter_map(|key| configs.get_key_value(*key)).collect::<Vec<_>>()[..] {
+        [] => {
+            let index = all.iter().position(|listener| listener.name == LISTENER);
+            Ok(&mut all[index.unwrap_or(0)])
+        }
+        [(key, name)] => find(all, name.trim()).map_err(|why| refusal(configs, key, &why)),
+        _ => Err(format!("--set {}: give one of them", INTER_BROKER.join(" and "))),
+    }
+}
+
+fn find<'a>(all: &'a mut [ListenerSpec], name: &str) -> Result<&'a mut ListenerSpec, String> {
+    let found = all.iter_mut().find(|listener| listener.name.eq_ignore_ascii_case(name));
+    found.ok_or_else(|| {
+        format!("there is no listener {name}; add it to --set listeners, or use --advertise and --replication-advertise")
+    })
+}
+
+/// The `NAME<separator>VALUE` entries of a list, with the names in capitals.
+fn entries<'a>(configs: &'a Configs, key: &str, separator: &str) -> Result<Vec<(String, &'a str)>, String> {
+    let mut entries: Vec<(String, &str)> = Vec::new();
+    let is_name =
+        |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+    for entry in configs.get(key).into_iter().flat_map(|list| list.split(',')).map(str::trim) {
+        let Some((name, value)) = entry.split_once(separator).filter(|(name, _)| is_name(name.trim())) else {
+            return Err(refusal(configs, key, &format!("'{entry}' does not start with NAME{separator}")));
+        };
+        let name = name.trim().to_ascii_uppercase();
+        if entries.iter().any(|(known, _)| *known == name) {
+            return Err(refusal(configs, key, &format!("{name} is named twice")));
+        }
+        entries.push((name, value.trim()));
+    }
+    Ok(entries)
+}
+
+fn refusal(configs: &Configs, key: &str, why: &str) -> String {
+    format!("--set {key}={}: {why}", configs.get(key).map_or("", String::as_str))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(pairs: &[(&str, &str)]) -> Result<Vec<ListenerSpec>, String> {
+        let configs = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        parse(&configs, ListenerSpec::default_at(([127, 0, 0, 1], 9092).into(), None))
+    }
+
+    #[test]
+    fn a_lone_plaintext_listener_is_the_default_listener() {
+        let default = |ip: [u8; 4], host: &str| {
+            Ok(vec![ListenerSpec::default_at((ip, 9).into(), Some((host.into(), 9)))])
+        };
+        assert_eq!(
+            parsed(&[(LISTENERS, "PLAINTEXT://:9"), (ADVERTISED, "plaintext://b:9")]),
+            default([0; 4], "b")
+        );
+        assert_eq!(parsed(&[(LISTENERS, "PLAINTEXT://localhost:9")]), default([127, 0, 0, 1], "localhost"));
+    }
+
+    #[test]
+    fn names_are_matched_in_any_case_and_the_first_listener_serves_brokers() {
+        let pairs =
+            [(LISTENERS, "in://:1, SSL://[::1]:2"), (PROTOCOLS, "In: sasl_ssl"), (ADVERTISED, "IN://:1")];
+        let found =
+            parsed(&pairs).unwrap().into_iter().map(|spec| (spec.protocol_name(), spec.is_inter_broker));
+        assert!(found.eq([("SASL_SSL", true), ("SSL", false)]));
+    }
+
+    #[test]
+    fn a_mistake_is_refused_with_its_fix() {
+        for (key, value, fix) in [
+            (LISTENERS, "IN://:1", PROTOCOLS),
+            (LISTENERS, "SSL://:1,ssl://:2", "twice"),
+            (LISTENERS, "SSL://:1,PLAINTEXT://:1", "port of its own"),
+            (LISTENERS, "SSL://:1,CONTROLLER://:2", "leave it out"),
+            (ADVERTISED, "SASL_SSL://b:1", "--set listeners"),
+            (ADVERTISED, "b:1", "NAME://"),
+            (ADVERTISED, "PLAINTEXT://0.0.0.0:1", "HOST:PORT"),
+            (PROTOCOLS, "PLAINTEXT:SASL_SSL", "--set listeners"),
+            (INTER_BROKER[0], "IN", "no listener IN"),
+        ] {
+            let said = parsed(&[(key, value)]).unwrap_err();
+            assert!(said.starts_with(&format!("--set {key}")) && said.contains(fix), "{said}");
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! Stands between a connection's frames and the API: serves SASL, sets the identity, and passes requests on.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+use loggos_protocol::error::WireError;
+use loggos_protocol::frame::put_frame;
+use loggos_protocol::kafka::messages::{
+    SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
+};
+use loggos_protocol::kafka::{ApiKey, ErrorCode, Request, StrBytes, encode_response};
+use loggos_trust::Mode;
+use loggos_trust::password::Password;
+use loggos_trust::sasl::{Mechanism, nonce};
+use tokio::sync::watch;
+
+use super::diagnosis;
+use super::limits::{Slot, Turn};
+use super::login::{Action, Event, Login};
+use crate::api::{Context, Sessions};
+use crate::authentication::{Authenticator, Basis, Failure, Grant};
+use crate::dialer::{CLIENT_ID_PREFIX, TOKEN_USER};
+use crate::listeners::Protocol;
+use crate::refusal_log::{self, Kind, Reason};
+use crate::security::{Identity, Principal};
+
+/// Before a login, only a SASL message may be larger, and it waits for a turn.
+const SMALL_FRAME: usize = 16 << 10;
+/// The least time between two logins on a connection.
+const RELOGIN_PAUSE: Duration = Duration::from_millis(500);
+
+/// What becomes of a frame.
+pub(super) enum Verdict {
+    /// It goes to the API.
+    Pass,
+    Reply(Bytes),
+    /// The connection ends, after this answer if there is one. The reason is logged already.
+    Close(Option<Bytes>),
+}
+
+/// What is fixed about a connection.
+#[derive(Clone, Copy)]
+pub(super) struct Client<'a> {
+    pub context: &'a Context,
+    pub listener: &'a Authenticator,
+    pub sessions: &'a Sessions,
+    pub address: SocketAddr,
+    pub is_encrypted: bool,
+}
+
+pub(super) struct Gate<'a> {
+    client: Client<'a>,
+    /// The `client.id` of its first request.
+    pub client_id: Option<StrBytes>,
+    login: Login,
+    logged_in_at: Option<Instant>,
+    /// `None` until the client is accepted.
+    grant: watch::Sender<Option<Grant>>,
+    is_accepted: bool,
+    /// `None` for a server of the cluster.
+    slot: Option<Slot>,
+    turn: Option<Turn>,
+}
+
+impl<'a> Gate<'a> {
+    pub fn new(client: Client<'a>, slot: Slot, certificate: Option<Grant>) -> Self {
+        let mut gate = Self {
+            client,
+            client_id: None,
+            login: Login::default(),
+            logged_in_at: None,
+            grant: watch::Sender::new(None),
+            is_accepted: false,
+            slot: Some(slot),
+            turn: None,
+        };
+        let mechanism = if certificate.is_some() { "certificate" } else { "none" };
+        let anonymous = match client.listener.settings.protocol {
+            _ if gate.lacks_tls() => None,
+            None => (gate.mode() != Mode::Required).then(|| Grant::new(Principal::Guest, Basis::OpenMode)),
+            Some(protocol) => {
+                (!protocol.has_sasl()).then(|| Grant::new(Principal::anonymous(), Basis::Fixed))
+            }
+        };
+        gate.accept(certificate.or(anonymous), mechanism);
+        gate
+    }
+
+    fn accept(&mut self, grant: Option<Grant>, mechanism: &'static str) {
+        if grant.as_ref().is_some_and(|grant| grant.principal == Principal::Server) {
+            self.slot = None;
+        }
+        let grant = grant.filter(|_| self.excess().is_none());
+        let principal = grant.as_ref().map_or(Principal::Unauthenticated, |grant| grant.principal.clone());
+        let Client { sessions, listener, is_encrypted, .. } = self.client;
+        let listener = listener.settings.name.clone();
+        if grant.is_some() && mechanism != "none" {
+            tracing::debug!(client = %self.client.address, %principal, mechanism, "client authenticated");
+            metrics::counter!("loggos_logins_total", "listener" => listener.clone(), "mechanism" => mechanism).increment(1);
+        }
+        sessions.set_identity(Identity { principal, listener, mechanism, is_encrypted });
+        (self.is_accepted, self.turn) = (grant.is_some(), None);
+        if grant.is_some() {
+            self.grant.send_replace(grant);
+        }
+    }
+
+    /// Tells of each new grant.
+    pub fn grants(&self) -> watch::Receiver<Option<Grant>> {
+        self.grant.subscribe()
+    }
+
+    /// The limit that the connection exceeds.
+    pub fn excess(&self) -> Option<&Reason> {
+        self.slot.as_ref()?.excess.as_ref()
+    }
+
+    /// The largest frame, while the client is not accepted.
+    pub fn frame_limit(&self) -> Option<usize> {
+        let limit = self.client.listener.settings.frame_limit;
+        (!self.is_accepted)
+            .then(|| if self.login.mechanism().is_some() { limit } else { limit.min(SMALL_FRAME) })
+    }
+
+    /// Waits until so many bytes of the client may be buffered.
+    pub async fn make_room(&mut self, bytes: usize) {
+        if let (false, None, Some(slot)) = (self.is_accepted || bytes <= SMALL_FRAME, &self.turn, &self.slot)
+        {
+            self.turn = Some(Box::pin(slot.turn()).await);
+        }
+    }
+
+    /// Whether the next frame is for [`raw_message`](Self::raw_message).
+    pub const fn expects_raw(&self) -> bool {
+        self.login.expects_raw()
+    }
+
+    /// The fast path: whether a request passes without [`inspect`](Self::inspect).
+    pub fn is_open_for(&self, key: ApiKey) -> bool {
+        self.is_accepted && !is_sasl(key) && self.login.permits(Instant::now).is_ok()
+    }
+
+    pub async fn inspect(&mut self, request: &Request) -> Result<Verdict, WireError> {
+        let key = request.header.key();
+        let is_for_login = is_sasl(key) || key == ApiKey::ApiVersions;
+        if let Some(excess) = self.excess().filter(|_| !(is_for_login && self.may_try_token())) {
+            self.log(excess);
+            return Ok(Verdict::Close(None));
+        }
+        if self.lacks_tls() {
+            self.log_mismatch(Kind::Plaintext, "it speaks without TLS");
+            return Ok(Verdict::Close(diagnosis::tls_required(&request.header)));
+        }
+        match (key, self.login.permits(Instant::now)) {
+            (ApiKey::SaslHandshake, _) => self.handshake(request).await,
+            (ApiKey::SaslAuthenticate, _) => self.authenticate(request).await,
+            (ApiKey::ApiVersions, _) => Ok(Verdict::Pass),
+            (_, Err(failure)) => Ok(self.fail(&failure, None).await),
+            (_, Ok(())) => {
+                // The API denies it everything, in words that its library shows.
+                self.log_mismatch(Kind::Sasl, "it has not logged in");
+                Ok(Verdict::Pass)
+            }
+        }
+    }
+
+    async fn handshake(&mut self, request: &Request) -> Result<Verdict, WireError> {
+        let asked = request.decode::<SaslHandshakeRequest>()?.mechanism;
+        let mut offered = self.offered();
+        if self.may_try_token() && !offered.contains(&Mechanism::Plain) {
+            offered.push(Mechanism::Plain);
+        }
+        let names = offered.iter().map(|mechanism| StrBytes::from_static_str(mechanism.name())).collect();
+        let response = SaslHandshakeResponse::default().with_mechanisms(names);
+        let answer =
+            |code: ErrorCode| encode_response(&request.header, &response.with_error_code(code.raw()));
+        if offered.is_empty() {
+            self.log_mismatch(Kind::Sasl, "it wants to log in by SASL");
+            return Ok(Verdict::Close(Some(answer(ErrorCode::ILLEGAL_SASL_STATE)?)));
+        }
+        if let Some(last) = self.logged_in_at {
+            tokio::time::sleep_until((last + RELOGIN_PAUSE).into()).await;
+        }
+        Ok(match self.login.handshake(&asked, request.header.version, &offered) {
+            Ok(()) => Verdict::Reply(answer(ErrorCode::NONE)?),
+            Err(failure) => self.fail(&failure, Some(answer(failure.code)?)).await,
+        })
+    }
+
+    async fn authenticate(&mut self, request: &Request) -> Result<Verdict, WireError> {
+        let message = request.decode::<SaslAuthenticateRequest>()?.auth_bytes;
+        let response = SaslAuthenticateResponse::default().with_error_message(None);
+        match self.exchange(&message).await {
+            Ok((answer, expires)) => {
+                let left = expires.filter(|_| request.header.version >= 1).map(|end| end - Instant::now());
+                let left_ms = left.map_or(0, |left| left.as_millis().clamp(1, i32::MAX as u128) as i64);
+                let response = response.with_auth_bytes(answer.into()).with_session_lifetime_ms(left_ms);
+                Ok(Verdict::Reply(encode_response(&request.header, &response)?))
+            }
+            Err(failure) => {
+                let told = diagnosis::failed_login(failure.code, self.login.mechanism());
+                let response =
+                    response.with_error_code(failure.code.raw()).with_error_message(Some(told.into()));
+                Ok(self.fail(&failure, Some(encode_response(&request.header, &response)?)).await)
+            }
+        }
+    }
+
+    /// Takes a SASL message without a header, as they follow SaslHandshake version 0.
+    pub async fn raw_message(&mut self, message: &[u8]) -> Verdict {
+        match self.exchange(message).await {
+            Ok((answer, _)) => {
+                let mut frame = BytesMut::new();
+                put_frame(&mut frame, &answer);
+                Verdict::Reply(frame.freeze())
+            }
+            Err(failure) => self.fail(&failure, None).await,
+        }
+    }
+
+    /// Runs the state machine up to its answer. The last answer comes with the end of the session.
+    async fn exchange(&mut self, message: &[u8]) -> Result<(Vec<u8>, Option<Instant>), Failure> {
+        let listener = self.client.listener;
+        if message.len() > listener.settings.frame_limit {
+            return Err(Failure::new("its SASL message is too large", "raise sasl.server.max.receive.size"));
+        }
+        let mut event = Event::Message(message);
+        loop {
+            event = match self.login.step(event) {
+                Action::LookUp { user, hash } => {
+                    listener.users().sync(&user).await;
+                    let (found, decoy) =
+                        (listener.users().credential(&user, hash), listener.users().decoy(&user, hash));
+                    Event::Found {
+                        is_decoy: found.is_none(),
+                        credential: found.unwrap_or(decoy),
+                        nonce: nonce(),
+                    }
+                }
+                Action::CheckPassword { user, password } => {
+                    Event::Checked(self.check_password(&user, password).await)
+                }
+                Action::CheckToken(token) => Event::Checked(listener.check_token(token.expose()).await),
+                Action::Challenge(answer) => return Ok((answer, None)),
+                Action::Succeed(answer, grant) => {
+                    return self.logged_in(grant).map(|expires| (answer, expires));
+                }
+                Action::Fail(failure) => return Err(failure),
+            };
+        }
+    }
+
+    fn logged_in(&mut self, grant: Grant) -> Result<Option<Instant>, Failure> {
+        let (listener, now) = (self.client.listener, Instant::now());
+        if let Some(why) = listener.withdrawal(&grant) {
+            return Err(Failure::new(why, "let it log in again"));
+        }
+        let mechanism = self.login.mechanism().filter(|_| grant.principal != Principal::Server);
+        let lifetime = mechanism.and_then(|mechanism| *listener.settings.mechanisms.get(&mechanism)?);
+        self.logged_in_at = Some(now);
+        self.accept(Some(grant), mechanism.map_or("broker token", Mechanism::name));
+        Ok(self.login.limit(lifetime.and_then(|lifetime| now.checked_add(lifetime))))
+    }
+
+    async fn check_password(&self, user: &str, password: Password) -> Result<Grant, Failure> {
+        if user != TOKEN_USER && self.offered().contains(&Mechanism::Plain) {
+            return self.client.listener.check_password(user, password).await;
+        }
+        if self.may_try_token() && self.client.context.dialer.is_registered(&password).await {
+            return Ok(Grant::new(Principal::Server, Basis::OpenMode));
+        }
+        Err(Failure::new(
+            "it calls itself a broker but is not registered",
+            "a real one retries when it has a session again",
+        ))
+    }
+
+    async fn fail(&self, failure: &Failure, answer: Option<Bytes>) -> Verdict {
+        let mechanism = self.login.mechanism().map_or("none", Mechanism::name);
+        self.client.listener.refuse(self.client.address, self.client_id.as_deref(), mechanism, failure).await;
+        Verdict::Close(answer)
+    }
+
+    /// Passwords and tokens cross a network unencrypted only where the listener is configured so.
+    fn offered(&self) -> Vec<Mechanism> {
+        let settings = &self.client.listener.settings;
+        let takes_secrets =
+            self.client.is_encrypted || settings.protocol.is_some() || self.mode() == Mode::Local;
+        settings
+            .mechanisms
+            .keys()
+            .copied()
+            .filter(|mechanism| takes_secrets || mechanism.scram().is_some())
+            .collect()
+    }
+
+    fn may_try_token(&self) -> bool {
+        self.client.listener.settings.is_inter_broker
+            && self.mode() != Mode::Required
+            && self.client_id.as_ref().is_some_and(|id| id.starts_with(CLIENT_ID_PREFIX))
+    }
+
+    fn lacks_tls(&self) -> bool {
+        let protocol = self.client.listener.settings.protocol;
+        !self.client.is_encrypted && protocol.map_or(self.mode() == Mode::Required, Protocol::has_tls)
+    }
+
+    fn mode(&self) -> Mode {
+        self.client.context.trust.mode()
+    }
+
+    fn log_mismatch(&self, kind: Kind, what: &str) {
+        let protocol = self.client.listener.settings.protocol.unwrap_or(Protocol::SaslSsl).name();
+        self.log(&Reason::new(kind, what, format_args!("set security.protocol={protocol} there")));
+    }
+
+    pub fn log(&self, reason: &Reason) {
+        refusal_log::tell(self.client.address, self.client_id.as_deref(), reason);
+    }
+}
+
+const fn is_sasl(key: ApiKey) -> bool {
+    matches!(key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
+}

@@ -1,0 +1,231 @@
+//! Limits on connections: how many are open and how fast they are made, in all, per listener and per address.
+//!
+//! Servers of the cluster are not counted. Who is one shows only after a login, so a few connections over a limit are
+//! kept on probation: they are closed unless they prove to be servers.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::{IpAddr, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::refusal_log::{Kind, Reason};
+use crate::security::TokenBucket;
+
+/// Connections on probation, in all and per address.
+const PROBATION: Bound = Bound { total: 256, per_address: 16 };
+/// TLS handshakes and large frames before a login that are under way, in all and per address. Others wait.
+const HANDSHAKES: Bound = Bound { total: 512, per_address: 32 };
+/// A rate allows the burst of so long, and a connection waits at most so long for its address's rate.
+const RATE_WINDOW: Duration = Duration::from_secs(1);
+
+struct Bound {
+    total: usize,
+    per_address: usize,
+}
+
+/// The limits that apply to one new connection.
+pub(super) struct Allowance {
+    pub total: usize,
+    pub of_listener: usize,
+    pub of_address: usize,
+    /// New connections per second from its address.
+    pub address_rate: Option<f64>,
+}
+
+/// A rate that may change at any time.
+#[derive(Default)]
+pub(super) struct Rate(Option<TokenBucket>);
+
+impl Rate {
+    /// Counts connections, and gives how long they must wait.
+    pub fn take(&mut self, count: f64, per_second: f64, now: Instant) -> Duration {
+        let bucket = self.0.get_or_insert_with(|| TokenBucket::new(per_second, RATE_WINDOW, now));
+        bucket.set_rate(per_second, now);
+        bucket.take(count, now)
+    }
+}
+
+struct Address {
+    open: usize,
+    on_probation: usize,
+    rate: Rate,
+    handshakes: Arc<Semaphore>,
+}
+
+#[derive(Default)]
+struct Counts {
+    by_listener: BTreeMap<usize, usize>,
+    by_address: HashMap<IpAddr, Address>,
+    on_probation: usize,
+    /// Idle addresses are dropped when there are so many entries.
+    sweep_at: usize,
+}
+
+/// The open connections of all listeners.
+pub(super) struct Limits {
+    counts: Mutex<Counts>,
+    handshakes: Arc<Semaphore>,
+}
+
+/// One connection's place in the counts, until it is dropped.
+pub(super) struct Slot {
+    limits: Arc<Limits>,
+    listener: usize,
+    address: IpAddr,
+    handshakes: Arc<Semaphore>,
+    /// The limit that it exceeds, if it is on probation.
+    pub excess: Option<Reason>,
+    /// How long it waits for its address's rate.
+    pub delay: Duration,
+}
+
+impl Limits {
+    pub fn new() -> Arc<Self> {
+        Arc::new(Self { counts: Mutex::default(), handshakes: Arc::new(Semaphore::new(HANDSHAKES.total)) })
+    }
+
+    /// Counts a new connection, or gives the reason to close it at once.
+    pub fn admit(
+        self: &Arc<Self>,
+        listener: usize,
+        address: IpAddr,
+        allowed: &Allowance,
+        now: Instant,
+    ) -> Result<Slot, Reason> {
+        let counts = &mut *self.counts.lock();
+        counts.sweep(now);
+        let total = counts.by_listener.values().sum();
+        let of_listener = counts.by_listener.entry(listener).or_default();
+        let known = counts.by_address.entry(address).or_insert_with(Address::new);
+        let verdict = below(total, allowed.total, "max.connections")
+            .and_then(|()| below(*of_listener, allowed.of_listener, "the listener's max.connections"))
+            .and_then(|()| below(known.open, allowed.of_address, "max.connections.per.ip"))
+            .and_then(|()| allowed.address_rate.map_or(Ok(Duration::ZERO), |rate| known.pace(rate, now)));
+        let has_room = counts.on_probation < PROBATION.total && known.on_probation < PROBATION.per_address;
+        let (counters, delay, excess) = match verdict {
+            Ok(delay) => ([of_listener, &mut known.open], delay, None),
+            Err(reason) if has_room => {
+                ([&mut counts.on_probation, &mut known.on_probation], Duration::ZERO, Some(reason))
+            }
+            Err(reason) => return Err(reason),
+        };
+        counters.into_iter().for_each(|counter| *counter += 1);
+        Ok(Slot {
+            limits: Arc::clone(self),
+            listener,
+            address,
+            handshakes: Arc::clone(&known.handshakes),
+            excess,
+            delay,
+        })
+    }
+}
+
+fn below(open: usize, most: usize, config: &str) -> Result<(), Reason> {
+    if open < most {
+        return Ok(());
+    }
+    let remedy = format_args!("let clients keep theirs, or raise {config}");
+    Err(Reason::new(Kind::Limit, format_args!("{most} connections are open"), remedy))
+}
+
+impl Counts {
+    fn sweep(&mut self, now: Instant) {
+        if self.by_address.len() >= self.sweep_at {
+            self.by_address.retain(|_, known| {
+                known.open + known.on_probation > 0
+                    || known.rate.0.as_ref().is_some_and(|rate| !rate.is_full(now))
+            });
+            self.sweep_at = 2 * self.by_address.len() + 16;
+        }
+    }
+}
+
+impl Address {
+    fn new() -> Self {
+        let handshakes = Arc::new(Semaphore::new(HANDSHAKES.per_address));
+        Self { open: 0, on_probation: 0, rate: Rate::default(), handshakes }
+    }
+
+    fn pace(&mut self, per_second: f64, now: Instant) -> Result<Duration, Reason> {
+        let delay = self.rate.take(1.0, per_second, now);
+        if delay <= RATE_WINDOW {
+            return Ok(delay);
+        }
+        // A refused connection costs nothing, or a client that retries would never get in.
+        self.rate.take(-1.0, per_second, now);
+        let what = format_args!("it opens more than {per_second} connections a second");
+        Err(Reason::new(Kind::Limit, what, "let it keep them, or raise its connection_creation_rate"))
+    }
+}
+
+/// The right to do expensive work for a client that is still unknown.
+pub(super) type Turn = [Option<OwnedSemaphorePermit>; 2];
+
+impl Slot {
+    /// Waits for a turn. The address's bound comes first, so that one stalling host can't hold up the others.
+    pub async fn turn(&self) -> Turn {
+        let own = Arc::clone(&self.handshakes).acquire_owned().await.ok();
+        [own, Arc::clone(&self.limits.handshakes).acquire_owned().await.ok()]
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let counts = &mut *self.limits.counts.lock();
+        let Some(known) = counts.by_address.get_mut(&self.address) else { return };
+        let counters = match self.excess {
+            None => [counts.by_listener.entry(self.listener).or_default(), &mut known.open],
+            Some(_) => [&mut counts.on_probation, &mut known.on_probation],
+        };
+        counters.into_iter().for_each(|counter| *counter -= 1);
+    }
+}
+
+/// Looks up the hosts of `max.connections.per.ip.overrides`. Blocks.
+pub(super) fn resolve_overrides(text: &str) -> BTreeMap<IpAddr, usize> {
+    let mut overrides = BTreeMap::new();
+    for (host, count) in crate::config::value::host_counts(text).unwrap_or_default() {
+        match (host, 0).to_socket_addrs() {
+            Ok(found) => overrides.extend(found.map(|address| (address.ip().to_canonical(), count))),
+            Err(error) => {
+                tracing::warn!(host, %error, "can't resolve a host of max.connections.per.ip.overrides; ignoring it")
+            }
+        }
+    }
+    overrides
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_limit_applies_and_a_closed_connection_makes_room() {
+        let (limits, now) = (Limits::new(), Instant::now());
+        let allowed = Allowance { total: 3, of_listener: 2, of_address: 1, address_rate: None };
+        let admit = |(listener, host)| limits.admit(listener, [10, 0, 0, host].into(), &allowed, now);
+        for _ in 0..2 {
+            let slots = [(0, 1), (1, 1), (0, 2), (0, 3), (1, 3), (1, 4)].map(|new| admit(new).unwrap());
+            assert_eq!(
+                slots.each_ref().map(|slot| slot.excess.is_none()),
+                [true, false, true, false, true, false]
+            );
+            let waiting: Vec<_> = (0..100).filter_map(|_| admit((0, 5)).ok()).collect();
+            assert_eq!(waiting.len(), PROBATION.per_address);
+        }
+    }
+
+    #[test]
+    fn a_client_that_retries_gets_exactly_its_rate() {
+        let (limits, start) = (Limits::new(), Instant::now());
+        let allowed = Allowance { total: 9, of_listener: 9, of_address: 9, address_rate: Some(5.0) };
+        let admit =
+            |ms| limits.admit(0, [10, 0, 0, 1].into(), &allowed, start + Duration::from_millis(ms)).unwrap();
+        // Ten seconds, the burst, and those that wait.
+        assert_eq!((0..10_100).filter(|ms| admit(*ms).excess.is_none()).count(), 50 + 5 + 5);
+    }
+}

@@ -1,0 +1,266 @@
+//! One connection's SASL exchange and session, as a pure state machine. It asks for what it can't know, and `gate`
+//! answers with the next event.
+
+use std::time::Instant;
+
+use loggos_protocol::kafka::ErrorCode;
+use loggos_trust::password::Password;
+use loggos_trust::sasl::scram::{self, ClientFirst, Credential, Hash};
+use loggos_trust::sasl::{Mechanism, bearer, plain};
+
+use crate::authentication::{Failure, Grant};
+
+/// What happened.
+pub(super) enum Event<'a> {
+    /// The client sent a SASL message.
+    Message(&'a [u8]),
+    /// The answer to [`Action::LookUp`]; a decoy if the user has no credential.
+    Found { credential: Credential, is_decoy: bool, nonce: String },
+    /// The answer to [`Action::CheckPassword`] or [`Action::CheckToken`].
+    Checked(Result<Grant, Failure>),
+}
+
+/// What to do next.
+pub(super) enum Action {
+    LookUp {
+        user: String,
+        hash: Hash,
+    },
+    CheckPassword {
+        user: String,
+        password: Password,
+    },
+    CheckToken(Password),
+    /// Send this, and wait for the next message.
+    Challenge(Vec<u8>),
+    /// Send this; the client is logged in.
+    Succeed(Vec<u8>, Grant),
+    /// Send the error and close.
+    Fail(Failure),
+}
+
+#[derive(Default)]
+enum Stage {
+    #[default]
+    Idle,
+    First(Mechanism),
+    LookingUp(Hash, ClientFirst),
+    Proof(Box<(scram::Server, Result<Grant, Failure>)>),
+    CheckingPassword,
+    CheckingToken {
+        claimed: Option<String>,
+    },
+    /// The client has yet to acknowledge that its token is rejected.
+    Rejected(Failure),
+}
+
+#[derive(Default)]
+pub(super) struct Login {
+    stage: Stage,
+    /// Chosen once: re-authentication keeps the mechanism and the user.
+    mechanism: Option<Mechanism>,
+    grant: Option<Grant>,
+    is_raw: bool,
+}
+
+impl Login {
+    /// Takes a SaslHandshake. After version 0, messages are raw frames without headers.
+    pub fn handshake(&mut self, name: &str, version: i16, offered: &[Mechanism]) -> Result<(), Failure> {
+        if !matches!(self.stage, Stage::Idle) {
+            return Err(out_of_order());
+        }
+        let Some(mechanism) = Mechanism::from_name(name).filter(|mechanism| offered.contains(mechanism))
+        else {
+            let names: Vec<_> = offered.iter().map(|mechanism| mechanism.name()).collect();
+            let what =
+                format!("it asks for the SASL mechanism '{name:.40}', offered are {}", names.join(", "));
+            let remedy = "set sasl.mechanism there; PLAIN and OAUTHBEARER need TLS unless the listener is SASL_PLAINTEXT";
+            return Err(Failure::new(what, remedy).with_code(ErrorCode::UNSUPPORTED_SASL_MECHANISM));
+        };
+        if *self.mechanism.get_or_insert(mechanism) != mechanism {
+            return Err(Failure::new(
+                "it re-authenticates with another mechanism",
+                "let it reconnect instead",
+            ));
+        }
+        (self.stage, self.is_raw) = (Stage::First(mechanism), version == 0);
+        Ok(())
+    }
+
+    pub fn step(&mut self, event: Event<'_>) -> Action {
+        let (stage, action) = self.next(event).unwrap_or_else(|failure| (Stage::Idle, Action::Fail(failure)));
+        self.stage = stage;
+        action
+    }
+
+    fn next(&mut self, event: Event<'_>) -> Result<(Stage, Action), Failure> {
+        match (std::mem::take(&mut self.stage), event) {
+            (Stage::First(mechanism), Event::Message(message)) => first(mechanism, message),
+            (Stage::LookingUp(hash, first), Event::Found { credential, is_decoy, nonce }) => {
+                let outcome = match is_decoy {
+                    true => Err(Failure::unknown_user(first.user(), hash.mechanism())),
+                    false => Ok(Grant::by_credential(first.user(), hash, credential.clone())),
+                };
+                let server = first.challenge(hash, credential, &nonce);
+                let challenge = Action::Challenge(server.first());
+                Ok((Stage::Proof(Box::new((server, outcome))), challenge))
+            }
+            (Stage::Proof(pending), Event::Message(message)) => {
+                let (server, outcome) = *pending;
+                let signature =
+                    server.verify(message).map_err(|error| Failure::from(error).of(server.user()));
+                self.succeed(outcome?, signature?)
+            }
+            (Stage::CheckingPassword, Event::Checked(outcome)) => self.succeed(outcome?, Vec::new()),
+            (Stage::CheckingToken { claimed }, Event::Checked(Ok(grant))) => match claimed {
+                Some(user) if grant.user() != Some(&user) => {
+                    Err(loggos_trust::sasl::SaslError::OtherUser.into())
+                }
+                _ => self.succeed(grant, Vec::new()),
+            },
+            (Stage::CheckingToken { .. }, Event::Checked(Err(failure))) => {
+                Ok((Stage::Rejected(failure), Action::Challenge(bearer::INVALID_TOKEN.into())))
+            }
+            (Stage::Rejected(failure), _) => Err(failure),
+            _ => Err(out_of_order()),
+        }
+    }
+
+    fn succeed(&mut self, grant: Grant, message: Vec<u8>) -> Result<(Stage, Action), Failure> {
+        if self.grant.as_ref().is_some_and(|before| before.user() != grant.user()) {
+            return Err(Failure::new("it re-authenticates as another user", "let it reconnect instead"));
+        }
+        self.grant = Some(grant.clone());
+        Ok((Stage::Idle, Action::Succeed(message, grant)))
+    }
+
+    /// Ends the session at `latest`, unless its token expires earlier. Gives the session's end.
+    pub fn limit(&mut self, latest: Option<Instant>) -> Option<Instant> {
+        let grant = self.grant.as_mut()?;
+        grant.expires = grant.expires.into_iter().chain(latest).min();
+        grant.expires
+    }
+
+    /// Whether requests other than SASL's may follow. `now` is asked only for a session that ends.
+    pub fn permits(&self, now: impl FnOnce() -> Instant) -> Result<(), Failure> {
+        match (&self.grant, self.mechanism) {
+            (None, Some(_)) => Err(out_of_order()),
+            (Some(grant), _) if grant.expires.is_some_and(|end| end <= now()) => {
+                let remedy = "use a client that re-authenticates (KIP-368), or let it reconnect";
+                Err(Failure::new("its SASL session has expired", remedy).of(grant.user().unwrap_or_default()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub const fn mechanism(&self) -> Option<Mechanism> {
+        self.mechanism
+    }
+
+    /// Whether the next frame is a bare SASL message.
+    pub const fn expects_raw(&self) -> bool {
+        self.is_raw && !matches!(self.stage, Stage::Idle)
+    }
+}
+
+fn first(mechanism: Mechanism, message: &[u8]) -> Result<(Stage, Action), Failure> {
+    Ok(match mechanism.scram() {
+        Some(hash) => {
+            let first = ClientFirst::parse(message)?;
+            let user = first.user().to_owned();
+            (Stage::LookingUp(hash, first), Action::LookUp { user, hash })
+        }
+        None if mechanism == Mechanism::Plain => {
+            let plain::Login { user, password } = plain::parse(message)?;
+            (
+                Stage::CheckingPassword,
+                Action::CheckPassword { user: user.to_owned(), password: password.into() },
+            )
+        }
+        None => {
+            let bearer::Login { user, token } = bearer::parse(message)?;
+            (Stage::CheckingToken { claimed: user }, Action::CheckToken(token.into()))
+        }
+    })
+}
+
+fn out_of_order() -> Failure {
+    let remedy = "a login is SaslHandshake, then SaslAuthenticate; without one, set security.protocol=PLAINTEXT or SSL";
+    Failure::new("its SASL requests are out of order", remedy).with_code(ErrorCode::ILLEGAL_SASL_STATE)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const HASH: Hash = Hash::Sha256;
+
+    /// Sends a handshake, or a message to a server whose only password and token is "right".
+    fn send(login: &mut Login, credential: &Credential, input: &[u8]) -> Action {
+        if let Some(name) = input.strip_prefix(b"use ") {
+            let outcome = login.handshake(str::from_utf8(name).unwrap(), 1, &Mechanism::ALL);
+            return outcome.map_or_else(Action::Fail, |()| Action::Challenge(Vec::new()));
+        }
+        let check = |user: &str, secret: Password| match secret.expose() {
+            "right" => Event::Checked(Ok(Grant::by_credential(user, HASH, credential.clone()))),
+            _ => Event::Checked(Err(Failure::new("wrong", ""))),
+        };
+        let event = match login.step(Event::Message(input)) {
+            Action::LookUp { .. } => {
+                Event::Found { credential: credential.clone(), is_decoy: false, nonce: "s".into() }
+            }
+            Action::CheckPassword { user, password } => check(&user, password),
+            Action::CheckToken(token) => check("ann", token),
+            action => return action,
+        };
+        login.step(event)
+    }
+
+    /// How many sequences of five inputs end logged in, even if failures did not close the connection.
+    fn sequences_that_log_in(secret: &str) -> usize {
+        let credential = Credential::from_password(HASH, "right", b"abc", 4096);
+        let mut client = scram::Client::new(HASH, "ann", secret, "c");
+        let inputs = [
+            b"use PLAIN".to_vec(),
+            b"use SCRAM-SHA-256".to_vec(),
+            b"use OAUTHBEARER".to_vec(),
+            client.first(),
+            client.prove(b"r=cs,s=YWJj,i=4096").unwrap(),
+            plain::message("ann", secret),
+            bearer::message(secret, &[]),
+            bearer::ACKNOWLEDGE.to_vec(),
+        ];
+        let logs_in = |sequence: &usize| {
+            let mut login = Login::default();
+            (0..5)
+                .for_each(|step| drop(send(&mut login, &credential, &inputs[(sequence >> (3 * step)) % 8])));
+            login.grant.is_some() || (login.mechanism.is_some() && login.permits(Instant::now).is_ok())
+        };
+        (0..8_usize.pow(5)).filter(logs_in).count()
+    }
+
+    #[test]
+    fn no_sequence_logs_in_without_the_secret() {
+        assert_eq!(sequences_that_log_in("wrong"), 0);
+        assert_ne!(sequences_that_log_in("right"), 0);
+    }
+
+    #[test]
+    fn an_expired_session_is_renewed_only_by_the_same_user_and_mechanism() {
+        let (credential, now) = (Credential::decoy(HASH, b"", "", 4096), Instant::now());
+        for (mechanism, user, is_renewed) in
+            [("PLAIN", "ann", true), ("PLAIN", "bob", false), ("OAUTHBEARER", "ann", false)]
+        {
+            let mut login = Login::default();
+            send(&mut login, &credential, b"use PLAIN");
+            send(&mut login, &credential, &plain::message("ann", "right"));
+            let end = login.limit(Some(now + Duration::from_secs(1))).unwrap();
+            assert!(login.permits(|| now).is_ok() && login.permits(|| end).is_err());
+            send(&mut login, &credential, format!("use {mechanism}").as_bytes());
+            send(&mut login, &credential, &plain::message(user, "right"));
+            assert_eq!(login.permits(|| end).is_ok(), is_renewed);
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! A connection's requests.
+//! One half takes frames and begins requests in their order; the other awaits the answers in that
+//! order and sends them. Between them lies a bounded queue: a client that doesn't read its answers is not read
+//! from, and costs no more than the queue.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+use loggos_protocol::error::WireError;
+use loggos_protocol::frame::{FrameDecoder, PREFIX_LEN};
+use loggos_protocol::kafka::fetch_response::Part;
+use loggos_protocol::kafka::{ApiKey, Request, StrBytes, decode_request, refuse};
+use loggos_trust::stream::Stream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use super::gate::{Gate, Verdict};
+use super::send::send;
+use super::{diagnosis, request_metrics};
+use crate::api::{self, Answer, Context, Outcome, Sessions};
+use crate::log::LogSlice;
+use crate::refusal_log::{Kind, Reason};
+
+/// Requests of one connection that are under way at the same time.
+const UNDER_WAY: usize = 64;
+/// KiB of requests of one connection that are under way at the same time; a larger one goes alone.
+const UNDER_WAY_KIB: u32 = 8 << 10;
+/// Bytes that are read at once; a larger frame gets the room that it needs as its bytes come.
+const READ_BYTES: usize = 64 << 10;
+/// Room that an idle connection keeps.
+const IDLE_BYTES: usize = 1 << 10;
+
+/// A request that was begun.
+struct Begun {
+    answer: Answer,
+    /// The room that it holds until its answer is sent.
+    held: Option<OwnedSemaphorePermit>,
+    /// Its API key, size and arrival time; `None` if it couldn't be decoded.
+    asked: Option<(ApiKey, usize, Instant)>,
+}
+
+/// Why a connection is closed from here.
+pub(super) enum End {
+    /// It came to its end.
+    Quiet(String),
+    /// The client's request was refused; this is logged.
+    Refused(Reason),
+}
+
+impl From<std::io::Error> for End {
+    fn from(error: std::io::Error) -> Self {
+        Self::Quiet(error.to_string())
+    }
+}
+
+/// Serves requests until the client or a refusal ends them.
+pub(super) async fn run(
+    stream: &Stream,
+    gate: &mut Gate<'_>,
+    context: &Arc<Context>,
+    sessions: &Arc<Sessions>,
+) -> Result<(), End> {
+    let (begun, answers) = mpsc::channel::<Begun>(UNDER_WAY);
+    let reader =
+        Reader { gate, context, sessions, begun, room: Arc::new(Semaphore::new(UNDER_WAY_KIB as usize)) };
+    let mut writing = std::pin::pin!(write(stream, answers));
+    // When no more requests come, the answers to those before are still sent; when answers can't be sent, no more
+    // requests are taken.
+    tokio::select! {
+        reason = reader.read(stream) => {
+            sessions.hang_up();
+            reason.and(writing.await)
+        }
+        reason = &mut writing => reason,
+    }
+}
+
+/// The reading half. Its steps return whether the connection goes on.
+struct Reader<'a, 'client> {
+    gate: &'a mut Gate<'client>,
+    context: &'a Arc<Context>,
+    sessions: &'a Arc<Sessions>,
+    begun: mpsc::Sender<Begun>,
+    room: Arc<Semaphore>,
+}
+
+impl Reader<'_, '_> {
+    async fn read(mut self, stream: &Stream) -> Result<(), End> {
+        let configs = self.context.table.configs();
+        let limit = usize::try_from(configs.number("socket.request.max.bytes")).unwrap_or(usize::MAX);
+        let idle = configs.duration("connections.max.idle.ms");
+        drop(configs);
+        let mut buffer = BytesMut::new();
+        let mut is_new = true;
+        loop {
+            if is_new && buffer.len() >= PREFIX_LEN {
+                if let Some(reason) = diagnosis::foreign(&buffer) {
+                    return Err(End::Refused(reason));
+                }
+                is_new = false;
+            }
+            let before_login = self.gate.frame_limit();
+            let decoder = FrameDecoder::new(before_login.unwrap_or(limit));
+            let explain =
+                if before_login.is_some() { diagnosis::frame_before_login } else { diagnosis::frame };
+            let no_frame = |error| End::Refused(explain(&error));
+            if let Some(frame) = decoder.decode(&mut buffer).map_err(no_frame)? {
+                if self.take(frame).await? {
+                    continue;
+                }
+                return Ok(());
+            }
+            if buffer.is_empty() && buffer.capacity() > IDLE_BYTES {
+                // Thousands of idle connections hold no memory to speak of.
+                buffer = BytesMut::new();
+            }
+            let missing = decoder.missing(&buffer).map_err(no_frame)?;
+            self.gate.make_room(buffer.len() + missing).await;
+            match tokio::time::timeout(idle, fill(stream, &mut buffer, missing)).await {
+                Ok(Ok(true)) => {}
+                Ok(Ok(false)) => return Ok(()),
+                Ok(Err(error)) => return Err(error.into()),
+                Err(_) if self.begun.capacity() == UNDER_WAY => {
+                    return Err(End::Quiet("idle for too long".to_owned()));
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// The gate's futures are boxed, so that a connection's task doesn't carry their state.
+    async fn take(&mut self, frame: Bytes) -> Result<bool, End> {
+        if self.gate.expects_raw() {
+            let verdict = Box::pin(self.gate.raw_message(&frame)).await;
+            return Ok(self.follow(verdict).await);
+        }
+        if self.gate.client_id.is_none() {
+            self.gate.client_id = diagnosis::client_id(&frame).map(|id| StrBytes::from_string(id.to_owned()));
+        }
+        let request = match decode_request(frame.clone()).and_then(served) {
+            Ok(request) => request,
+            Err(error) => return self.refuse(&frame, &error).await,
+        };
+        if !self.gate.is_open_for(request.header.key()) {
+            match Box::pin(self.gate.inspect(&request)).await {
+                Ok(Verdict::Pass) => {}
+                Ok(verdict) => return Ok(self.follow(verdict).await),
+                Err(error) => return self.refuse(&frame, &error).await,
+            }
+        }
+        // A client that sends faster than the disk takes it waits here, and holds no more memory than this.
+        let kib = u32::try_from(frame.len() >> 10).unwrap_or(u32::MAX).min(UNDER_WAY_KIB);
+        let Ok(held) = Arc::clone(&self.room).acquire_many_owned(kib).await else { return Ok(false) };
+        let bytes = PREFIX_LEN + frame.len();
+        drop(frame);
+        Ok(begin(self.context, self.sessions, &self.begun, (request, bytes, held)).await)
+    }
+
+    /// Answers a request that can't be decoded, if it has an answer.
+    async fn refuse(&self, frame: &Bytes, error: &WireError) -> Result<bool, End> {
+        let reason = diagnosis::request(frame, error);
+        let Some(answer) = refuse(frame, error) else { return Err(End::Refused(reason)) };
+        // Newer clients learn from the refusal which ApiVersions to ask for: all of them begin like that.
+        if !frame.starts_with(&(ApiKey::ApiVersions as i16).to_be_bytes()) {
+            self.gate.log(&reason);
+        }
+        Ok(self.follow(Verdict::Reply(answer)).await)
+    }
+
+    async fn follow(&self, verdict: Verdict) -> bool {
+        let goes_on = !matches!(verdict, Verdict::Close(_));
+        let (Verdict::Reply(bytes) | Verdict::Close(Some(bytes))) = verdict else { return goes_on };
+        let answer = Answer::Now(Outcome::Reply(vec![Part::Bytes(bytes)]));
+        self.begun.send(Begun { answer, held: None, asked: None }).await.is_ok() && goes_on
+    }
+}
+
+/// A request, if there is a handler for it.
+fn served(request: Request) -> Result<Request, WireError> {
+    let key = request.header.key();
+    if api::SERVED.contains(&key) { Ok(request) } else { Err(WireError::UnknownKey { key: key as i16 }) }
+}
+
+/// Begins a request and queues its answer; false when the connection has ended.
+async fn begin(
+    context: &Arc<Context>,
+    sessions: &Arc<Sessions>,
+    begun: &mpsc::Sender<Begun>,
+    (request, bytes, held): (Request, usize, OwnedSemaphorePermit),
+) -> bool {
+    // A place for the answer first: nothing is begun that could not be answered.
+    let Ok(place) = begun.reserve().await else { return false };
+    if request.header.key() == ApiKey::Produce {
+        context.backpressure.wait().await;
+    }
+    let asked = Some((request.header.key(), bytes, Instant::now()));
+    place.send(Begun { answer: api::begin(context, sessions, request).await, held: Some(held), asked });
+    true
+}
+
+/// Reads what there is, at least a byte; false at the end of the stream.
+async fn fill(stream: &Stream, buffer: &mut BytesMut, missing: usize) -> std::io::Result<bool> {
+    loop {
+        stream.readable().await?;
+        // Room for the frame under way, so that it lies in one piece, but never far ahead of what has come.
+        let room = missing.clamp(PREFIX_LEN, buffer.len().max(READ_BYTES));
+        buffer.reserve(room.max(READ_BYTES.min(room * 2)).max(IDLE_BYTES));
+        match stream.try_read_buf(buffer) {
+            Ok(0) => return Ok(false),
+            Ok(_) => return Ok(true),
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+async fn write(stream: &Stream, mut answers: mpsc::Receiver<Begun>) -> Result<(), End> {
+    while let Some(Begun { answer, held, asked }) = answers.recv().await {
+        let outcome = match answer {
+            Answer::Now(outcome) => outcome,
+            Answer::Later(later) => later.await,
+        };
+        let sent = match outcome {
+            Outcome::Reply(parts) => {
+                let bytes = parts.iter().map(length).sum();
+                send(stream, parts).await?;
+                bytes
+            }
+            Outcome::Silence => 0,
+            Outcome::Close(reason) => {
+                let name = asked.map_or_else(|| "a request".to_owned(), |(key, ..)| format!("{key:?}"));
+                let remedy = "closing is the only answer that there is";
+                return Err(End::Refused(Reason::new(
+                    Kind::Request,
+                    format_args!("{name} failed, {reason}"),
+                    remedy,
+                )));
+            }
+        };
+        if let Some((key, bytes, at)) = asked {
+            request_metrics::answered(key, (bytes, sent), at.elapsed());
+        }
+        drop(held);
+    }
+    Ok(())
+}
+
+fn length(part: &Part<LogSlice>) -> usize {
+    match part {
+        Part::Bytes(bytes) => bytes.len(),
+        Part::Records(slice) => slice.len(),
+    }
+}

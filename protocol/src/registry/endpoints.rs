@@ -1,0 +1,82 @@
+//! A broker's listeners, as its registration lists them.
+
+use std::collections::BTreeMap;
+
+/// One listener as it is advertised.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    /// The listener's name.
+    pub name: String,
+    /// Its security protocol, such as `SASL_SSL`.
+    pub protocol: String,
+    /// Its host, without brackets.
+    pub host: String,
+    /// Its port.
+    pub port: u16,
+}
+
+impl Endpoint {
+    /// Reads `NAME://HOST:PORT`.
+    pub(super) fn parse(text: &str, protocols: &BTreeMap<String, String>) -> Option<Self> {
+        let (name, address) = text.split_once("://")?;
+        let (host, port) = address.rsplit_once(':')?;
+        Some(Self {
+            name: name.to_owned(),
+            protocol: protocols.get(name).map_or(name, String::as_str).to_owned(),
+            host: host.trim_matches(['[', ']']).to_owned(),
+            port: port.parse().ok()?,
+        })
+    }
+
+    /// `HOST:PORT`, with brackets where they are needed.
+    pub fn address(&self) -> String {
+        let Self { host, port, .. } = self;
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
+}
+
+/// How a broker is reached and recognised.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Endpoints {
+    /// Its listeners.
+    pub listeners: Vec<Endpoint>,
+    /// The name of the one for other brokers, if it names one.
+    pub inter_broker: Option<String>,
+    /// The SHA-256 of the token that it shows other brokers. Kafka's brokers and Loggos 0.1.0 have none.
+    pub token_digest: Option<String>,
+}
+
+impl Endpoints {
+    /// The listener of that name.
+    pub fn named(&self, name: &str) -> Option<&Endpoint> {
+        self.listeners.iter().find(|listener| listener.name == name)
+    }
+
+    /// The first listener without TLS and SASL, or else the first.
+    pub fn primary(&self) -> Option<&Endpoint> {
+        self.listeners.iter().find(|listener| listener.protocol == "PLAINTEXT").or(self.listeners.first())
+    }
+
+    /// The listener that other brokers connect to.
+    pub fn for_brokers(&self) -> Option<&Endpoint> {
+        self.named(self.inter_broker.as_deref().unwrap_or(REPLICATION)).or_else(|| self.primary())
+    }
+}
+
+/// The listener that other brokers use unless the registration names another.
+pub(super) const REPLICATION: &str = "REPLICATION";
+
+#[cfg(test)]
+mod tests {
+    use crate::registry::record::{BrokerRecord, Record};
+
+    #[test]
+    fn a_kafka_broker_without_a_plaintext_listener_is_read() {
+        let json = br#"{"version":5,"host":null,"port":-1,"endpoints":["IN://[::1]:9093"],
+            "listener_security_protocol_map":{"IN":"SASL_SSL"}}"#;
+        let record = BrokerRecord::from_bytes(json).unwrap();
+        assert_eq!((record.host.as_str(), record.port), ("::1", 9093));
+        assert_eq!(record.replication_address(), "[::1]:9093");
+        assert_eq!(record.listeners().named("IN").unwrap().protocol, "SASL_SSL");
+    }
+}

@@ -1,0 +1,290 @@
+//! Authenticates HTTP requests by Basic, Bearer or a client certificate, and authorizes the operators' routes. Every
+//! route finds the [`Caller`] among the request's extensions. Called by `routes`.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use loggos_broker::BrokerHandle;
+use loggos_broker::authentication::{Authentication, Authenticator, Grant, log_failed_handshake};
+use loggos_broker::security::{Identity, Principal, Security};
+use loggos_protocol::acl::{Operation, Resource};
+use loggos_trust::stream::{Stream, starts_with_tls};
+use loggos_trust::{Mode, Subject, Trust};
+use parking_lot::Mutex;
+use rustls::pki_types::CertificateDer;
+use tokio::net::TcpStream;
+
+/// Who sent a request.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    identity: Identity,
+    address: SocketAddr,
+}
+
+impl Caller {
+    /// The principal, and how it logged in.
+    pub const fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// The client's address.
+    pub const fn address(&self) -> SocketAddr {
+        self.address
+    }
+}
+
+/// The other end of a connection.
+#[derive(Clone, Debug)]
+pub struct Peer {
+    address: SocketAddr,
+    is_encrypted: bool,
+    /// What the broker made of its certificate.
+    grant: Option<Grant>,
+    /// Its certificates, if there was no broker to ask.
+    chain: Vec<CertificateDer<'static>>,
+}
+
+impl Peer {
+    pub const fn plain(address: SocketAddr) -> Self {
+        Self { address, is_encrypted: false, grant: None, chain: Vec::new() }
+    }
+
+    fn calls_as(&self, principal: Principal, mechanism: &'static str) -> Caller {
+        let identity =
+            Identity { principal, listener: "HTTP".into(), mechanism, is_encrypted: self.is_encrypted };
+        Caller { identity, address: self.address }
+    }
+}
+
+/// The kinds of routes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Route {
+    /// Answered for anybody, also without TLS.
+    Probe,
+    /// The console, which acts as the caller.
+    Console,
+    Metrics,
+    Cluster(Operation),
+}
+
+impl Route {
+    fn of(request: &Request) -> Self {
+        let path = request.uri().path();
+        match (path, path.split('/').nth(1)) {
+            ("/healthz" | "/readyz", _) => Self::Probe,
+            (_, Some("ui" | "api")) => Self::Console,
+            _ if !request.method().is_safe() => Self::Cluster(Operation::Alter),
+            ("/metrics", _) => Self::Metrics,
+            _ => Self::Cluster(Operation::Describe),
+        }
+    }
+}
+
+enum Refusal {
+    Plaintext,
+    Starting,
+    NoLogin,
+    NoUsers,
+    Denied(Principal, Operation),
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        let forbidden = |why: &str| (StatusCode::FORBIDDEN, format!("{why}\n")).into_response();
+        match self {
+            Self::Plaintext => {
+                forbidden("this server requires TLS: use https:// and trust <data-dir>/ca.pem")
+            }
+            Self::NoUsers => forbidden(
+                "a server without a broker takes the cluster's secret, or for /metrics a client certificate",
+            ),
+            Self::Denied(principal, operation) => {
+                forbidden(&format!("{principal} may not {operation:?} the cluster: see loggos acl"))
+            }
+            Self::Starting => {
+                (StatusCode::SERVICE_UNAVAILABLE, "not ready: logins can't be checked now\n").into_response()
+            }
+            Self::NoLogin => {
+                let challenge = [(header::WWW_AUTHENTICATE, r#"Basic realm="Loggos", charset="UTF-8""#)];
+                let why =
+                    "log in with a valid user and password, token or certificate: see loggos user create\n";
+                (StatusCode::UNAUTHORIZED, challenge, why).into_response()
+            }
+        }
+    }
+}
+
+/// What runs behind the port.
+#[derive(Clone, Default)]
+enum Backend {
+    /// The process starts or stops.
+    #[default]
+    Unavailable,
+    WithoutBroker,
+    Broker(Broker),
+}
+
+#[derive(Clone)]
+struct Broker {
+    authentication: Arc<Authentication>,
+    security: Arc<Security>,
+}
+
+/// Decides who may use the port. The default lets everybody.
+#[derive(Default)]
+pub struct Guard {
+    trust: Trust,
+    backend: Mutex<Backend>,
+}
+
+impl Guard {
+    pub fn new(trust: Trust) -> Self {
+        Self { trust, backend: Mutex::default() }
+    }
+
+    /// From now on the broker's users and ACLs apply.
+    pub fn started(&self, broker: Option<&BrokerHandle>) {
+        let parts = |broker: &BrokerHandle| Broker {
+            authentication: broker.authentication(),
+            security: broker.security(),
+        };
+        *self.backend.lock() = broker.map(parts).map_or(Backend::WithoutBroker, Backend::Broker);
+    }
+
+    /// Lets go of the broker, whose session ends only with its last handle.
+    pub fn stopping(&self) {
+        *self.backend.lock() = Backend::Unavailable;
+    }
+
+    fn backend(&self) -> Backend {
+        self.backend.lock().clone()
+    }
+
+    /// Performs the TLS handshake, if the client begins one.
+    pub async fn open(&self, tcp: TcpStream, address: SocketAddr) -> Option<(Stream, Peer)> {
+        if !starts_with_tls(&tcp).await.ok()? {
+            return Some((tcp.into(), Peer::plain(address)));
+        }
+        tcp.set_nodelay(true).ok()?;
+        let peer = Peer { is_encrypted: true, ..Peer::plain(address) };
+        if let Backend::Broker(broker) = self.backend() {
+            let (stream, grant) = broker.authentication.http().accept_tls(tcp, address).await?;
+            return Some((stream, Peer { grant, ..peer }));
+        }
+        let accepted = Stream::accept(tcp, self.trust.credentials()?.server_config()).await;
+        let stream = accepted.inspect_err(|error| log_failed_handshake(address, error)).ok()?;
+        let chain = stream.peer_certificates();
+        Some((stream, Peer { chain, ..peer }))
+    }
+
+    /// Whether a caller may see the details of `/readyz`, which name topics.
+    pub fn shows_details(&self, caller: &Caller) -> bool {
+        let (principal, host) = (&caller.identity().principal, caller.address().ip());
+        let Backend::Broker(broker) = self.backend() else { return *principal != Principal::Unauthenticated };
+        broker.security.allows(principal, host, Operation::Describe, Resource::CLUSTER)
+    }
+
+    async fn admit(&self, peer: &Peer, route: Route, login: Option<&HeaderValue>) -> Result<Caller, Refusal> {
+        let is_required = self.trust.mode() == Mode::Required;
+        if is_required && !peer.is_encrypted {
+            return Err(Refusal::Plaintext);
+        }
+        let subject =
+            self.trust.credentials().and_then(|credentials| credentials.authority().identify(&peer.chain));
+        match (self.backend(), subject) {
+            (_, Some(Subject::Server)) => Ok(peer.calls_as(Principal::Server, "certificate")),
+            (Backend::Broker(broker), _) => broker.admit(peer, route, login, is_required).await,
+            (Backend::Unavailable, _) if is_required || route == Route::Console => Err(Refusal::Starting),
+            _ if !is_required => Ok(peer.calls_as(Principal::Guest, "none")),
+            (_, Some(Subject::User { name, .. })) if route == Route::Metrics => {
+                Ok(peer.calls_as(Principal::user(&name), "certificate"))
+            }
+            _ => Err(Refusal::NoUsers),
+        }
+    }
+}
+
+impl Broker {
+    async fn admit(
+        &self,
+        peer: &Peer,
+        route: Route,
+        login: Option<&HeaderValue>,
+        is_required: bool,
+    ) -> Result<Caller, Refusal> {
+        let http = self.authentication.http();
+        // The console shows records, so it is no more open than Kafka's listeners.
+        let is_closed = self.security.is_enforcing() || !self.authentication.admits_anonymous();
+        let needs_login = is_required || (route == Route::Console && is_closed);
+        // On an open port, a plain request's header may be meant for a proxy in front.
+        let caller = match (login.filter(|_| needs_login || peer.is_encrypted), &peer.grant) {
+            (Some(login), _) => log_in(http, peer, login).await.ok_or(Refusal::NoLogin)?,
+            (None, Some(grant)) if http.withdrawal(grant).is_none() => {
+                peer.calls_as(grant.principal.clone(), "certificate")
+            }
+            _ if needs_login => return Err(Refusal::NoLogin),
+            _ => peer.calls_as(Principal::Guest, "none"),
+        };
+        let operation = match route {
+            Route::Probe | Route::Console => return Ok(caller),
+            Route::Metrics => Operation::Describe,
+            Route::Cluster(operation) => operation,
+        };
+        // An open cluster asks too, to report who would be refused.
+        let is_allowed =
+            self.security.authorize(&caller.identity, peer.address, operation, Resource::CLUSTER).await;
+        if is_allowed || !is_required {
+            Ok(caller)
+        } else {
+            Err(Refusal::Denied(caller.identity.principal, operation))
+        }
+    }
+}
+
+/// Checks an `Authorization` header.
+async fn log_in(http: &Authenticator, peer: &Peer, login: &HeaderValue) -> Option<Caller> {
+    let (scheme, value) = login.to_str().ok()?.split_once(' ')?;
+    let (mechanism, checked) = match scheme.to_ascii_lowercase().as_str() {
+        "bearer" => ("Bearer", http.check_token(value.trim()).await),
+        "basic" => {
+            // Python's requests, among others, sends Latin-1.
+            let text = loggos_trust::text::decode(&BASE64_STANDARD.decode(value.trim()).ok()?).ok()?;
+            let (user, password) = text.split_once(':')?;
+            ("Basic", http.check_password(user, password.into()).await)
+        }
+        _ => return None,
+    };
+    if let Err(failure) = &checked {
+        http.refuse(peer.address, None, mechanism, failure).await;
+    }
+    Some(peer.calls_as(checked.ok()?.principal, mechanism))
+}
+
+/// The middleware in front of all routes.
+pub async fn check(
+    State(guard): State<Arc<Guard>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let (route, login) = (Route::of(&request), request.headers_mut().remove(header::AUTHORIZATION));
+    let caller = match guard.admit(&peer, route, login.as_ref()).await {
+        Ok(caller) => caller,
+        Err(_) if route == Route::Probe => peer.calls_as(Principal::Unauthenticated, "none"),
+        // The next attempt gets a new handshake, which may be judged differently.
+        Err(refusal) => return ([(header::CONNECTION, "close")], refusal).into_response(),
+    };
+    request.extensions_mut().insert(caller.clone());
+    let uri = request.uri().clone();
+    let response = next.run(request).await;
+    if let (Route::Cluster(Operation::Alter), Backend::Broker(broker)) = (route, guard.backend()) {
+        let error = (!response.status().is_success()).then(|| response.status().to_string());
+        broker.security.audit.http_command(&caller.identity, peer.address, uri.path(), error);
+    }
+    response
+}

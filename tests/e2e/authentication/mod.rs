@@ -1,0 +1,9 @@
+//! Listeners, TLS and logins, on Kafka's ports and the HTTP port.
+
+mod certificates;
+mod fixture;
+mod http;
+mod limits;
+mod listeners;
+mod oauth;
+mod passwords;
