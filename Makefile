@@ -91,6 +91,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench registry -- $(BENCH_REGISTRY)
 	$(CARGO) bench -p loggos-benches --bench replication -- $(BENCH_REPLICATION)
 	$(CARGO) bench -p loggos-benches --bench scale -- $(BENCH_SCALE)
+	$(CARGO) bench -p loggos-benches --bench transactions -- loggos kafka
 	$(CARGO) bench -p loggos-benches --bench groups -- $(BENCH_GROUPS)
 	$(CARGO) bench -p loggos-benches --bench consumer -- $(BENCH_CONSUMER)
 	$(CARGO) bench -p loggos-benches --bench mirror -- $(BENCH_MIRROR)

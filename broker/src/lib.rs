@@ -15,6 +15,7 @@
 //! | `dialer` | connections to other brokers |
 //! | [`config`] | Kafka's configs, as far as they are known |
 //! | `repair` | finds and repairs corrupt batches |
+//! | `orphans` | ends transactions that no coordinator will end |
 //! | `joining` | how this broker joins its cluster |
 //! | `identity` | the identity file in the data directory |
 //! | [`lives`] | which of a broker's lives a data directory holds |
@@ -49,6 +50,7 @@ pub mod lives;
 pub mod log;
 pub mod metadata;
 mod options;
+mod orphans;
 pub mod partition;
 mod refusal_log;
 mod registration;

@@ -83,6 +83,14 @@ const MEANINGS: &[(&str, &str)] = &[
         "loggos_transactions_unfinished_oldest_seconds",
         "Age of the oldest unfinished transaction at this coordinator",
     ),
+    (
+        "loggos_transactions_orphaned_total",
+        "Transactions that a partition leader ended because no coordinator would",
+    ),
+    (
+        "loggos_transactions_overdue",
+        "Transactions open for longer than transaction.max.timeout.ms in partitions led here",
+    ),
     ("process_cpu_seconds_total", "Time that processors worked for this process"),
     ("process_max_fds", "Files and connections that this process may have open"),
     ("process_open_fds", "Files and connections that this process has open"),

@@ -9,6 +9,7 @@ mod cell;
 mod chaos;
 mod clients;
 mod groups;
+mod partition_transactions;
 mod replication;
 mod shipping;
 mod support;

@@ -141,12 +141,15 @@ fn the_state_is_that_of_a_scan_through_truncations_and_crashes() {
         for _ in 0..5 {
             let (dir, log) = open(&disk);
             high_watermark = high_watermark.min(log.log_end());
-            disk.set_faults(Faults {
-                crash_at: Some(disk.steps() + random.random_range(1..200)),
-                ..Faults::default()
-            });
+            let crash_at = disk.steps() + random.random_range(1..200);
             while !disk.has_crashed() {
+                // A read may rebuild a segment's index, which must not be the step that crashes.
+                disk.set_faults(Faults::default());
                 check(&log, high_watermark, &mut random);
+                disk.set_faults(Faults {
+                    crash_at: Some(crash_at.max(disk.steps() + 1)),
+                    ..Faults::default()
+                });
                 let done = step(&dir, &log, &mut high_watermark, &mut random);
                 assert!(done.is_ok() || disk.has_crashed(), "{done:?}");
             }

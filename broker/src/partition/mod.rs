@@ -19,6 +19,8 @@
 //! Calls go down to the log and never up; answers return through futures. Called by the api.
 
 pub mod admission;
+#[cfg(test)]
+mod admission_tests;
 pub mod divergence;
 pub mod follower;
 mod follower_log;

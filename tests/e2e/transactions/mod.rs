@@ -3,6 +3,6 @@
 mod error_codes;
 mod failover;
 mod offsets;
-mod raw;
+pub mod raw;
 mod tools;
 pub mod versions;

@@ -1,0 +1,82 @@
+//! Ends orphaned transactions: those that are open in a partition although no coordinator will send a marker, as after an
+//! unclean election or a restored registry. They would hold `read_committed` consumers back for ever.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_protocol::ids::{Offset, ProducerId, Timestamp};
+use loggos_registry::clock;
+
+use crate::log::ProducerState;
+use crate::partition::{Partition, Table};
+use crate::transaction::{Outcome, Participant, Producer, Transactions};
+
+/// The bounds of the pause between checks, which is otherwise `transaction.max.timeout.ms`.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+/// A transaction that has been open for longer than any may be.
+struct Overdue {
+    partition: Arc<Partition>,
+    producer_id: ProducerId,
+    state: ProducerState,
+}
+
+/// Checks the partitions that this broker leads, until it is aborted.
+pub(crate) async fn run(table: Arc<Table>, transactions: Arc<Transactions>) {
+    loop {
+        let limit = table.configs().duration("transaction.max.timeout.ms");
+        tokio::time::sleep(limit.clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
+        let overdue = opened_before(&table, Timestamp::new(clock::now().raw() - limit.as_millis() as i64));
+        metrics::gauge!("loggos_transactions_overdue").set(overdue.len() as f64);
+        if overdue.is_empty() {
+            continue;
+        }
+        match transactions.find_orphans(&overdue.iter().map(Overdue::question).collect::<Vec<_>>()).await {
+            Ok(outcomes) => {
+                let orphans =
+                    overdue.iter().zip(outcomes).filter_map(|(open, outcome)| Some((open, outcome?)));
+                orphans.for_each(|(orphan, outcome)| orphan.end(outcome));
+            }
+            Err(code) => {
+                tracing::warn!(%code, "can't look up overdue transactions; retrying at the next check")
+            }
+        }
+    }
+}
+
+fn opened_before(table: &Table, time: Timestamp) -> Vec<Overdue> {
+    let mut overdue = Vec::new();
+    for partition in table.all().iter().filter(|partition| partition.leads()) {
+        let producers = partition.log().producers();
+        let old =
+            producers.states().filter(|(_, state)| state.transaction.is_some_and(|open| open.since < time));
+        overdue.extend(old.map(|(id, state)| Overdue {
+            partition: Arc::clone(partition),
+            producer_id: *id,
+            state: state.clone(),
+        }));
+    }
+    overdue
+}
+
+impl Overdue {
+    fn question(&self) -> (Producer, Participant) {
+        let producer = Producer { id: self.producer_id, epoch: self.state.epoch };
+        (producer, Participant::Partition(self.partition.topic().clone(), self.partition.id()))
+    }
+
+    fn end(&self, outcome: Outcome) {
+        let (topic, partition, producer) = (self.partition.topic(), self.partition.id(), self.producer_id);
+        match self.partition.end_orphan(producer, &self.state, outcome == Outcome::Commit) {
+            Ok(()) => {
+                metrics::counter!("loggos_transactions_orphaned_total").increment(1);
+                let (epoch, first_offset) = (self.state.epoch, self.state.first_offset().map(Offset::raw));
+                tracing::warn!(%topic, %partition, %producer, %epoch, first_offset, ?outcome, "ended an orphaned transaction; read_committed consumers can go on");
+            }
+            Err(code) => {
+                tracing::debug!(%topic, %partition, %producer, %code, "an overdue transaction is left to the next check")
+            }
+        }
+    }
+}

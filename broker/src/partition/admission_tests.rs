@@ -1,0 +1,130 @@
+//! Admission on a real partition, with the test as the transaction coordinator.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, Marker, RecordView};
+use loggos_protocol::ids::*;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::clock;
+use loggos_registry::lease::Lease;
+use loggos_storage::disk_sim::{Faults, SimDisk};
+use tokio::sync::{mpsc, oneshot};
+
+use super::replication::Role;
+use super::{Acks, Partition, RETRY_BATCH, TransactionalBatch};
+use crate::config::{BrokerConfigs, TopicConfig};
+use crate::log::{LogDir, LogDirOptions, MarkerSource};
+
+const ME: BrokerId = BrokerId::new(1);
+
+type Question = oneshot::Sender<Result<(), ErrorCode>>;
+
+struct Leader {
+    partition: Arc<Partition>,
+    ask: mpsc::Sender<Question>,
+    asked: mpsc::Receiver<Question>,
+    _dir: LogDir,
+}
+
+impl Leader {
+    fn new() -> Self {
+        let disk = Arc::new(SimDisk::new(0, Faults::default()));
+        let options = LogDirOptions { inline: true, journal_bytes: 8 << 20, ..LogDirOptions::default() };
+        let dir = LogDir::open(disk, Path::new("/data"), options, clock::now).unwrap();
+        let config = Arc::new(TopicConfig::new(&BTreeMap::new(), &BrokerConfigs::default()));
+        let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
+        let log = dir.create(&wanted, &config.log).unwrap().remove(0);
+        let lease = Arc::new(Lease::default());
+        lease.extend(clock::moment().plus(Duration::from_secs(3600)));
+        let (ask, asked) = mpsc::channel(8);
+        let leader = Self { partition: Partition::new(ME, log, config, lease), ask, asked, _dir: dir };
+        leader.elect(1);
+        leader
+    }
+
+    fn elect(&self, epoch: i32) {
+        let leader_epoch = LeaderEpoch::new(epoch);
+        self.partition.set_role(Role {
+            leader: ME,
+            leader_epoch,
+            isr: [ME].into(),
+            replicas: vec![ME],
+            version: epoch,
+        });
+    }
+
+    /// Sends a batch; its offset.
+    fn send(&self, producer: i64, sequence: i32) -> impl Future<Output = Result<i64, ErrorCode>> + use<> {
+        let producer = Some(BatchProducer {
+            id: ProducerId::new(producer),
+            epoch: ProducerEpoch::new(0),
+            base_sequence: Sequence::new(sequence),
+        });
+        let mut batch =
+            BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
+        batch.push(&RecordView::default());
+        let ask = self.ask.clone();
+        let verify = Box::new(move || {
+            let (question, answer) = oneshot::channel();
+            ask.try_send(question).unwrap();
+            answer.map(Result::unwrap).boxed()
+        });
+        let batch =
+            TransactionalBatch { batch: batch.build(), acks: Acks::All, restarts_sequence: false, verify };
+        let ticket = self.partition.append_transactional(batch);
+        ticket.map(|ticket| ticket.unwrap().map(|ticket| ticket.appended.base_offset.raw()))
+    }
+
+    async fn question(&mut self) -> Question {
+        tokio::time::timeout(Duration::from_secs(30), self.asked.recv()).await.unwrap().unwrap()
+    }
+}
+
+#[tokio::test]
+async fn parked_batches_keep_their_order_and_hold_up_no_other_producer() {
+    let mut leader = Leader::new();
+    let (first, second) = (leader.send(1, 0), leader.send(1, 1));
+    let slow = leader.question().await;
+    let other = leader.send(2, 0);
+    leader.question().await.send(Ok(())).unwrap();
+    assert_eq!(other.await, Ok(0));
+    slow.send(Ok(())).unwrap();
+    assert_eq!([first.await, second.await, leader.send(1, 2).await], [Ok(1), Ok(2), Ok(3)]);
+}
+
+#[tokio::test]
+async fn an_answer_that_crossed_a_marker_or_an_election_does_not_count() {
+    let mut leader = Leader::new();
+    let late = leader.send(1, 0);
+    let question = leader.question().await;
+    leader.elect(2);
+    question.send(Ok(())).unwrap();
+    let question = leader.question().await;
+    let marker = Marker {
+        producer_id: ProducerId::new(1),
+        producer_epoch: ProducerEpoch::new(0),
+        committed: false,
+        coordinator_epoch: 1,
+    };
+    leader.partition.append_marker(&marker, MarkerSource::CoordinatorV1, clock::now()).unwrap();
+    question.send(Ok(())).unwrap();
+    leader.question().await.send(Err(ErrorCode::TRANSACTION_ABORTABLE)).unwrap();
+    assert_eq!(late.await, Err(ErrorCode::TRANSACTION_ABORTABLE));
+}
+
+#[tokio::test]
+async fn no_batch_overtakes_one_whose_coordinator_was_unavailable() {
+    let mut leader = Leader::new();
+    let (first, parked) = (leader.send(1, 0), leader.send(1, 1));
+    leader.question().await.send(Err(RETRY_BATCH)).unwrap();
+    assert_eq!([first.await, parked.await], [Err(RETRY_BATCH); 2]);
+    for (sequence, expected) in [(2, Err(RETRY_BATCH)), (0, Ok(0))] {
+        let sent = leader.send(1, sequence);
+        leader.question().await.send(Ok(())).unwrap();
+        assert_eq!(sent.await, expected);
+    }
+}

@@ -1,0 +1,7 @@
+//! Transactions as partitions see them: Produce, markers, `read_committed`, and the clients and tools that read them.
+
+mod clients;
+mod producer;
+mod readers;
+mod replicas;
+mod requests;

@@ -1,0 +1,51 @@
+//! Our own commands on a topic with markers, aborted records and an open transaction.
+
+use super::producer::*;
+use crate::support::load::visible;
+use crate::support::process::{STEADY, Server};
+use crate::support::scratch::Scratch;
+
+fn server_with_history() -> Server {
+    let server = server_with_topic();
+    mixed_history(&server);
+    Producer::new(&server, "p").send("open");
+    server
+}
+
+#[test]
+fn consume_obeys_the_isolation_level_and_dump_log_names_markers() {
+    let (server, dir) = (server_with_history(), Scratch::new());
+    assert_eq!(consume(&server, TOPIC).join(" "), "a aborted aborted b c aborted last aborted open");
+    assert_eq!(read_committed(&server, TOPIC), COMMITTED);
+    assert_eq!(consume(&server, "in --group g --isolation-level READ-COMMITTED"), COMMITTED);
+    assert_eq!(consume(&server, "in --group g"), ["open"], "the commit lies behind the last marker");
+    dir.run(
+        &format!("consume in --isolation-level all --bootstrap {}", server.bootstrap()),
+        2,
+        &["read_committed"],
+    );
+    let segment = server.data_dir().join("broker/in-0/00000000000000000000.log");
+    dir.run(&format!("dump-log {}", segment.display()), 0, &["control COMMIT", "control ABORT"]);
+}
+
+#[test]
+fn mirror_and_load_copy_committed_records_and_resume_behind_a_marker() {
+    let (source, target, dir) = (server_with_history(), Server::start(&STEADY), Scratch::new());
+    let copy = |expected: &[&str]| {
+        dir.ok(&format!("mirror --once --from {} --to {}", source.bootstrap(), target.bootstrap()));
+        let mut mirrored = consume(&target, TOPIC);
+        mirrored.retain(|line| !line.is_empty());
+        assert_eq!(mirrored, expected);
+        dir.ok(&format!("load in --to lake --format jsonl --bootstrap {}", source.bootstrap()));
+        let files = visible(&dir.path("lake"), "jsonl");
+        let loaded: String = files.iter().map(|file| std::fs::read_to_string(file).expect("text")).collect();
+        assert!(loaded.lines().count() == expected.len() && !loaded.contains("aborted"), "{loaded}");
+    };
+    copy(&COMMITTED);
+    let mut producer = Producer::new(&source, "p");
+    await_stable_offset(&source, 16);
+    copy(&COMMITTED);
+    producer.send("more").end(true);
+    await_stable_offset(&source, 18);
+    copy(&[&COMMITTED[..], &["more"]].concat());
+}
