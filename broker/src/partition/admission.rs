@@ -30,11 +30,14 @@ impl Guard {
         Self { leader_epoch, log_end, since: now }
     }
 
-    /// Whether the answer counts: it is recent, the leader is the same, and the producer has had no marker since.
+    /// Whether the answer counts: it is recent, the leader is the same, and the producer has had no marker since. One that
+    /// ended an earlier epoch does no harm: a batch of that epoch is fenced, and a later one was waiting for it.
     pub fn holds(&self, leader_epoch: LeaderEpoch, producer: Option<&ProducerState>, now: Moment) -> bool {
         leader_epoch == self.leader_epoch
             && now.since(self.since) < GUARD_LIFE_MS
-            && producer.and_then(|state| state.last_marker).is_none_or(|marker| marker.offset < self.log_end)
+            && producer
+                .and_then(|state| state.last_marker)
+                .is_none_or(|marker| marker.offset < self.log_end || marker.ended_earlier_epoch)
     }
 }
 

@@ -27,6 +27,7 @@ struct Leader {
     partition: Arc<Partition>,
     ask: mpsc::Sender<Question>,
     asked: mpsc::Receiver<Question>,
+    producer_epoch: ProducerEpoch,
     _dir: LogDir,
 }
 
@@ -41,7 +42,13 @@ impl Leader {
         let lease = Arc::new(Lease::default());
         lease.extend(clock::moment().plus(Duration::from_secs(3600)));
         let (ask, asked) = mpsc::channel(8);
-        let leader = Self { partition: Partition::new(ME, log, config, lease), ask, asked, _dir: dir };
+        let leader = Self {
+            partition: Partition::new(ME, log, config, lease),
+            ask,
+            asked,
+            producer_epoch: ProducerEpoch::new(0),
+            _dir: dir,
+        };
         leader.elect(1);
         leader
     }
@@ -61,7 +68,7 @@ impl Leader {
     fn send(&self, producer: i64, sequence: i32) -> impl Future<Output = Result<i64, ErrorCode>> + use<> {
         let producer = Some(BatchProducer {
             id: ProducerId::new(producer),
-            epoch: ProducerEpoch::new(0),
+            epoch: self.producer_epoch,
             base_sequence: Sequence::new(sequence),
         });
         let mut batch =
@@ -77,6 +84,17 @@ impl Leader {
             TransactionalBatch { batch: batch.build(), acks: Acks::All, restarts_sequence: false, verify };
         let ticket = self.partition.append_transactional(batch);
         ticket.map(|ticket| ticket.unwrap().map(|ticket| ticket.appended.base_offset.raw()))
+    }
+
+    /// Aborts the transaction of producer 1.
+    fn abort(&self) {
+        let marker = Marker {
+            producer_id: ProducerId::new(1),
+            producer_epoch: self.producer_epoch,
+            committed: false,
+            coordinator_epoch: 1,
+        };
+        self.partition.append_marker(&marker, MarkerSource::CoordinatorV1, clock::now()).unwrap();
     }
 
     async fn question(&mut self) -> Question {
@@ -104,13 +122,7 @@ async fn an_answer_that_crossed_a_marker_or_an_election_does_not_count() {
     leader.elect(2);
     question.send(Ok(())).unwrap();
     let question = leader.question().await;
-    let marker = Marker {
-        producer_id: ProducerId::new(1),
-        producer_epoch: ProducerEpoch::new(0),
-        committed: false,
-        coordinator_epoch: 1,
-    };
-    leader.partition.append_marker(&marker, MarkerSource::CoordinatorV1, clock::now()).unwrap();
+    leader.abort();
     question.send(Ok(())).unwrap();
     leader.question().await.send(Err(ErrorCode::TRANSACTION_ABORTABLE)).unwrap();
     assert_eq!(late.await, Err(ErrorCode::TRANSACTION_ABORTABLE));
@@ -127,4 +139,20 @@ async fn no_batch_overtakes_one_whose_coordinator_was_unavailable() {
         leader.question().await.send(Ok(())).unwrap();
         assert_eq!(sent.await, expected);
     }
+}
+
+#[tokio::test]
+async fn the_next_transaction_waits_for_the_marker_and_never_joins_the_open_one() {
+    let mut leader = Leader::new();
+    for expected in [Ok(0), Err(ErrorCode::INVALID_TXN_STATE)] {
+        let sent = leader.send(1, 0);
+        leader.question().await.send(Ok(())).unwrap();
+        assert_eq!(sent.await, expected);
+        leader.producer_epoch = ProducerEpoch::new(1);
+    }
+    let next = leader.send(1, 0);
+    let question = leader.question().await;
+    leader.abort();
+    question.send(Ok(())).unwrap();
+    assert_eq!(next.await, Ok(2));
 }

@@ -91,8 +91,14 @@ impl Producers {
     /// Whether appending the batch would open a transaction, which the transaction coordinator has to allow.
     pub fn needs_verification(&self, header: &BatchHeader) -> bool {
         header.is_transactional()
-            && self.state(header.producer_id).is_none_or(|state| state.transaction.is_none())
-            && self.check(header) == Ok(Verdict::Append)
+            && match self.check(header) {
+                Ok(Verdict::Append) => {
+                    self.state(header.producer_id).is_none_or(|state| state.transaction.is_none())
+                }
+                // EndTxn is answered before the markers are written. The coordinator's answer waits for them.
+                Err(SequenceError::TransactionOpen { .. }) => true,
+                _ => false,
+            }
     }
 
     /// Checks a marker.

@@ -62,7 +62,7 @@ impl Producers {
         self.unreplicated.put(&mut out);
         self.undoable_from.put(&mut out);
         self.aborted.put(&mut out);
-        u8::from(self.needs_rebuild).put(&mut out);
+        self.needs_rebuild.put(&mut out);
         Some(out)
     }
 
@@ -75,7 +75,7 @@ impl Producers {
             unreplicated: Field::take(rest)?,
             undoable_from: Field::take(rest)?,
             aborted: Field::take(rest)?,
-            needs_rebuild: u8::take(rest)? != 0,
+            needs_rebuild: Field::take(rest)?,
             is_saved: true,
             ..Self::default()
         };
@@ -153,7 +153,7 @@ encode!(ids Offset, ProducerId, ProducerEpoch, Sequence, Timestamp);
 encode!(lists Vec, VecDeque);
 encode!(struct ProducerState: epoch, next_sequence, seen, transaction, last_marker, batches);
 encode!(struct OpenTransaction: first_offset, since);
-encode!(struct LastMarker: offset, coordinator_epoch);
+encode!(struct LastMarker: offset, coordinator_epoch, ended_earlier_epoch);
 encode!(struct Remembered: first, last, base_offset, last_offset, timestamp);
 encode!(struct UnreplicatedMarker: offset, producer_id, before);
 encode!(struct AbortedIndex: start, files, recent);
@@ -162,15 +162,25 @@ encode!(struct FileId: number, crc);
 encode!(struct Range<Offset>: start, end);
 encode!(struct AbortedTransaction: producer_id, first_offset, last_offset);
 
+impl Field for bool {
+    fn put(&self, out: &mut Vec<u8>) {
+        u8::from(*self).put(out);
+    }
+
+    fn take(rest: &mut &[u8]) -> Option<Self> {
+        u8::take(rest).map(|byte| byte != 0)
+    }
+}
+
 impl<T: Field> Field for Option<T> {
     fn put(&self, out: &mut Vec<u8>) {
-        u8::from(self.is_some()).put(out);
+        self.is_some().put(out);
         if let Some(value) = self {
             value.put(out);
         }
     }
 
     fn take(rest: &mut &[u8]) -> Option<Self> {
-        if u8::take(rest)? == 0 { Some(None) } else { T::take(rest).map(Some) }
+        if bool::take(rest)? { T::take(rest).map(Some) } else { Some(None) }
     }
 }

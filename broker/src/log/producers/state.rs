@@ -41,6 +41,8 @@ pub struct LastMarker {
     pub offset: Offset,
     /// The number of the coordinator's decision.
     pub coordinator_epoch: i32,
+    /// Whether it ended a transaction of a lower producer epoch than its own.
+    pub ended_earlier_epoch: bool,
 }
 
 /// One producer in this partition.
@@ -218,9 +220,10 @@ impl ProducerState {
     }
 
     pub(super) fn end_transaction(&mut self, marker: &Marker, offset: Offset, now: Timestamp) {
+        let ended_earlier_epoch = self.transaction.take().is_some() && self.epoch < marker.producer_epoch;
         self.seen_in(marker.producer_epoch, now);
-        self.transaction = None;
-        self.last_marker = Some(LastMarker { offset, coordinator_epoch: marker.coordinator_epoch });
+        self.last_marker =
+            Some(LastMarker { offset, coordinator_epoch: marker.coordinator_epoch, ended_earlier_epoch });
     }
 
     fn seen_in(&mut self, epoch: ProducerEpoch, now: Timestamp) {
