@@ -1,5 +1,6 @@
 //! Tells a store's format by its content (P).
 
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
 use zeroize::Zeroizing;
 
@@ -41,7 +42,10 @@ fn decode_der(bytes: &[u8], unlock: Unlock<'_>) -> Result<Contents, String> {
         return Ok(Contents { certificates: vec![bytes.to_vec().into()], keys: Vec::new() });
     }
     match PrivateKeyDer::try_from(bytes) {
-        Ok(key) => Ok(Contents { keys: vec![key.clone_key()], certificates: Vec::new() }),
-        Err(_) => pkcs12::decode(bytes, unlock),
+        Ok(key) if any_supported_type(&key).is_ok() => {
+            Ok(Contents { keys: vec![key.clone_key()], certificates: Vec::new() })
+        }
+        // A store begins like a key, and `try_from` looks no further.
+        _ => pkcs12::decode(bytes, unlock),
     }
 }
