@@ -9,6 +9,12 @@
 #
 # Clients outside reach brokers 1, 2 and 3 on 127.0.0.1:9092, 9093 and 9094. Each topic has three replicas, and an
 # acknowledgement with acks=all means that at least two of them have flushed it.
+#
+# This cluster is open: whoever reaches its ports may read and change everything. To require TLS and logins, uncomment
+# LOGGOS_SECURE before the first start, and make the first user:
+#
+#   docker compose exec -w /data loggos1 loggos user create me --admin
+#   docker compose cp loggos1:/data/me.properties .
 x-server: &server
   image: loggos
   build: .
@@ -17,6 +23,7 @@ x-server: &server
 
 x-options: &options
   LOGGOS_SERVERS: loggos1:2888,loggos2:2888,loggos3:2888
+  # LOGGOS_SECURE: "true"
   LOGGOS_SET: default.replication.factor=3;min.insync.replicas=2
 
 x-broker-options: &broker-options

@@ -24,6 +24,7 @@ const EXAMPLES: &str = "Examples:
   echo hello | loggos produce orders
   loggos consume orders --from beginning
   loggos serve --servers a:2888,b:2888,c:2888       the same line on three machines is a cluster
+  loggos serve --secure --servers a,b,c             the same with TLS and logins
   loggos serve --coordinator zk1:2181,zk2:2181/kafka  a broker alone, on an ensemble that is there";
 
 #[derive(Subcommand)]

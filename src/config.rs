@@ -67,6 +67,17 @@ pub struct ServeOptions {
     )]
     pub coordinator: String,
 
+    /// TLS and login for an external ZooKeeper, in a properties file. Loggos' coordinator needs only --secret
+    #[arg(
+        long,
+        env = "LOGGOS_COORDINATOR_CONFIG",
+        value_name = "FILE",
+        default_value = "",
+        hide_default_value = true
+    )]
+    #[serde(default)]
+    pub coordinator_config: String,
+
     /// This broker's id; -1 has one assigned through the registry and remembered in the data directory
     #[arg(long, env = "LOGGOS_BROKER_ID", value_name = "ID", default_value_t = -1, allow_negative_numbers = true)]
     pub broker_id: i32,

@@ -42,6 +42,11 @@ pub fn serve(options: ServeOptions) -> Result<ExitCode, String> {
             "--coordinator names an ensemble elsewhere, --servers and --join make one here: give one or the other",
         ));
     }
+    if !external && !options.coordinator_config.is_empty() {
+        return Err(
+            "--coordinator-config is for an external ZooKeeper: name it with --coordinator".to_owned()
+        );
+    }
     let _lock = claim_data_dir(&options.common.data_dir)?;
     banner::name_foreign_variables();
     let common = options.common.clone();
@@ -84,7 +89,11 @@ fn live(
 /// Starts a broker, and the coordination server beside it if there is to be one.
 async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Result<Up, String> {
     let external = !options.coordinator.is_empty();
-    let trust = security_options::open(&options.common, reach(&options.cell, Some(&broker_options))?)?;
+    let trust = security_options::open(
+        &options.common,
+        reach(&options.cell, Some(&broker_options))?,
+        &options.coordinator_config,
+    )?;
     let advertised: Vec<_> = endpoints::advertised_hosts(&broker_options.listeners()?).collect();
     let port = open_http(&options.common, &options.cell, advertised, &trust).await?;
     let coordinator = if external {
@@ -119,7 +128,6 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
         }
     };
     port.readiness().wait("the broker recovers its logs and joins its cluster");
-    trust.secure_if_asked().map_err(|error| error.to_string())?;
     let given = broker_options.clone();
     let broker =
         Broker::start_with(broker_options, trust.clone()).await.map_err(|error| error.to_string())?;
@@ -141,7 +149,7 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, String> {
     let _lock = claim_data_dir(&options.common.data_dir)?;
     let common = options.common.clone();
     let starting = async {
-        let trust = security_options::open(&options.common, reach(&options.cell, None)?)?;
+        let trust = security_options::open(&options.common, reach(&options.cell, None)?, "")?;
         let port = open_http(&options.common, &options.cell, None, &trust).await?;
         port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cell yet");
         let coordinator =
@@ -408,10 +416,6 @@ async fn start_coordinator(
     let mut options = CoordinatorOptions { witness, ..coordinator_options(data_dir, cell)? };
     let usual = options.peer_listen;
     let is_alone = cell.servers.is_empty() && cell.join.is_empty();
-    trust.secure_if_asked().map_err(|error| error.to_string())?;
-    if is_alone && trust.mode() != loggos_trust::Mode::Local {
-        trust.generate_secret().map_err(|error| error.to_string())?;
-    }
     let may_move = is_alone && usual.port() == CoordinatorOptions::default().peer_listen.port();
     if may_move
         && let Some(before) = banner::peer_instead(data_dir).filter(|before| is_beside(usual, *before))
@@ -419,14 +423,14 @@ async fn start_coordinator(
         options.peer_listen = before;
     }
     let failed = |error: CoordinatorError| error.to_string();
-    let error = match Coordinator::start(options.clone()).await {
+    let error = match Coordinator::start_with(options.clone(), trust.clone()).await {
         Err(error @ CoordinatorError::AddressInUse { option: "--peer-listen", .. }) if may_move => error,
         outcome => return outcome.map_err(failed),
     };
     // Nobody dials a server that is alone: any port will do, and the next start takes it again, for whoever joins.
     let taken = options.peer_listen;
     options.peer_listen = beside(usual);
-    let handle = Coordinator::start(options).await.map_err(failed)?;
+    let handle = Coordinator::start_with(options, trust.clone()).await.map_err(failed)?;
     if handle.operator().status().await.is_some_and(|status| status.members.len() > 1) {
         handle.shutdown().await;
         return Err(failed(error));

@@ -23,7 +23,7 @@ pub struct Reach {
 }
 
 /// Opens the security state of the data directory.
-pub fn open(common: &CommonOptions, mut reach: Reach) -> Result<Trust, String> {
+pub fn open(common: &CommonOptions, mut reach: Reach, coordinator_config: &str) -> Result<Trust, String> {
     let given = || common.names.iter().map(|name| normalized(name)).filter(|name| !name.is_empty());
     if let Some(bad) = given().find(|name| ServerName::try_from(name.as_str()).is_err()) {
         return Err(format!(
@@ -45,6 +45,7 @@ pub fn open(common: &CommonOptions, mut reach: Reach) -> Result<Trust, String> {
     let options = TrustOptions {
         data_dir: Some(common.data_dir.clone()),
         secret_file: (!common.secret.is_empty()).then(|| common.secret.clone().into()),
+        coordinator_config: (!coordinator_config.is_empty()).then(|| coordinator_config.into()),
         secure: common.secure,
         is_exposed,
         names: names.into_iter().collect(),

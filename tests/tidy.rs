@@ -81,6 +81,8 @@ const PURE: &[&str] = &[
     "coordinator/src/session_expiry.rs",
     "coordinator/src/peer/handshake.rs",
     "coordinator/src/wire/request.rs",
+    "coordinator/src/wire/access.rs",
+    "coordinator/src/peer/exchange/rules.rs",
     "coordinator/src/driver/membership/server_list.rs",
     "broker/src/log/policy.rs",
     "broker/src/log/producers",

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
+use loggos_registry::Registry;
 use loggos_registry::clock;
-use loggos_registry::{Registry, RegistryError};
 use loggos_storage::disk::FsDisk;
 use loggos_trust::Trust;
 use tokio::sync::watch;
@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 
 use crate::api::Context;
 use crate::authentication::{Authentication, Settings};
+use crate::cluster_policy;
 use crate::config::BrokerConfigs;
 use crate::controller::{Admin, Controller};
 use crate::dialer::{BrokerCredentials, Dialer};
@@ -113,7 +114,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let configs = configs.at(address, &options.coordinator, options.session_timeout);
     // The disk and the ensemble are waited for side by side.
     let opening = open_logs(options.data_dir.clone(), log_options(&configs));
-    let connecting = connect(&options);
+    let connecting = cluster_policy::connect(&options, &trust);
     let (dir, registry) = tokio::join!(opening, connecting);
     let (dir, registry) = (Arc::new(dir?), registry?);
     let beginning = Start {
@@ -139,6 +140,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         Arc::new(Authentication::new(settings, trust.clone(), Arc::clone(&security), registry.clone()));
     let mut tasks = vec![
         tokio::spawn(Arc::clone(&authentication).run(registry.clone())),
+        tokio::spawn(cluster_policy::follow(id, registry.clone(), trust.clone(), options.beside.is_none())),
         tokio::spawn(presence.keep(session)),
         tokio::spawn(securing),
         tokio::spawn(follow(metadata.clone(), Arc::clone(&table))),
@@ -354,14 +356,6 @@ async fn open_logs(path: PathBuf, options: LogDirOptions) -> Result<LogDir, Brok
         "logs recovered"
     );
     Ok(dir)
-}
-
-async fn connect(options: &BrokerOptions) -> Result<Registry, RegistryError> {
-    let (cluster, timeout) = (&options.coordinator, options.session_timeout);
-    match &options.beside {
-        Some(beside) => Registry::connect_near(&beside.address, cluster, timeout).await,
-        None => Registry::connect(cluster, timeout).await,
-    }
 }
 
 /// Applies each new view to the table.

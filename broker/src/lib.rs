@@ -33,6 +33,7 @@
 pub mod api;
 pub mod authentication;
 pub mod broker;
+mod cluster_policy;
 pub mod config;
 pub mod controller;
 mod dialer;

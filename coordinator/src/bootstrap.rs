@@ -9,6 +9,8 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use loggos_trust::{Mode, Trust};
+
 use crate::config::{CoordinatorOptions, host_and_port};
 use crate::error::{CoordinatorError, LedgerError};
 use crate::ledger::{Identity, IdentityFile};
@@ -16,11 +18,14 @@ use crate::paxos::ballot::{CellId, ServerId};
 use crate::paxos::membership::{Change, Config, Member, Role};
 use crate::peer::ask;
 use crate::peer::handshake::{Answer, Question, ServerInfo};
+use crate::peer::listener::NEEDS_SECRET;
 
 /// Pause between two rounds of questions.
 const ROUND: Duration = Duration::from_millis(100);
 /// The interval between warnings while the cell can't be formed or joined.
 const COMPLAIN: Duration = Duration::from_secs(5);
+/// A new cell whose servers all run has its secret by then.
+const SECRET_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Where this server is reached, and what it shall be.
 #[derive(Clone, Debug)]
@@ -73,16 +78,14 @@ fn advertised(host: &str, listen: SocketAddr) -> String {
     if listen.ip().is_unspecified() { format!("{host}:{}", listen.port()) } else { listen.to_string() }
 }
 
-/// Returns when the directory belongs to a server of a cell.
+/// Returns when a new directory belongs to a server of a cell.
 pub(crate) async fn ensure_member(
+    trust: &Trust,
     options: &CoordinatorOptions,
     listening: &Listening,
     info: &ServerInfo,
     file: IdentityFile,
 ) -> Result<IdentityFile, CoordinatorError> {
-    if file.get().is_member() {
-        return Ok(file);
-    }
     if listening.is_witness() && options.join.is_none() && options.servers.is_empty() {
         return Err(CoordinatorError::Option {
             option: "--witness",
@@ -90,7 +93,8 @@ pub(crate) async fn ensure_member(
                 .to_owned(),
         });
     }
-    let mut applicant = Applicant { listening, info, complained: None };
+    let mut applicant = Applicant { trust, listening, info, complained: None };
+    applicant.wait_for_secret().await;
     let token = file.get().token;
     let identity = if let Some(target) = &options.join {
         applicant.join(target, token).await
@@ -123,17 +127,31 @@ async fn keep(mut file: IdentityFile, identity: Identity) -> Result<IdentityFile
 
 /// A server that belongs to no cell yet.
 struct Applicant<'a> {
+    trust: &'a Trust,
     listening: &'a Listening,
     info: &'a ServerInfo,
     complained: Option<Instant>,
 }
 
 impl Applicant<'_> {
+    /// In mode `required` a server believes no peer before it has the secret.
+    async fn wait_for_secret(&mut self) {
+        let since = Instant::now();
+        while self.trust.mode() == Mode::Required && self.trust.credentials().is_none() {
+            if since.elapsed() > SECRET_PATIENCE {
+                self.complain(&format!(
+                    "a new cell makes its secret when all servers run with the same --servers; {NEEDS_SECRET}"
+                ));
+            }
+            tokio::time::sleep(ROUND).await;
+        }
+    }
+
     /// Until a cell with this server is formed, or found.
     async fn form(&mut self, servers: &[String], now: &Identity) -> Result<Identity, CoordinatorError> {
         tracing::info!(?servers, "waiting for the servers of a new cell");
         loop {
-            let infos = ask_all(servers).await;
+            let infos = self.ask_all(servers).await;
             let own = infos.iter().position(|info| info.as_ref().is_some_and(|c| c.boot == self.info.boot));
             if own.is_none() && infos.iter().all(Option::is_some) {
                 return Err(CoordinatorError::Cell(format!(
@@ -176,7 +194,7 @@ impl Applicant<'_> {
     async fn join(&mut self, target: &str, token: u64) -> Identity {
         tracing::info!(target, "asking to be let into a cell");
         loop {
-            match ask(target, None, &Question::Info).await {
+            match ask(self.trust, target, None, &Question::Info).await {
                 Ok((Answer::ServerInfo(info), _)) if info.cell == CellId::NONE => {
                     self.complain("the server named by --join belongs to no cell yet");
                 }
@@ -192,6 +210,7 @@ impl Applicant<'_> {
                     let member = self.listening.member(advertised(&host, self.listening.peer), token);
                     self.apply(target, member).await;
                 }
+                Ok((Answer::Refused(why), _)) => self.complain(&why),
                 Ok((_, _)) => self.complain("the server named by --join gave an unexpected answer"),
                 Err(error) => self.complain(&format!("the server named by --join is unreachable: {error}")),
             }
@@ -205,7 +224,7 @@ impl Applicant<'_> {
         let mut at = target.to_owned();
         // The one who is asked first may know who leads, who may know better.
         for _ in 0..3 {
-            match ask(&at, None, &question).await {
+            match ask(self.trust, &at, None, &question).await {
                 Ok((Answer::Redirect(leader), _)) if !leader.is_empty() => at = leader,
                 Ok((Answer::Refused(why), _)) => {
                     return self.complain(&format!("the join was refused: {why}"));
@@ -222,24 +241,28 @@ impl Applicant<'_> {
             tracing::warn!("this server is not in a cell yet and keeps trying: {why}");
         }
     }
-}
 
-async fn ask_all(servers: &[String]) -> Vec<Option<ServerInfo>> {
-    let asking: Vec<_> = servers
-        .iter()
-        .map(|server| {
-            let server = server.clone();
-            tokio::spawn(async move { ask(&server, None, &Question::Info).await })
-        })
-        .collect();
-    let mut infos = Vec::new();
-    for asked in asking {
-        infos.push(match asked.await {
-            Ok(Ok((Answer::ServerInfo(info), _))) => Some(*info),
-            _ => None,
-        });
+    async fn ask_all(&mut self, servers: &[String]) -> Vec<Option<ServerInfo>> {
+        let asking: Vec<_> = servers
+            .iter()
+            .map(|server| {
+                let (trust, server) = (self.trust.clone(), server.clone());
+                tokio::spawn(async move { ask(&trust, &server, None, &Question::Info).await })
+            })
+            .collect();
+        let mut infos = Vec::new();
+        for asked in asking {
+            infos.push(match asked.await {
+                Ok(Ok((Answer::ServerInfo(info), _))) => Some(*info),
+                Ok(Ok((Answer::Refused(why), _))) => {
+                    self.complain(&why);
+                    None
+                }
+                _ => None,
+            });
+        }
+        infos
     }
-    infos
 }
 
 /// The address of a server that belongs to a cell.

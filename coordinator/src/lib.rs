@@ -2,13 +2,15 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `start` | starting and stopping |
+//! | `start`, `secure_start` | starting and stopping |
 //! | `operator` | operators' requests to a running server |
 //! | `bootstrap` | founding or joining a cell |
 //! | `server` | client sockets |
 //! | `driver` | the task that owns engine and tree: events, actions, replies |
 //! | `wire` | requests, replies and four-letter words, without sockets |
 //! | `peer` | connections between the servers of a cell |
+//! | `tls`, `client_log` | TLS on all ports; log lines about refused connections |
+//! | `security_status` | the security state of every server, for tools |
 //! | [`paxos`] | agreement on one order of entries |
 //! | [`tree`] | the state machine: nodes, ACLs, sessions |
 //! | [`ledger`] | promise, votes and snapshots on disk |
@@ -19,6 +21,7 @@
 //! Called by the binary: [`Coordinator::start`], and [`CoordinatorHandle::shutdown`] at the end.
 
 mod bootstrap;
+mod client_log;
 pub mod config;
 mod driver;
 pub mod error;
@@ -27,9 +30,12 @@ mod metrics;
 mod operator;
 pub mod paxos;
 mod peer;
+mod secure_start;
+mod security_status;
 mod server;
 pub mod session_expiry;
 mod start;
+mod tls;
 pub mod tree;
 pub mod watches;
 mod wire;
@@ -38,6 +44,7 @@ pub use config::CoordinatorOptions;
 pub use driver::{CellStatus, MemberStatus};
 pub use error::{CoordinatorError, DriverError, LedgerError};
 pub use operator::Operator;
+pub use security_status::{SecurityStatus, security_status};
 pub use start::{Coordinator, CoordinatorHandle};
 
 /// Runs the private decoders of the peer ports, for the target in `fuzz/`. Not part of the API.

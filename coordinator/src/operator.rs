@@ -1,5 +1,6 @@
 //! Operators' requests to a running server: status, four-letter words, membership changes, leadership transfer.
 
+use loggos_trust::Trust;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::driver::{CellStatus, Input};
@@ -19,6 +20,7 @@ const FORWARDS_MAX: usize = 4;
 pub struct Operator {
     pub(crate) inputs: mpsc::Sender<Input>,
     pub(crate) identity: Identity,
+    pub(crate) trust: Trust,
 }
 
 impl Operator {
@@ -88,12 +90,14 @@ impl Operator {
             match heard {
                 Answer::Done | Answer::ServerInfo(_) => return Ok(()),
                 Answer::Refused(why) => return Err(why),
-                Answer::Configured(_) | Answer::Failed(_) => return Err("that is no answer".to_owned()),
+                Answer::Configured(_) | Answer::Failed(_) | Answer::Data(_) => {
+                    return Err("that is no answer".to_owned());
+                }
                 Answer::Redirect(leader) if leader.is_empty() => {
                     return Err("no leader is known; try again".to_owned());
                 }
                 Answer::Redirect(leader) => {
-                    let asking = ask(&leader, Some(self.identity), &question).await;
+                    let asking = ask(&self.trust, &leader, Some(self.identity), &question).await;
                     heard =
                         asking.map_err(|error| format!("the leader at {leader} can't be asked: {error}"))?.0;
                 }

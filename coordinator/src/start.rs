@@ -8,14 +8,18 @@ use std::sync::Arc;
 
 use loggos_protocol::ids::Zxid;
 use loggos_storage::disk::{Disk, FsDisk};
+use loggos_trust::Trust;
 use parking_lot::RwLock;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::bootstrap::{self, Listening};
+use crate::bootstrap::Listening;
+use crate::client_log::ClientLog;
 use crate::config::CoordinatorOptions;
-use crate::driver::{self, INPUTS_MAX, Inbox, PEER_EVENTS_MAX, QUESTIONS_MAX, Replica, Start, config_text};
+use crate::driver::{
+    self, INPUTS_MAX, Inbox, PEER_EVENTS_MAX, PolicyFeed, QUESTIONS_MAX, Replica, Start, config_text,
+};
 use crate::error::{CoordinatorError, DriverError, LedgerError};
 use crate::ledger::{Identity, IdentityFile, Ledger, refuse_old_layout};
 use crate::metrics;
@@ -28,13 +32,13 @@ use crate::paxos::membership::{Config, ConfigHistory};
 use crate::paxos::mutation::Mutations;
 use crate::peer::Links;
 use crate::peer::handshake::ServerInfo;
-use crate::peer::listener::{ListenerState, SharedState, accept};
+use crate::peer::listener::{ListenerState, Shared, accept};
+use crate::secure_start::{become_member, prepare_exchange, secure_if_alone};
 use crate::server::connection::Limits;
 use crate::server::early_clients::EarlyClients;
 use crate::server::listener::{self, ConnectionLimits};
 use crate::tree::Tree;
 use crate::wire::backpressure::RequestBudget;
-use crate::wire::client_log::ClientLog;
 use crate::wire::outbox::Unsent;
 
 /// A coordination server.
@@ -56,11 +60,11 @@ pub struct CoordinatorHandle {
     peers: PeerListeners,
 }
 
-/// The tasks that accept peers; they end with the server.
+/// The tasks that accept peers, and the secret exchange; they end with the server.
 #[derive(Debug)]
 struct PeerListeners {
-    state: SharedState,
-    tasks: [JoinHandle<()>; 2],
+    shared: Arc<Shared>,
+    tasks: Vec<JoinHandle<()>>,
 }
 
 impl Drop for PeerListeners {
@@ -79,10 +83,24 @@ impl Coordinator {
     /// # Errors
     /// One sentence that names the option: an address in use, a directory that can't be read.
     pub fn start(options: CoordinatorOptions) -> Boxed<Result<CoordinatorHandle, CoordinatorError>> {
-        Box::pin(Self::begin(options))
+        Self::start_with(options, Trust::default())
     }
 
-    async fn begin(mut options: CoordinatorOptions) -> Result<CoordinatorHandle, CoordinatorError> {
+    /// As [`Coordinator::start`], with the server's security mode and secret, which it keeps in step with its cell.
+    ///
+    /// # Errors
+    /// As [`Coordinator::start`].
+    pub fn start_with(
+        options: CoordinatorOptions,
+        trust: Trust,
+    ) -> Boxed<Result<CoordinatorHandle, CoordinatorError>> {
+        Box::pin(Self::begin(options, trust))
+    }
+
+    async fn begin(
+        mut options: CoordinatorOptions,
+        trust: Trust,
+    ) -> Result<CoordinatorHandle, CoordinatorError> {
         options.check()?;
         options.widen();
         let file = open_identity(&options.data_dir).await?;
@@ -104,13 +122,16 @@ impl Coordinator {
         };
         metrics::describe();
         let info = listening.info(&options, file.get());
-        let state: SharedState = Arc::new(RwLock::new(ListenerState::Joining(Box::new(info.clone()))));
-        let tasks = [peers, bulk].map(|listener| tokio::spawn(accept(listener, Arc::clone(&state))));
-        let peer_listeners = PeerListeners { state, tasks };
+        let exchange = Arc::new(prepare_exchange(trust, &options, file.get(), clients.is_none()).await?);
+        let state = RwLock::new(ListenerState::Joining(Box::new(info.clone())));
+        let shared = Arc::new(Shared { state, exchange: Arc::clone(&exchange), log: ClientLog::default() });
+        let tasks = [peers, bulk].map(|listener| tokio::spawn(accept(listener, Arc::clone(&shared)))).into();
+        let peer_listeners = PeerListeners { shared, tasks };
         let joining = async {
-            let file = bootstrap::ensure_member(&options, &listening, &info, file).await?;
-            let (dir, identity) = (options.data_dir.clone(), file.get().clone());
-            let restored = on_disk(&dir, move || restore(options, &identity, &listening)).await?;
+            let file = become_member(&exchange, &options, &listening, &info, file).await?;
+            let (dir, identity, trust) =
+                (options.data_dir.clone(), file.get().clone(), exchange.trust.clone());
+            let restored = on_disk(&dir, move || restore(options, trust, &identity, &listening)).await?;
             Ok::<_, CoordinatorError>((file, restored))
         };
         let mut early_clients = EarlyClients::default();
@@ -122,7 +143,9 @@ impl Coordinator {
             None => joining.await?,
         };
         let clients = clients.map(|clients| (clients, early_clients.into_waiting()));
-        Ok(Self::serve(replica, ledger, file, info, clients, peer_listeners))
+        let handle = Self::serve(replica, ledger, file, info, clients, peer_listeners);
+        secure_if_alone(&exchange).await?;
+        Ok(handle)
     }
 
     fn serve(
@@ -131,10 +154,13 @@ impl Coordinator {
         file: IdentityFile,
         info: ServerInfo,
         clients: Option<(TcpListener, Vec<(TcpStream, SocketAddr)>)>,
-        peers: PeerListeners,
+        mut peers: PeerListeners,
     ) -> CoordinatorHandle {
         let identity = file.get().clone();
         let Replica { options, tree, .. } = &replica;
+        let (trust, exchange) = (replica.trust.clone(), Arc::clone(&peers.shared.exchange));
+        let policy_feed = PolicyFeed::new(Arc::clone(&exchange), &replica);
+        peers.tasks.push(tokio::spawn(async move { match exchange.run().await {} }));
         let (client_addr, peer_addr) = (options.client_listen, options.peer_listen);
         let own = identity.of_engine();
         let takes_clients = clients.is_some();
@@ -151,6 +177,7 @@ impl Coordinator {
             budget: RequestBudget::default(),
             unsent: Unsent::default(),
             client_log: client_log.clone(),
+            trust: trust.clone(),
         };
         let most =
             ConnectionLimits { all: options.connections_max, per_address: options.connections_per_address };
@@ -158,16 +185,17 @@ impl Coordinator {
         let (frames, heard) = mpsc::channel(PEER_EVENTS_MAX);
         let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
         let (stop, stopped) = oneshot::channel();
-        *peers.state.write() = ListenerState::Member {
+        *peers.shared.state.write() = ListenerState::Member {
             identity: own,
             bulk_port: info.bulk_port,
             frames: frames.clone(),
             questions,
         };
         let info = ServerInfo { cell: own.cell, server: own.server, founding: identity.founding, ..info };
-        let links = Links::new(own, frames);
+        let links = Links::new(trust.clone(), own, frames);
         let stateless = (!takes_clients).then_some(file);
-        let start = Start { replica, info, ledger: Arc::new(ledger), links, stateless, client_log };
+        let start =
+            Start { replica, info, ledger: Arc::new(ledger), links, policy_feed, stateless, client_log };
         let inbox = Inbox { inputs: received, peers: heard, questions: asked, stop: stopped };
         let driver = tokio::spawn(driver::run(start, inbox));
         let (stop_accepting, accept_until) = oneshot::channel();
@@ -178,7 +206,7 @@ impl Coordinator {
             client_addr,
             takes_clients,
             peer_addr,
-            operator: Operator { inputs, identity: own },
+            operator: Operator { inputs, identity: own, trust },
             stop: Some(stop),
             driver,
             accepting,
@@ -301,6 +329,7 @@ async fn open_identity(dir: &Path) -> Result<IdentityFile, CoordinatorError> {
 /// Opens the ledger, and rebuilds tree and engine from it. Blocks on the disk.
 fn restore(
     options: CoordinatorOptions,
+    trust: Trust,
     identity: &Identity,
     listening: &Listening,
 ) -> Result<(Ledger, Replica), LedgerError> {
@@ -340,7 +369,7 @@ fn restore(
         uncertain_above: memory.uncertain_above,
     };
     let engine = Engine::new(identity.of_engine(), recovered, settings, Mutations::NONE, rand::random());
-    Ok((ledger, Replica::new(options, identity.of_engine(), engine, tree, applied, configs)))
+    Ok((ledger, Replica::new(options, trust, identity.of_engine(), engine, tree, applied, configs)))
 }
 
 /// A server of its own may have moved to other ports since it was made: nobody else has to be told.

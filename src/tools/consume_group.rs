@@ -4,6 +4,7 @@
 //! nobody has seen.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -13,12 +14,11 @@ use loggos_client::{
     OffsetSpec, Received, SimpleConsumer, StreamsConfig, Subscription,
 };
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
-use loggos_registry::Registry;
 use tokio::time::{Instant, timeout};
 
 use super::options::Bootstrap;
 use super::output::Output;
-use super::{Failure, ends};
+use super::{Failure, ends, registry_access};
 use crate::signals;
 
 /// How often offsets are committed while records come without a pause.
@@ -36,6 +36,10 @@ pub struct Member {
     /// The group is run by its members, over this coordinator or ZooKeeper (the 2011 algorithm), and not by the brokers
     #[arg(long, value_name = "HOST:PORT,...[/ROOT]", requires = "group")]
     pub registry: Option<String>,
+
+    /// TLS and login for --registry, from `loggos registry user create NAME --group GROUP`
+    #[arg(long, env = "LOGGOS_REGISTRY_CONFIG", value_name = "FILE")]
+    pub registry_config: Option<PathBuf>,
 }
 
 /// Which records are printed.
@@ -136,7 +140,7 @@ pub async fn run(
             return Err(Failure::Refused(sentence.to_owned()));
         }
     };
-    let cluster = bootstrap.cluster().await?;
+    let (cluster, access) = bootstrap.connect().await?;
     let mut config = GroupConfig { reset, auto_commit: None, ..GroupConfig::new("", group) };
     config.fetch.isolation = isolation;
     config.fetch.cluster = cluster.config().clone();
@@ -154,8 +158,13 @@ pub async fn run(
     let mut source = match member.registry {
         Some(registry) => {
             let config = StreamsConfig { group: config, ..StreamsConfig::new("", &registry, "") };
-            let registry =
-                Registry::connect(&registry, config.session_timeout).await.map_err(ConsumerError::from)?;
+            let registry = registry_access::connect(
+                &registry,
+                config.session_timeout,
+                member.registry_config.as_deref(),
+                &access,
+            )
+            .await?;
             let consumer = ConsumerConnector::with_security(config, registry, security).await?;
             let mut streams = consumer.create_message_streams(topic, 1).await?;
             Source::Streams(consumer, streams.remove(0))

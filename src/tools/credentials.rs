@@ -42,6 +42,11 @@ pub struct Access {
 }
 
 impl Credentials {
+    /// For a command that has these options under other terms.
+    pub const fn of_data_dir(data_dir: Option<PathBuf>) -> Self {
+        Self { client_config: None, data_dir }
+    }
+
     /// Reads the files that the options name.
     pub fn resolve(&self) -> Result<Access, Failure> {
         match (&self.data_dir, self.client_config.as_deref()) {

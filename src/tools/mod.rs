@@ -13,6 +13,8 @@
 //! | `credentials`, `http` | who a tool is; requests to the HTTP port |
 //! | `perf` | `loggos perf produce, consume` |
 //! | `registry` | `loggos registry ls, get, set, watch`: the tree as files |
+//! | `registry_user`, `registry_access` | `loggos registry user`; sessions with TLS and a login |
+//! | `security` | `loggos security`, `loggos secret` |
 //! | `dump_log` | `loggos dump-log` |
 //! | `cell` | `loggos coordinator status, members, add, remove, transfer` |
 //! | `ends` | offsets of many partitions, each by itself |
@@ -40,6 +42,9 @@ mod placement;
 mod produce;
 mod reassign;
 mod registry;
+mod registry_access;
+mod registry_user;
+mod security;
 mod table;
 mod topic;
 mod transaction;
@@ -77,6 +82,11 @@ pub enum Tool {
     /// Look at the coordinator's tree, and change it, as if it were files
     #[command(subcommand)]
     Registry(registry::Command),
+    /// Show whether the cluster requires TLS and logins, or change that while it runs
+    Security(security::Options),
+    /// Make, show and rotate the cluster secret
+    #[command(subcommand)]
+    Secret(security::secret::Command),
     /// Show the batches in segment files (.log)
     DumpLog(dump_log::Options),
     /// Stands below `loggos coordinator`
@@ -96,6 +106,8 @@ pub async fn run(tool: Tool) -> Result<(), Failure> {
         Tool::Transaction(command) => transaction::run(command).await,
         Tool::Perf(command) => perf::run(command).await,
         Tool::Registry(command) => registry::run(command).await,
+        Tool::Security(options) => security::run(options).await,
+        Tool::Secret(command) => security::secret::run(command).await,
         Tool::DumpLog(options) => dump_log::run(&options),
         Tool::Cell(command) => cell::run(command).await,
     }

@@ -1,12 +1,14 @@
 //! `loggos registry`: the coordinator's tree as files: ls, get, set, watch. It speaks to any ZooKeeper.
 
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use loggos_registry::{RegistryError, Session, Znode};
 
-use super::Failure;
+use super::credentials::{Access, Credentials};
+use super::{Failure, registry_access, registry_user};
 
 /// How long the ensemble keeps our session when we vanish.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,6 +24,9 @@ pub enum Command {
     Set(Set),
     /// Print every change at and below a node, until interrupted
     Watch(Watch),
+    /// Create, list and delete the users of a secured coordinator
+    #[command(subcommand)]
+    User(registry_user::Command),
 }
 
 /// Which ensemble, and which node.
@@ -35,15 +40,27 @@ pub struct Named {
     /// broker on an ensemble elsewhere, says another
     #[arg(long, env = "LOGGOS_REGISTRY", value_name = "HOST:PORT,…[/CHROOT]")]
     coordinator: Option<String>,
+
+    /// TLS and login, in a file that `loggos registry user create` has written
+    #[arg(long, env = "LOGGOS_REGISTRY_CONFIG", value_name = "FILE")]
+    client_config: Option<PathBuf>,
+
+    /// Act as the server that has this data directory
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
 }
 
 /// Where a server on this machine has its coordinator.
 const USUAL: &str = "127.0.0.1:2181";
 
 impl Named {
-    fn ensemble(&self) -> String {
+    fn ensemble(&self, access: &Access) -> String {
         let of_broker = || std::env::var("LOGGOS_COORDINATOR").ok().filter(|named| !named.is_empty());
-        self.coordinator.clone().or_else(of_broker).unwrap_or_else(|| USUAL.to_owned())
+        self.coordinator
+            .clone()
+            .or_else(of_broker)
+            .or_else(|| access.local_address("coordinator"))
+            .unwrap_or_else(|| USUAL.to_owned())
     }
 }
 
@@ -99,6 +116,7 @@ fn path(text: &str) -> Result<String, String> {
 /// Runs it to its end.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
+        Command::User(command) => registry_user::run(command).await,
         Command::Ls(ls) => list(&ls).await,
         Command::Get(named) => get(&named).await,
         Command::Set(set) => write(&set).await,
@@ -107,7 +125,15 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 }
 
 async fn connect(named: &Named) -> Result<Session, Failure> {
-    Session::connect(&named.ensemble(), SESSION_TIMEOUT).await.map_err(|error| failed(&named.path, &error))
+    let access = Credentials::of_data_dir(named.data_dir.clone()).resolve()?;
+    let registry = registry_access::connect(
+        &named.ensemble(&access),
+        SESSION_TIMEOUT,
+        named.client_config.as_deref(),
+        &access,
+    )
+    .await?;
+    Ok(registry.session().clone())
 }
 
 fn failed(path: &str, error: &RegistryError) -> Failure {

@@ -2,19 +2,11 @@
 //! ZooKeeper tell both alike. Called by the broker for DescribeQuorum.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use futures::future::join_all;
 use loggos_protocol::ids::Zxid;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
-use super::{Registry, RegistryError};
-
-/// How long a server may take to answer a four-letter word.
-const WORD_DEADLINE: Duration = Duration::from_secs(2);
-/// Bytes of its answer that are read.
-const ANSWER_MAX: u64 = 64 << 10;
+use super::{Registry, RegistryError, RegistrySecurity};
 
 /// The coordination servers at one moment.
 #[derive(Clone, Debug)]
@@ -49,16 +41,17 @@ impl Registry {
     /// A connection or session error.
     pub async fn ensemble(&self) -> Result<Ensemble, RegistryError> {
         let (config, given) = (self.session().membership().await?, self.session().first_server());
+        let security = self.session().security();
         let mut servers = members(&config, given.as_ref().map(|(_, port)| *port));
         if servers.is_empty() {
             // A server that is alone lists nobody.
             let alone = EnsembleServer { votes: true, address: given, ..EnsembleServer::default() };
-            let id = field(&alone.ask("conf").await, "serverId=").and_then(|id| id.parse().ok());
+            let id = field(&alone.ask(security, "conf").await, "serverId=").and_then(|id| id.parse().ok());
             servers.push(EnsembleServer { id: id.unwrap_or_default(), ..alone });
         }
-        join_all(servers.iter_mut().map(EnsembleServer::learn_state)).await;
+        join_all(servers.iter_mut().map(|server| server.learn_state(security))).await;
         let epoch = match servers.iter().find(|server| server.leads) {
-            Some(leader) => leader.epoch().await,
+            Some(leader) => leader.epoch(security).await,
             None => None,
         };
         Ok(Ensemble { servers, epoch })
@@ -66,30 +59,24 @@ impl Registry {
 }
 
 impl EnsembleServer {
-    async fn learn_state(&mut self) {
-        let answer = self.ask("srvr").await;
+    async fn learn_state(&mut self, security: &RegistrySecurity) {
+        let answer = self.ask(security, "srvr").await;
         self.leads = matches!(field(&answer, "Mode:"), Some("leader" | "standalone"));
         self.zxid =
             field(&answer, "Zxid: 0x").and_then(|hex| i64::from_str_radix(hex, 16).ok()).map(Zxid::new);
     }
 
-    async fn epoch(&self) -> Option<i32> {
-        match field(&self.ask("mntr").await, "zk_loggos_ballot") {
+    async fn epoch(&self, security: &RegistrySecurity) -> Option<i32> {
+        match field(&self.ask(security, "mntr").await, "zk_loggos_ballot") {
             Some(ballot) => ballot.split('.').next()?.parse().ok(),
             None => i32::try_from(self.zxid?.raw() >> 32).ok(),
         }
     }
 
     /// Its answer to a four-letter word; empty if there is none.
-    async fn ask(&self, word: &str) -> String {
-        let asking = async {
-            let mut socket = TcpStream::connect(self.address.clone()?).await.ok()?;
-            socket.write_all(word.as_bytes()).await.ok()?;
-            let mut answer = String::new();
-            socket.take(ANSWER_MAX).read_to_string(&mut answer).await.ok()?;
-            Some(answer)
-        };
-        tokio::time::timeout(WORD_DEADLINE, asking).await.ok().flatten().unwrap_or_default()
+    async fn ask(&self, security: &RegistrySecurity, word: &str) -> String {
+        let Some((host, port)) = &self.address else { return String::new() };
+        security.four_letter_word(host, *port, word).await
     }
 }
 

@@ -11,6 +11,7 @@
 //! | `states` | partition leaders and in-sync replicas, written in batches |
 //! | `controller` | election, producer ids |
 //! | `access` | ACLs, users, quotas |
+//! | `policy` | the security policy, and each broker's epoch of it |
 //! | `groups` | consumer groups: kind, members, partition owners, offsets |
 //! | `transactions` | transactional ids |
 //! | `consumers`, `owners`, `offsets` | member-run groups: members, partition owners, committed offsets |
@@ -28,6 +29,7 @@ pub mod keep_alive;
 pub mod lease;
 mod offsets;
 mod owners;
+mod policy;
 mod session;
 pub mod stalls;
 mod states;
@@ -47,7 +49,7 @@ pub use ensemble::{Ensemble, EnsembleServer};
 pub use groups::{
     Claim, CommitPart, GroupChange, GroupFence, GroupNodes, Place, RoundFailure, SeenGroup, StoredOffsets,
 };
-pub use session::{Done, Op, Session, TreeWatch, Znode};
+pub use session::{Done, Op, RegistrySecurity, Session, SessionOptions, TreeWatch, Znode};
 pub use states::{Fate, NewState};
 pub use topics::{Assignment, NewTopic, StoredPartition, StoredState, StoredTopic};
 pub use transactions::{StoredTransaction, TransactionRead, TransactionWrite};
@@ -152,6 +154,14 @@ impl Registry {
         session_timeout: Duration,
     ) -> Result<Self, RegistryError> {
         Ok(Self { session: Session::connect_near(near, cluster, session_timeout).await? })
+    }
+
+    /// As `connect`, with TLS and a login.
+    ///
+    /// # Errors
+    /// `Unreachable`.
+    pub async fn connect_with(cluster: &str, options: SessionOptions) -> Result<Self, RegistryError> {
+        Ok(Self { session: Session::connect_with(cluster, options).await? })
     }
 
     /// Ends the session, if this is its last handle; see [`Session::end`].

@@ -42,7 +42,7 @@ pub use order::Mode;
 pub use semaphore::{Place, Semaphore};
 pub use sequencer::{Highest, Sequencer, SequencerError};
 
-use loggos_registry::{RegistryError, Session};
+use loggos_registry::{RegistryError, RegistrySecurity, Session, SessionOptions};
 
 /// Why there is no lock.
 #[derive(Debug, Error)]
@@ -110,8 +110,22 @@ impl LockService {
     /// # Errors
     /// `Registry`.
     pub async fn connect(cluster: &str, options: LockOptions) -> Result<Self, LockError> {
+        Self::with_security(cluster, options, RegistrySecurity::default()).await
+    }
+
+    /// As [`connect`](Self::connect), with TLS and a login.
+    ///
+    /// # Errors
+    /// `Registry`.
+    pub async fn with_security(
+        cluster: &str,
+        options: LockOptions,
+        security: RegistrySecurity,
+    ) -> Result<Self, LockError> {
         let LockOptions { session_timeout, grace, linger } = options;
-        let session = Session::connect_with_grace(cluster, session_timeout, grace).await?;
+        let mut options = SessionOptions::new(session_timeout, security);
+        options.grace = grace;
+        let session = Session::connect_with(cluster, options).await?;
         let monitor = Arc::new(monitor::Monitor::start(session.clone(), grace, linger).await);
         Ok(Self { session, monitor })
     }

@@ -8,6 +8,7 @@
 //! | `sessions` | owner of keep-alives and expiry |
 //! | `membership` | owner of membership changes, and of this server's removal |
 //! | `storage` | owner of the ledger: votes, snapshots, scrubbing, digests |
+//! | `policy_feed` | tells the secret exchange about members and the policy |
 //! | `actions` | routes the engine's actions, and applies chosen values |
 //! | `report`, `status` | figures for four-letter words and for operators |
 //!
@@ -17,13 +18,13 @@
 mod actions;
 mod clients;
 mod membership;
+mod policy_feed;
 mod replica;
 mod report;
 mod sessions;
 mod status;
 mod storage;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -32,23 +33,24 @@ use loggos_protocol::zookeeper::ConnectRequest;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
+use crate::client_log::ClientLog;
 use crate::error::DriverError;
 use crate::ledger::{IdentityFile, Ledger};
 use crate::metrics;
 use crate::paxos::event::{Actions, Event, Ticket};
 use crate::paxos::membership::Config;
-use crate::peer::handshake::ServerInfo;
+use crate::peer::handshake::{Answer, Question, ServerInfo};
 use crate::peer::listener::PendingQuestion;
 use crate::peer::{Links, PeerEvent};
 use crate::session_expiry::TICK;
 use crate::watches::ConnectionId;
-use crate::wire::client_log::ClientLog;
 use crate::wire::four_letter::{Report, Sizes, TRACE_MASK, Word};
 use crate::wire::outbox::Outbox;
-use crate::wire::request::Arrival;
+use crate::wire::request::{Arrival, Transport};
 use clients::{Clients, Output};
 pub(crate) use membership::config_text;
 use membership::{Membership, PeerReply};
+pub(crate) use policy_feed::PolicyFeed;
 pub(crate) use replica::Replica;
 use replica::clocks;
 use sessions::Sessions;
@@ -71,7 +73,7 @@ const TURN_PEER_EVENTS: usize = 256;
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// The period of the timer whose delay measures stalls.
 const STALL_PROBE: Duration = Duration::from_millis(50);
-/// The period at which gauges are set.
+/// The period at which gauges are set and logins are checked.
 const GAUGES: Duration = Duration::from_secs(1);
 /// A stopping server has this long to answer pending writes and to transfer its leadership.
 const STOP_DEADLINE: Duration = Duration::from_secs(2);
@@ -80,7 +82,12 @@ const STOP_DEADLINE: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) enum Input {
     /// A client's first frame.
-    Connect { connection: ConnectionId, peer: SocketAddr, connect: ConnectRequest, outbox: Arc<Outbox> },
+    Connect {
+        connection: ConnectionId,
+        transport: Box<Transport>,
+        connect: ConnectRequest,
+        outbox: Arc<Outbox>,
+    },
     /// A later frame.
     Request { connection: ConnectionId, arrival: Arrival },
     /// The socket is closed.
@@ -99,6 +106,7 @@ pub(crate) struct Start {
     pub info: ServerInfo,
     pub ledger: Arc<Ledger>,
     pub links: Links,
+    pub policy_feed: PolicyFeed,
     /// A witness's identity file. It stores the membership there, because it has no snapshots.
     pub stateless: Option<IdentityFile>,
     pub client_log: ClientLog,
@@ -119,6 +127,7 @@ struct Driver {
     membership: Membership,
     storage: Storage,
     links: Links,
+    policy_feed: PolicyFeed,
     stall_probed: Instant,
     gauges_set: Instant,
     /// Sizes of the entries that this server proposed as leader.
@@ -140,6 +149,7 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
         membership: Membership::new(start.info, reply),
         storage: Storage::new(start.ledger, start.stateless, durable, complete),
         links: start.links,
+        policy_feed: start.policy_feed,
         stall_probed: Instant::now(),
         gauges_set: Instant::now(),
         proposal_sizes: Sizes::default(),
@@ -228,8 +238,8 @@ impl Driver {
 
     fn on_input(&mut self, input: Input) {
         match input {
-            Input::Connect { connection, peer, connect, outbox } => {
-                self.clients.on_connect(&self.replica, connection, peer, connect, outbox);
+            Input::Connect { connection, transport, connect, outbox } => {
+                self.clients.on_connect(&self.replica, connection, &transport, connect, outbox);
             }
             Input::Request { connection, arrival } => {
                 self.clients.on_request(&self.replica, connection, arrival)
@@ -238,6 +248,9 @@ impl Driver {
             // The caller may have stopped waiting.
             Input::Ask { word, answer } => drop(answer.send(self.report(word))),
             Input::Status(answer) => drop(answer.send(self.status())),
+            Input::Question(PendingQuestion { question: Question::Unauthenticated, answer }) => {
+                drop(answer.send(Answer::json(&self.clients.unauthenticated(&self.replica))));
+            }
             Input::Question(question) => {
                 let event = self.membership.on_question(&self.replica, question);
                 self.step(event);
@@ -288,6 +301,7 @@ impl Driver {
         self.clients.tick(&self.replica);
         self.route_client_outputs();
         self.membership.tick(&self.replica);
+        self.policy_feed.tick(&self.replica);
         self.storage.tick(&self.replica);
         // While the sockets aren't read, a session's silence proves nothing.
         if self.clients.has_capacity() {
@@ -300,6 +314,7 @@ impl Driver {
         if self.gauges_set.elapsed() >= GAUGES {
             self.gauges_set = Instant::now();
             self.set_gauges();
+            self.clients.disconnect_revoked(&self.replica);
         }
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use loggos_protocol::ids::{Timestamp, Zxid};
+use loggos_trust::Trust;
 
 use crate::config::CoordinatorOptions;
 use crate::paxos::ballot::Slot;
@@ -21,6 +22,7 @@ pub(super) const RECONFIG_DEADLINE: Duration = Duration::from_secs(40);
 /// The state that all owners read.
 pub(crate) struct Replica {
     pub options: CoordinatorOptions,
+    pub trust: Trust,
     pub identity: Identity,
     pub engine: Engine,
     pub tree: Tree,
@@ -37,6 +39,7 @@ impl Replica {
     /// A replica as restored from disk, without a leader.
     pub fn new(
         options: CoordinatorOptions,
+        trust: Trust,
         identity: Identity,
         engine: Engine,
         tree: Tree,
@@ -44,7 +47,18 @@ impl Replica {
         configs: ConfigHistory,
     ) -> Self {
         let (view, started) = (LeaderView::default(), Instant::now());
-        Self { options, identity, engine, tree, applied, configs, view, leaderless: Some(started), started }
+        Self {
+            options,
+            trust,
+            identity,
+            engine,
+            tree,
+            applied,
+            configs,
+            view,
+            leaderless: Some(started),
+            started,
+        }
     }
 
     pub fn uptime(&self) -> Duration {

@@ -2,12 +2,15 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use loggos_protocol::frame::{FrameDecoder, make_room, put_frame};
+use loggos_trust::stream::Stream;
+use loggos_trust::{Credentials, any_server};
 use rustix::net::sockopt;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
 use super::WRITE_DEADLINE;
@@ -21,38 +24,38 @@ const KEEPALIVE: Duration = Duration::from_secs(60);
 
 /// A socket and what was read of it.
 pub(super) struct FramedSocket {
-    stream: TcpStream,
+    stream: Arc<Stream>,
     buffer: BytesMut,
     decoder: FrameDecoder,
 }
 
 impl FramedSocket {
-    /// Dials; the name is resolved now.
-    pub async fn dial(address: &str) -> io::Result<Self> {
-        Self::new(TcpStream::connect(address).await?)
+    /// Dials, with TLS if there are credentials; the name is resolved now.
+    pub async fn dial(address: &str, credentials: Option<&Credentials>) -> io::Result<Self> {
+        let tcp = TcpStream::connect(address).await?;
+        configure(&tcp)?;
+        let stream = match credentials {
+            Some(own) => Stream::connect(tcp, own.client_config(), any_server()).await?,
+            None => tcp.into(),
+        };
+        Ok(Self::new(Arc::new(stream), FRAME_LIMIT))
     }
 
-    /// Takes over a socket.
-    pub fn new(stream: TcpStream) -> io::Result<Self> {
-        stream.set_nodelay(true)?;
-        // A peer can go without a word, and come back at another address. The kernel would go on sending to the old one for
-        // a quarter of an hour, and for up to two minutes after a cut is mended.
-        sockopt::set_tcp_user_timeout(&stream, WRITE_DEADLINE.as_millis() as u32)?;
-        sockopt::set_tcp_keepidle(&stream, KEEPALIVE)?;
-        sockopt::set_socket_keepalive(&stream, true)?;
-        Ok(Self { stream, buffer: BytesMut::new(), decoder: FrameDecoder::new(FRAME_LIMIT) })
+    /// Takes over a stream whose frames have at most `limit` bytes.
+    pub fn new(stream: Arc<Stream>, limit: usize) -> Self {
+        Self { stream, buffer: BytesMut::new(), decoder: FrameDecoder::new(limit) }
     }
 
     /// Our end.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.stream.local_addr()
+        self.stream.tcp().local_addr()
     }
 
     /// Sends one frame.
     pub async fn send(&mut self, payload: &[u8]) -> io::Result<()> {
         let mut frame = BytesMut::with_capacity(payload.len() + 4);
         put_frame(&mut frame, payload);
-        self.stream.write_all(&frame).await
+        self.stream.send(&frame).await
     }
 
     /// The next frame.
@@ -62,16 +65,26 @@ impl FramedSocket {
                 return Ok(frame);
             }
             make_room(&mut self.buffer, 0, READ_ROOM);
-            if self.stream.read_buf(&mut self.buffer).await? == 0 {
+            if (&*self.stream).read_buf(&mut self.buffer).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
     }
 
     /// The socket, when the handshake is over and nothing more was read.
-    pub fn into_stream(self) -> TcpStream {
+    pub fn into_stream(self) -> Arc<Stream> {
         self.stream
     }
+}
+
+/// Sets the options of a socket between servers.
+pub(super) fn configure(tcp: &TcpStream) -> io::Result<()> {
+    tcp.set_nodelay(true)?;
+    // A peer can go without a word, and come back at another address. The kernel would go on sending to the old one for
+    // a quarter of an hour, and for up to two minutes after a cut is mended.
+    sockopt::set_tcp_user_timeout(tcp, WRITE_DEADLINE.as_millis() as u32)?;
+    sockopt::set_tcp_keepidle(tcp, KEEPALIVE)?;
+    Ok(sockopt::set_socket_keepalive(tcp, true)?)
 }
 
 /// The same host with another port.

@@ -57,6 +57,12 @@ pub(crate) enum Question {
     Transfer(Option<ServerId>),
     /// A client wishes another membership.
     Reconfig(ReconfigRequest),
+    /// Asks for the server's part of the secret exchange. Anybody may ask.
+    Announcement { needs_secret: bool },
+    /// Asks for the sealed policy.
+    Policy { for_witness: bool },
+    /// Asks for the clients that mode `required` would refuse.
+    Unauthenticated,
 }
 
 /// A client's `reconfig`, with the client's identities.
@@ -118,6 +124,8 @@ pub(crate) enum Answer {
     Configured(i64),
     /// A client's change is not made, for this of ZooKeeper's codes.
     Failed(i32),
+    /// To a question about security.
+    Data(Bytes),
 }
 
 impl Hello {
@@ -184,6 +192,9 @@ impl Question {
         let mut out = BytesMut::new();
         match self {
             Self::Info => out.put_u8(1),
+            Self::Announcement { needs_secret } => out.put_slice(&[5, u8::from(*needs_secret)]),
+            Self::Policy { for_witness } => out.put_slice(&[6, u8::from(*for_witness)]),
+            Self::Unauthenticated => out.put_u8(7),
             Self::Change(change) => {
                 out.put_u8(2);
                 put_change(&mut out, change);
@@ -207,6 +218,9 @@ impl Question {
             2 => Self::Change(take_change(&mut reader)?),
             3 => Self::Transfer(Some(reader.server()?).filter(|server| !server.is_none())),
             4 => Self::Reconfig(take_reconfig(&mut reader)?),
+            5 => Self::Announcement { needs_secret: reader.flag()? },
+            6 => Self::Policy { for_witness: reader.flag()? },
+            7 => Self::Unauthenticated,
             _ => return Err(CodecError::Range("a question")),
         };
         reader.end(question)
@@ -270,6 +284,10 @@ fn take_change(reader: &mut Reader) -> Result<Change, CodecError> {
 }
 
 impl Answer {
+    pub fn json(value: &impl serde::Serialize) -> Self {
+        Self::Data(serde_json::to_vec(value).expect("answers are plain lists and structs").into())
+    }
+
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
@@ -301,6 +319,10 @@ impl Answer {
                 out.put_u8(5);
                 out.put_i64(*version);
             }
+            Self::Data(data) => {
+                out.put_u8(7);
+                put_bytes(&mut out, data);
+            }
             Self::Failed(code) => {
                 out.put_u8(6);
                 out.put_i32(*code);
@@ -331,6 +353,7 @@ impl Answer {
             4 => Self::Refused(reader.text()?),
             5 => Self::Configured(reader.u64()?.cast_signed()),
             6 => Self::Failed(reader.u32()?.cast_signed()),
+            7 => Self::Data(reader.bytes()?),
             _ => return Err(CodecError::Range("an answer")),
         };
         reader.end(answer)
@@ -379,6 +402,9 @@ mod tests {
         };
         let others = [
             Question::Info,
+            Question::Announcement { needs_secret: true },
+            Question::Policy { for_witness: true },
+            Question::Unauthenticated,
             Question::Transfer(None),
             Question::Transfer(Some(server)),
             Question::Reconfig(request),
@@ -407,6 +433,7 @@ mod tests {
             Answer::Refused("no".to_owned()),
             Answer::Configured(31),
             Answer::Failed(-14),
+            Answer::json(&[1]),
         ];
         for answer in answers {
             assert_eq!(Answer::decode(answer.encode()), Ok(answer));

@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_trust::{Mode, PeerTls, SecretOrigin, Subject, Trust};
 use parking_lot::RwLock;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -13,10 +14,14 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::PeerEvent;
-use super::framing::FramedSocket;
+use super::exchange::SecretExchange;
+use super::framing::{self, FRAME_LIMIT, FramedSocket};
 use super::handshake::{Answer, Channel, Hello, Question, ServerInfo, Welcome};
+use crate::client_log::{ClientLog, Reason};
 use crate::paxos::codec::decode_envelope;
 use crate::paxos::event::Identity;
+use crate::paxos::membership::Change;
+use crate::tls;
 
 /// Connections of others at one time: two of each member, and questions.
 const CONNECTIONS_MAX: usize = 512;
@@ -26,6 +31,11 @@ const HELLO_DEADLINE: Duration = Duration::from_secs(5);
 const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
 /// Out of descriptors, accepting rests for this long.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// The longest frame of a connection that may only ask public questions.
+const UNAUTHENTICATED_FRAME_LIMIT: usize = 16 << 10;
+/// What a server without the secret is told.
+pub(crate) const NEEDS_SECRET: &str = "a server that joins a secured cell, or has lost its disk, needs the cluster \
+     secret: copy the file `secret` from another server's data directory, and start with --secret FILE";
 
 /// A question with the way back.
 #[derive(Debug)]
@@ -48,47 +58,107 @@ pub(crate) enum ListenerState {
     },
 }
 
-/// The state that both listeners share. It changes once, when the server becomes a member.
-pub(crate) type SharedState = Arc<RwLock<ListenerState>>;
+/// What both listeners share.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    /// It changes once, when the server becomes a member.
+    pub state: RwLock<ListenerState>,
+    pub exchange: Arc<SecretExchange>,
+    pub log: ClientLog,
+}
+
+/// Why a connection has ended.
+enum End {
+    Broken(io::Error),
+    Refused(Reason),
+}
+
+impl From<io::Error> for End {
+    fn from(error: io::Error) -> Self {
+        // Frames that are too long or malformed.
+        if error.kind() == io::ErrorKind::Other { Self::Refused(Reason::NoPeer) } else { Self::Broken(error) }
+    }
+}
 
 /// Accepts on `listener` until it is dropped with its task.
-pub(crate) async fn accept(listener: TcpListener, state: SharedState) {
+pub(crate) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a peer connection; retrying shortly");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
-        let state = Arc::clone(&state);
+        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+            shared.log.report(peer, &Reason::Full { most: CONNECTIONS_MAX });
+            continue;
+        };
+        let shared = Arc::clone(&shared);
         connections.spawn(async move {
-            if let Err(error) = serve(stream, &state).await {
-                tracing::debug!(%error, "a peer's connection ended");
+            match serve(stream, &shared).await {
+                // While a cell forms, some servers have the secret before others.
+                Err(End::Refused(Reason::Tls)) if shared.exchange.trust.mode() != Mode::Local => {}
+                Err(End::Refused(reason)) => shared.log.report(peer, &reason),
+                Err(End::Broken(error)) => tracing::debug!(%error, "a peer's connection ended"),
+                Ok(()) => {}
             }
             drop(place);
         });
     }
 }
 
-async fn serve(stream: TcpStream, state: &SharedState) -> io::Result<()> {
-    let mut socket = FramedSocket::new(stream)?;
+async fn serve(tcp: TcpStream, shared: &Shared) -> Result<(), End> {
+    let trust = &shared.exchange.trust;
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
+    framing::configure(&tcp)?;
+    let accepted = timeout(HELLO_DEADLINE, tls::accept(tcp, trust.peer_credentials())).await.map_err(late)?;
+    let stream = Arc::new(accepted.map_err(End::Refused)?);
+    let is_server = || tls::subject(&stream, trust.peer_credentials()) == Some(Subject::Server);
+    let is_allowed = || trust.peer_tls() < PeerTls::Required || is_server();
+    let limit = if is_allowed() { FRAME_LIMIT } else { UNAUTHENTICATED_FRAME_LIMIT };
+    let mut socket = FramedSocket::new(Arc::clone(&stream), limit);
     let hello = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
     let hello = Hello::decode(hello).map_err(io::Error::other)?;
-    if hello.channel == Channel::Question {
-        let question = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
-        let question = Question::decode(question).map_err(io::Error::other)?;
-        let answer = timeout(ANSWER_DEADLINE, answer(question, state)).await.map_err(late)?;
-        return socket.send(&answer.encode()).await;
+    if hello.channel != Channel::Question {
+        return tokio::select! {
+            biased;
+            () = tls::until_disallowed(trust, is_allowed) => Err(End::Refused(Reason::NoServer)),
+            ended = receive(socket, hello, shared) => Ok(ended?),
+        };
     }
-    let ListenerState::Member { identity, bulk_port, frames, .. } = state.read().clone() else {
-        return Err(io::Error::other("no member of a cell yet"));
+    let question = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
+    let question = Question::decode(question).map_err(io::Error::other)?;
+    if !is_public(&question, trust) && !is_server() {
+        socket.send(&Answer::Refused(NEEDS_SECRET.to_owned()).encode()).await?;
+        return Err(End::Refused(Reason::NoServer));
+    }
+    let answer = timeout(ANSWER_DEADLINE, answer(question, shared)).await.map_err(late)?;
+    Ok(socket.send(&answer.encode()).await?)
+}
+
+/// Whether a question is answered without a server's certificate.
+fn is_public(question: &Question, trust: &Trust) -> bool {
+    match question {
+        Question::Announcement { .. } => true,
+        Question::Policy { .. } | Question::Unauthenticated => false,
+        _ if trust.peer_tls() < PeerTls::Required => true,
+        // An open cell that made its own secret lets servers join, and gives it to them once they are members.
+        Question::Info | Question::Change(Change::Join { .. }) => {
+            trust.mode() == Mode::Open && trust.origin() != SecretOrigin::Supplied
+        }
+        _ => false,
+    }
+}
+
+/// Passes a peer's messages to the driver.
+async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io::Result<()> {
+    let ListenerState::Member { identity, bulk_port, frames, .. } = shared.state.read().clone() else {
+        return Err(io::Error::new(io::ErrorKind::NotConnected, "no member of a cell yet"));
     };
     // Also to strangers: they learn that they have dialled the wrong server.
     let (cell, server, incarnation) = (identity.cell, identity.server, identity.incarnation);
@@ -109,8 +179,22 @@ async fn serve(stream: TcpStream, state: &SharedState) -> io::Result<()> {
     }
 }
 
-async fn answer(question: Question, state: &SharedState) -> Answer {
-    let questions = match state.read().clone() {
+async fn answer(question: Question, shared: &Shared) -> Answer {
+    let exchange = &shared.exchange;
+    let answer = match question {
+        Question::Announcement { needs_secret } => {
+            exchange.announce(needs_secret).map(|own| Answer::json(&own))
+        }
+        Question::Policy { for_witness } => {
+            exchange.policy(for_witness).map(|policy| Answer::Data(policy.seal().into()))
+        }
+        _ => return ask_driver(question, shared).await,
+    };
+    answer.unwrap_or_else(|| Answer::Refused("it has no cluster secret".to_owned()))
+}
+
+async fn ask_driver(question: Question, shared: &Shared) -> Answer {
+    let questions = match shared.state.read().clone() {
         ListenerState::Joining(info) if question == Question::Info => return Answer::ServerInfo(info),
         ListenerState::Joining(_) => {
             return Answer::Refused("this server belongs to no cell yet".to_owned());

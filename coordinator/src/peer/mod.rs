@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `listener` | incoming connections |
 //! | `handshake` | the first frames, and questions |
+//! | `exchange` | sharing the cluster secret, and changing to mutual TLS |
 //! | `send_queue` | the bounded queue of frames for one peer |
 //! | `framing` | frames on a socket, with deadlines |
 //!
@@ -11,6 +12,7 @@
 //! delay it. Messages may be lost: a full queue and a broken connection both drop them. Host names are resolved at
 //! every connect. Called by `driver`, `start` and `bootstrap`.
 
+pub(crate) mod exchange;
 mod framing;
 pub(crate) mod handshake;
 pub(crate) mod listener;
@@ -22,7 +24,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use tokio::net::TcpStream;
+use loggos_trust::stream::Stream;
+use loggos_trust::{Credentials, PeerTls, Trust};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -31,6 +34,7 @@ use crate::paxos::ballot::ServerId;
 use crate::paxos::event::Identity;
 use crate::paxos::membership::Config;
 use crate::paxos::message::Envelope;
+use crate::tls;
 use framing::{FramedSocket, address_on};
 use handshake::{Answer, Channel, Hello, Question, Welcome};
 use send_queue::SendQueue;
@@ -74,6 +78,7 @@ impl Drop for Link {
 /// The connections to all peers.
 #[derive(Debug)]
 pub(crate) struct Links {
+    trust: Trust,
     identity: Identity,
     events: mpsc::Sender<PeerEvent>,
     links: BTreeMap<ServerId, Link>,
@@ -81,8 +86,8 @@ pub(crate) struct Links {
 
 impl Links {
     /// None yet.
-    pub fn new(identity: Identity, events: mpsc::Sender<PeerEvent>) -> Self {
-        Self { identity, events, links: BTreeMap::new() }
+    pub fn new(trust: Trust, identity: Identity, events: mpsc::Sender<PeerEvent>) -> Self {
+        Self { trust, identity, events, links: BTreeMap::new() }
     }
 
     /// Links to all members but this server, where they are now.
@@ -107,6 +112,7 @@ impl Links {
         let start = |channel| {
             let queue = Arc::new(SendQueue::default());
             let dialler = Dialler {
+                trust: self.trust.clone(),
                 to,
                 peer: peer.to_owned(),
                 bulk_port: Arc::clone(&port),
@@ -145,6 +151,7 @@ impl Links {
 
 /// Keeps one connection to one peer.
 struct Dialler {
+    trust: Trust,
     to: ServerId,
     peer: String,
     bulk_port: Arc<AtomicU16>,
@@ -158,12 +165,23 @@ impl Dialler {
         let mut pause = PAUSE_MIN;
         let mut complained = false;
         loop {
-            match self.dial().await {
+            let credentials = outgoing(&self.trust);
+            match self.dial(credentials.as_deref()).await {
                 Ok(stream) => {
                     tracing::debug!(peer = %self.to, address = self.address(), "connected");
                     (pause, complained) = (PAUSE_MIN, false);
-                    let error = self.pump(Arc::new(stream)).await;
+                    let is_current = || {
+                        outgoing(&self.trust).as_ref().map(Arc::as_ptr)
+                            == credentials.as_ref().map(Arc::as_ptr)
+                    };
+                    let error = tokio::select! {
+                        biased;
+                        () = tls::until_disallowed(&self.trust, is_current) => None,
+                        error = self.pump(stream) => Some(error),
+                    };
                     self.queue.set_stream(None);
+                    // With new credentials the link is replaced at once.
+                    let Some(error) = error else { continue };
                     tracing::debug!(peer = %self.to, address = self.address(), %error, "disconnected");
                     self.hint(&error);
                 }
@@ -202,9 +220,9 @@ impl Dialler {
         }
     }
 
-    async fn dial(&self) -> io::Result<TcpStream> {
+    async fn dial(&self, credentials: Option<&Credentials>) -> io::Result<Arc<Stream>> {
         let dialling = async {
-            let mut socket = FramedSocket::dial(&self.address()).await?;
+            let mut socket = FramedSocket::dial(&self.address(), credentials).await?;
             socket.send(&self.hello.encode()).await?;
             let welcome = Welcome::decode(socket.frame().await?).map_err(io::Error::other)?;
             if (welcome.cell, welcome.server) != (self.hello.cell, self.to) {
@@ -220,14 +238,14 @@ impl Dialler {
     }
 
     /// Writes what the socket had no room for until the connection breaks; says how it did.
-    async fn pump(&self, stream: Arc<TcpStream>) -> io::Error {
+    async fn pump(&self, stream: Arc<Stream>) -> io::Error {
         self.queue.set_stream(Some(Arc::clone(&stream)));
         loop {
             let rest = tokio::select! {
                 rest = self.queue.rest() => rest,
                 end = send_queue::ended(&stream) => return end,
             };
-            match timeout(WRITE_DEADLINE, send_queue::write_all(&stream, &rest)).await {
+            match timeout(WRITE_DEADLINE, stream.send(&rest)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => return error,
                 Err(_) => return io::ErrorKind::TimedOut.into(),
@@ -236,14 +254,24 @@ impl Dialler {
     }
 }
 
+/// The credentials with which this server connects to its peers; `None` while it connects without TLS.
+fn outgoing(trust: &Trust) -> Option<Arc<Credentials>> {
+    trust.peer_credentials().filter(|_| trust.peer_tls() > PeerTls::Off)
+}
+
 /// Asks whoever answers at `address`, and says at which of our own addresses it was dialled from.
 pub(crate) async fn ask(
+    trust: &Trust,
     address: &str,
     identity: Option<Identity>,
     question: &Question,
 ) -> io::Result<(Answer, std::net::SocketAddr)> {
+    let credentials = match question {
+        Question::Policy { .. } => trust.peer_credentials(),
+        _ => outgoing(trust),
+    };
     let asking = async {
-        let mut socket = timeout(DIAL_DEADLINE, FramedSocket::dial(address))
+        let mut socket = timeout(DIAL_DEADLINE, FramedSocket::dial(address, credentials.as_deref()))
             .await
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
         let local = socket.local_addr()?;
@@ -258,6 +286,9 @@ pub(crate) async fn ask(
         let answer = Answer::decode(socket.frame().await?).map_err(io::Error::other)?;
         Ok((answer, local))
     };
-    let deadline = if *question == Question::Info { DIAL_DEADLINE } else { ANSWER_DEADLINE };
+    let deadline = match question {
+        Question::Change(_) | Question::Transfer(_) | Question::Reconfig(_) => ANSWER_DEADLINE,
+        _ => DIAL_DEADLINE,
+    };
     timeout(deadline, asking).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

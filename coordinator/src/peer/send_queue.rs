@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, BytesMut};
 use loggos_protocol::frame::PREFIX_LEN;
+use loggos_trust::stream::Stream;
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use crate::paxos::codec::encode_envelope;
@@ -28,7 +28,7 @@ pub(super) struct SendQueue {
 
 #[derive(Debug, Default)]
 struct State {
-    stream: Option<Arc<TcpStream>>,
+    stream: Option<Arc<Stream>>,
     waiting: BytesMut,
     /// The link's task writes: nobody else may, or frames would mix.
     is_taken: bool,
@@ -36,7 +36,7 @@ struct State {
 
 impl SendQueue {
     /// Sets the socket for later frames; `None` while disconnected.
-    pub fn set_stream(&self, stream: Option<Arc<TcpStream>>) {
+    pub fn set_stream(&self, stream: Option<Arc<Stream>>) {
         *self.state.lock() = State { stream, ..State::default() };
     }
 
@@ -65,7 +65,7 @@ impl SendQueue {
         if let Ok(written) = stream.try_write(&state.waiting) {
             state.waiting.advance(written);
         }
-        if !state.waiting.is_empty() {
+        if !state.waiting.is_empty() || stream.has_unsent() {
             state.is_taken = true;
             self.rest.notify_one();
         }
@@ -77,7 +77,8 @@ impl SendQueue {
         loop {
             {
                 let mut state = self.state.lock();
-                if state.is_taken && !state.waiting.is_empty() {
+                let has_ciphertext = state.stream.as_ref().is_some_and(|stream| stream.has_unsent());
+                if state.is_taken && (has_ciphertext || !state.waiting.is_empty()) {
                     return std::mem::take(&mut state.waiting);
                 }
                 state.is_taken = false;
@@ -87,21 +88,8 @@ impl SendQueue {
     }
 }
 
-/// Writes all of `bytes`.
-pub(super) async fn write_all(stream: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
-    while !bytes.is_empty() {
-        stream.writable().await?;
-        match stream.try_write(bytes) {
-            Ok(written) => bytes.advance(written),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
-}
-
 /// Waits for the connection's end: the peer says nothing here, so that whatever comes is the end.
-pub(super) async fn ended(stream: &TcpStream) -> io::Error {
+pub(super) async fn ended(stream: &Stream) -> io::Error {
     loop {
         if let Err(error) = stream.readable().await {
             return error;

@@ -10,20 +10,23 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use loggos_protocol::frame::{FrameDecoder, FrameError, make_room};
+use loggos_protocol::zookeeper::WORD_REFUSED;
 use loggos_protocol::zookeeper::{ConnectRequest, Request};
+use loggos_trust::stream::Stream;
+use loggos_trust::{Mode, Subject, Trust, principal};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use crate::client_log::{ClientLog, Reason};
 use crate::driver::Input;
+use crate::tls;
 use crate::watches::ConnectionId;
 use crate::wire::backpressure::RequestBudget;
-use crate::wire::client_log::{ClientLog, Reason};
 use crate::wire::four_letter::{self, Word};
 use crate::wire::outbox::{Outbox, Unsent};
-use crate::wire::request::Arrival;
+use crate::wire::request::{Arrival, Transport};
 
 /// A client has this long to say what it wants.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
@@ -45,6 +48,8 @@ pub(crate) struct Limits {
     pub unsent: Unsent,
     /// Told why a connection ended.
     pub client_log: ClientLog,
+    /// Decides who may connect.
+    pub trust: Trust,
 }
 
 /// Why a client isn't listened to any more.
@@ -72,25 +77,32 @@ pub(crate) async fn serve(
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%peer, %error, "can't switch Nagle's algorithm off");
     }
-    let (mut read, write) = stream.into_split();
-    let mut buffer = BytesMut::with_capacity(READ_ROOM);
+    let (mut buffer, trust) = (BytesMut::with_capacity(READ_ROOM), &limits.trust);
     let decoder = FrameDecoder::new(limits.frame);
-    let connect = match timeout(HANDSHAKE_DEADLINE, first(&mut read, &mut buffer, decoder)).await {
-        Ok(Ok(First::Connect(connect))) => connect,
-        Ok(Ok(First::Word(word))) => return answer_word(word, read, write, driver).await,
+    let greeting = async {
+        let stream = tls::accept(stream, trust.credentials()).await.map_err(End::CutOff)?;
+        first(&stream, &mut buffer, decoder).await.map(|first| (Arc::new(stream), first))
+    };
+    let (stream, connect) = match timeout(HANDSHAKE_DEADLINE, greeting).await {
+        Ok(Ok((stream, First::Connect(connect)))) if is_allowed(&stream, trust) => (stream, connect),
+        Ok(Ok((_, First::Connect(_)))) => return limits.client_log.report(peer, &Reason::Plaintext),
+        Ok(Ok((stream, First::Word(word)))) => return answer_word(word, &stream, trust, driver).await,
+        // This server's own broker tries TLS until the cell has its secret.
+        Ok(Err(End::CutOff(Reason::Tls))) if trust.mode() == Mode::Open && peer.ip().is_loopback() => return,
         Ok(Err(End::CutOff(why))) => return limits.client_log.report(peer, &why),
         Ok(Err(End::Left(error))) => {
             return tracing::debug!(%peer, %error, "a client left before it said what it wants");
         }
         Err(_) => return tracing::debug!(%peer, "a client says nothing"),
     };
+    let transport = Box::new(transport(&stream, peer, trust));
     let outbox = Arc::new(Outbox::new(limits.unsent));
-    let input = Input::Connect { connection: id, peer, connect, outbox: Arc::clone(&outbox) };
+    let input = Input::Connect { connection: id, transport, connect, outbox: Arc::clone(&outbox) };
     if driver.send(input).await.is_err() {
         return;
     }
     let _end = EndOnDrop(&outbox);
-    let sender = tokio::spawn(send(write, Arc::clone(&outbox)));
+    let sender = tokio::spawn(send(Arc::clone(&stream), Arc::clone(&outbox)));
     let reader = RequestReader {
         decoder,
         connection: id,
@@ -98,7 +110,11 @@ pub(crate) async fn serve(
         driver,
         budget: limits.budget.for_connection(),
     };
-    match reader.receive(&mut read, &mut buffer).await {
+    let ended = tokio::select! {
+        ended = reader.receive(&stream, &mut buffer) => ended,
+        () = tls::until_disallowed(trust, || is_allowed(&stream, trust)) => Err(End::CutOff(Reason::Revoked)),
+    };
+    match ended {
         Ok(()) => {}
         Err(End::Left(error)) => tracing::debug!(%peer, %error, "a client's connection broke"),
         Err(End::CutOff(why)) => limits.client_log.report(peer, &why),
@@ -110,6 +126,21 @@ pub(crate) async fn serve(
     let _ = driver.send(Input::Closed { connection: id }).await;
     outbox.abort();
     let _ = sender.await;
+}
+
+/// Whether the connection is encrypted where it must be, and its certificate, if any, is still trusted.
+fn is_allowed(stream: &Stream, trust: &Trust) -> bool {
+    if stream.is_tls() {
+        stream.peer_certificates().is_empty() || tls::subject(stream, trust.credentials()).is_some()
+    } else {
+        trust.mode() != Mode::Required
+    }
+}
+
+fn transport(stream: &Stream, peer: SocketAddr, trust: &Trust) -> Transport {
+    let name = stream.peer_certificates().first().and_then(|leaf| principal::subject(leaf));
+    let subject = tls::subject(stream, trust.credentials());
+    Transport { peer, is_tls: stream.is_tls(), subject, distinguished_name: name.unwrap_or_default() }
 }
 
 /// A connection task that is aborted takes its sending half with it.
@@ -126,7 +157,7 @@ enum First {
     Word(Word),
 }
 
-async fn first(read: &mut OwnedReadHalf, buffer: &mut BytesMut, decoder: FrameDecoder) -> Result<First, End> {
+async fn first(read: &Stream, buffer: &mut BytesMut, decoder: FrameDecoder) -> Result<First, End> {
     let begins = loop {
         if let Some(begins) = buffer.first_chunk::<4>() {
             break *begins;
@@ -148,7 +179,7 @@ async fn first(read: &mut OwnedReadHalf, buffer: &mut BytesMut, decoder: FrameDe
 }
 
 /// The word with what follows it: one alone has anything.
-async fn with_argument(word: Word, read: &mut OwnedReadHalf, buffer: &mut BytesMut) -> io::Result<Word> {
+async fn with_argument(word: Word, read: &Stream, buffer: &mut BytesMut) -> io::Result<Word> {
     let Word::Stmk(_) = word else { return Ok(word) };
     loop {
         if let Some(mask) = buffer.get(4..).and_then(|rest| rest.first_chunk::<8>()) {
@@ -158,7 +189,7 @@ async fn with_argument(word: Word, read: &mut OwnedReadHalf, buffer: &mut BytesM
     }
 }
 
-async fn fill(read: &mut OwnedReadHalf, buffer: &mut BytesMut) -> io::Result<()> {
+async fn fill(mut read: &Stream, buffer: &mut BytesMut) -> io::Result<()> {
     make_room(buffer, 0, READ_ROOM);
     match read.read_buf(buffer).await? {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -176,7 +207,7 @@ struct RequestReader<'a> {
 }
 
 impl RequestReader<'_> {
-    async fn receive(&self, read: &mut OwnedReadHalf, buffer: &mut BytesMut) -> Result<(), End> {
+    async fn receive(&self, read: &Stream, buffer: &mut BytesMut) -> Result<(), End> {
         let Self { connection, outbox, .. } = *self;
         loop {
             while let Some(frame) = self.decoder.decode(buffer).map_err(|error| End::CutOff(why(error)))? {
@@ -197,7 +228,7 @@ impl RequestReader<'_> {
             }
             // A client that leaves Nagle's algorithm on, as `zookeeper-client` does, sends no further request before this one is
             // acknowledged. The answer would do that, but a write's comes a disk later: up to a third fewer requests.
-            let _ = read.as_ref().set_quickack(true);
+            let _ = read.tcp().set_quickack(true);
             tokio::select! {
                 read = fill(read, buffer) => match read {
                     Ok(()) => {}
@@ -218,9 +249,9 @@ const fn why(error: FrameError) -> Reason {
     }
 }
 
-async fn send(mut write: OwnedWriteHalf, outbox: Arc<Outbox>) {
+async fn send(stream: Arc<Stream>, outbox: Arc<Outbox>) {
     while let Some(frames) = outbox.next().await {
-        match timeout(WRITE_DEADLINE, write.write_all(&frames)).await {
+        match timeout(WRITE_DEADLINE, stream.send(&frames)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => break,
             Err(_) => {
@@ -230,29 +261,34 @@ async fn send(mut write: OwnedWriteHalf, outbox: Arc<Outbox>) {
         }
     }
     // Also when it fails: the reader learns of the end by the outbox.
-    let _ = write.shutdown().await;
+    let _ = timeout(WORD_DEADLINE, (&*stream).shutdown()).await;
     outbox.abort();
 }
 
-async fn answer_word(word: Word, read: OwnedReadHalf, write: OwnedWriteHalf, driver: &mpsc::Sender<Input>) {
+async fn answer_word(word: Word, stream: &Stream, trust: &Trust, driver: &mpsc::Sender<Input>) {
+    // Probes need these two. The others show paths, sessions and addresses.
+    let is_public = trust.mode() != Mode::Required || matches!(word, Word::Ruok | Word::Isro);
+    if !is_public && tls::subject(stream, trust.credentials()) != Some(Subject::Server) {
+        return send_text(stream, WORD_REFUSED).await;
+    }
     let (answer, report) = oneshot::channel();
     let text = match driver.send(Input::Ask { word, answer }).await {
         Ok(()) => timeout(WORD_DEADLINE, report).await.ok().and_then(Result::ok),
         Err(_) => None,
     }
     .map_or_else(|| four_letter::NOT_SERVING.to_owned(), |report| four_letter::answer(word, &report));
-    send_text(read, write, &text).await;
+    send_text(stream, &text).await;
 }
 
 /// Sends a text, and closes.
-pub(super) async fn send_text(mut read: OwnedReadHalf, mut write: OwnedWriteHalf, text: &str) {
+pub(super) async fn send_text(mut stream: &Stream, text: &str) {
     // Errors are ignored: the connection ends either way.
     let _ = timeout(WORD_DEADLINE, async {
-        write.write_all(text.as_bytes()).await?;
-        write.shutdown().await?;
+        stream.send(text.as_bytes()).await?;
+        stream.shutdown().await?;
         // Closing with unread bytes would reset the connection, and the answer could be lost with it.
         let mut rest = [0; 64];
-        while read.read(&mut rest).await? > 0 {}
+        while stream.read(&mut rest).await? > 0 {}
         io::Result::Ok(())
     })
     .await;

@@ -66,8 +66,7 @@ impl EarlyClients {
             };
             let text = four_letter::answer(word, &Report { mode: "looking", ..Report::default() });
             tokio::spawn(async move {
-                let (read, write) = stream.into_split();
-                send_text(read, write, &text).await;
+                send_text(&stream.into(), &text).await;
             });
         }
     }

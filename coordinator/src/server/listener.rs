@@ -12,11 +12,11 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::connection::{self, Limits};
+use crate::client_log::Reason;
 use crate::driver::Input;
 use crate::error::CoordinatorError;
 use crate::watches::ConnectionId;
 use crate::wire::BACKLOG;
-use crate::wire::client_log::Reason;
 
 /// Out of descriptors or memory, accepting rests for this long.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

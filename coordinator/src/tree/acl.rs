@@ -1,4 +1,4 @@
-//! Access control: ZooKeeper's schemes `world`, `ip`, `digest`, `auth` and `super` (section 2.4 of its programmer's
+//! Access control: ZooKeeper's schemes `world`, `ip`, `digest`, `sasl`, `x509`, `auth` and `super` (section 2.4 of its programmer's
 //! guide, as 3.9 implements it).
 
 use core::net::IpAddr;
@@ -11,6 +11,12 @@ use sha1::{Digest as _, Sha1};
 
 /// An ACL as nodes share it: a thin pointer, as there is one in every node.
 pub(super) type SharedAcl = Arc<Vec<Acl>>;
+
+/// Stands among the identities of a write whose ACLs may use `sasl` and `x509`. An older version refuses these schemes,
+/// so a server adds the mark only when no such version can be in its cell. Entries without it apply as they always did.
+pub(crate) fn login_schemes_mark() -> Id {
+    Id { scheme: "ip".to_owned(), id: "level-1".to_owned() }
+}
 
 /// Whether someone with these identities has the permission.
 pub(super) fn allows(acl: &[Acl], perm: i32, ids: &[Id]) -> bool {
@@ -60,6 +66,8 @@ pub(super) fn resolve(given: &[Acl], ids: &[Id]) -> Option<Vec<Acl>> {
             "world" if id.id == "anyone" => add(entry.clone()),
             "ip" if is_network(&id.id) => add(entry.clone()),
             "digest" if is_digest(&id.id) => add(entry.clone()),
+            "sasl" if !id.id.is_empty() && ids.contains(&login_schemes_mark()) => add(entry.clone()),
+            "x509" if id.id.contains('=') && ids.contains(&login_schemes_mark()) => add(entry.clone()),
             "auth" => {
                 let mut own = ids.iter().filter(|id| id.scheme != "ip" && id.scheme != "super").peekable();
                 own.peek()?;
@@ -135,6 +143,15 @@ mod tests {
             assert!(!is_digest(bad), "{bad}");
         }
         assert_eq!(digest_id("super:test"), "super:D/InIHSb7yEEbrWz8b9l71RjZJU=");
+    }
+
+    #[test]
+    fn the_login_schemes_need_the_mark_in_their_entry() {
+        for id in [id("sasl", "app"), id("x509", "CN=app")] {
+            let acl = vec![Acl { perms: 31, id }];
+            assert_eq!(resolve(&acl, &[]), None);
+            assert_eq!(resolve(&acl, &[login_schemes_mark()]), Some(acl));
+        }
     }
 
     #[test]

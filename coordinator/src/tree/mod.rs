@@ -37,6 +37,7 @@ use loggos_protocol::zookeeper::{Acl, ErrorCode, Id, Stat, WatchEvent, perms};
 use thiserror::Error;
 
 pub use acl::digest_id;
+pub(crate) use acl::login_schemes_mark;
 pub use apply::CONFIG;
 pub use command::{Command, CreateKind, Entry, Write};
 pub use quota::with_quotas;
@@ -306,6 +307,11 @@ impl Tree {
     /// A node's stat, for the server's own use.
     pub fn stat(&self, path: &str) -> Option<Stat> {
         self.find(path).map(|node| node.stat())
+    }
+
+    /// A node's data, for the server's own use.
+    pub fn data(&self, path: &str) -> Option<Bytes> {
+        self.find(path)?.bytes()
     }
 
     /// A node's children, sorted, and its stat.

@@ -3,13 +3,13 @@
 //! | file | job |
 //! |---|---|
 //! | `request` | turns writes into commands of the tree, and answers reads |
+//! | `access` | what a client may request in mode `required` |
 //! | `outbox` | the bounded queue of frames for one client |
 //! | `backpressure` | the memory budget of unanswered requests |
 //! | `four_letter` | the texts of four-letter words |
-//! | `client_log` | rate-limited log lines about clients |
 
+pub(crate) mod access;
 pub(crate) mod backpressure;
-pub(crate) mod client_log;
 pub(crate) mod four_letter;
 pub(crate) mod outbox;
 pub(crate) mod request;

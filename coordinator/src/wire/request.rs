@@ -3,6 +3,7 @@
 //!
 //! Source: ZooKeeper 3.9's `FinalRequestProcessor`. Called by `driver/clients`.
 
+use core::net::SocketAddr;
 use std::time::Instant;
 
 use base64::Engine as _;
@@ -12,12 +13,15 @@ use loggos_protocol::zookeeper::request::{Create, SetWatches};
 use loggos_protocol::zookeeper::{
     ErrorCode, EventType, Id, JuteError, PartReply, Reply, Request, RequestHeader, WatchEvent, code::op,
 };
+use loggos_trust::Subject;
 use sha1::{Digest as _, Sha1};
 
 use super::backpressure::Permit;
 use crate::ledger::ENTRY_BYTES_MAX;
 use crate::peer::handshake::ReconfigRequest;
-use crate::tree::{Command, CreateKind, Outcome, Part, Setting, Stamp, Tree, Write, with_quotas};
+use crate::tree::{
+    Command, CreateKind, Outcome, Part, Setting, Stamp, Tree, Write, login_schemes_mark, with_quotas,
+};
 use crate::watches::{ConnectionId, TooManyWatches, WatchKind, Watches};
 
 /// addWatch's mode of a persistent watch.
@@ -31,6 +35,26 @@ const IDENTITIES_BYTES_MAX: usize = 4 << 10;
 /// Bytes of data and names in the reply to a multiRead. ZooKeeper has no limit, but its Java client never took more than
 /// this by default, and a short request can ask for a large node thousands of times.
 const MULTI_READ_BYTES_MAX: usize = 4 << 20;
+
+/// What a connection says about its client.
+#[derive(Debug)]
+pub(crate) struct Transport {
+    pub peer: SocketAddr,
+    pub is_tls: bool,
+    /// The holder of its certificate.
+    pub subject: Option<Subject>,
+    /// That certificate's subject as Java writes it, or empty.
+    pub distinguished_name: String,
+}
+
+/// The server's settings that travel with a write, so that all replicas apply it alike.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WriteRules {
+    /// Whether hard quotas bind it.
+    pub quotas_bind: bool,
+    /// Whether its ACLs may use the schemes `sasl` and `x509`.
+    pub login_schemes: bool,
+}
 
 /// A request as it was read from its socket.
 #[derive(Debug)]
@@ -50,6 +74,8 @@ pub(crate) enum Classified {
     Command { entry: Bytes, shape: Shape, last: bool },
     /// An identity to prove.
     Auth { scheme: String, auth: Bytes },
+    /// A step of a SASL login.
+    Sasl(Bytes),
     /// Another membership is wanted.
     Reconfig(ReconfigRequest),
     /// Answered from the tree as it is.
@@ -67,14 +93,13 @@ pub(crate) struct Shape {
     parts: Vec<i32>,
 }
 
-/// Says what is to be done with a client's request of an operation; a command gets this stamp, and is bound by hard quotas
-/// or not.
+/// Says what is to be done with a client's request of an operation; a command gets this stamp and these rules.
 pub(crate) fn classify(
     code: i32,
     request: Result<Request, JuteError>,
     session: SessionId,
     stamp: Stamp,
-    quotas_bind: bool,
+    rules: WriteRules,
     ids: &[Id],
 ) -> Classified {
     let request = match request {
@@ -110,7 +135,7 @@ pub(crate) fn classify(
         Request::Check { .. } | Request::DeleteContainer { .. } => {
             return Classified::Refused { code: ErrorCode::UNIMPLEMENTED, last: true };
         }
-        Request::Sasl { .. } => return Classified::Refused { code: ErrorCode::AUTH_FAILED, last: true },
+        Request::Sasl { token } => return Classified::Sasl(token),
         Request::Reconfig { joining, leaving, members, config } => {
             let identities = ids.iter().map(|id| (id.scheme.clone(), id.id.clone())).collect();
             return Classified::Reconfig(ReconfigRequest {
@@ -135,7 +160,9 @@ pub(crate) fn classify(
         }
         read => return Classified::Read(read),
     };
-    let entry = Command::Write { session, stamp, ids: with_quotas(ids, quotas_bind), write }.encode();
+    let mut ids = with_quotas(ids, rules.quotas_bind);
+    ids.extend(rules.login_schemes.then(login_schemes_mark));
+    let entry = Command::Write { session, stamp, ids, write }.encode();
     if entry.len() > ENTRY_BYTES_MAX {
         // Frames may be longer than what the ledger holds: that is the operator's choice.
         return Classified::Refused { code: ErrorCode::MARSHALLING_ERROR, last: false };

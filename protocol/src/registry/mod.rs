@@ -4,6 +4,7 @@
 //! | file | job |
 //! |---|---|
 //! | [`path`] | every node's path, built and taken apart |
+//! | [`policy_path`] | the paths of the security policy |
 //! | [`record`] | every node's value, to JSON and back |
 //! | [`access`] | paths and values of ACLs, users and quotas |
 //! | [`group`] | values of consumer groups |
@@ -15,5 +16,6 @@ pub mod access;
 pub mod endpoints;
 pub mod group;
 pub mod path;
+pub mod policy_path;
 pub mod record;
 pub mod transaction;

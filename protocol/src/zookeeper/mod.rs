@@ -23,3 +23,7 @@ pub use request::{
     ConnectRequest, Request, RequestHeader, USUAL_SESSION_MIN_MS, is_meant_session_ms, meant_session_ms,
 };
 pub use stat::{Acl, EventType, Id, Stat, WatchEvent, perms};
+
+/// A secured coordinator's answer to a four-letter word other than `ruok` and `isro`.
+pub const WORD_REFUSED: &str =
+    "This server requires TLS and a login. Its commands are on its HTTP port, under /commands/.\n";

@@ -1,6 +1,7 @@
 //! Coordination servers as processes.
 
 mod address_change;
+mod cluster_secret;
 mod election_time;
 mod full_disk;
 mod high_latency;
@@ -11,6 +12,7 @@ mod locks;
 mod network_partitions;
 mod reconfig;
 mod refused_clients;
+mod secured_clients;
 mod spares;
 mod third_party_clients;
 mod witness;

@@ -22,6 +22,11 @@ impl Server {
         self.data_dir().join(SECRET_FILE).display().to_string()
     }
 
+    /// The flag with which a tool acts as this server.
+    pub fn as_server(&self) -> String {
+        format!("--data-dir {}", self.data_dir().display())
+    }
+
     /// Its identity and its certificate authority.
     pub fn credentials(&self) -> Credentials {
         Credentials::load(self.secret_file().as_ref()).expect("the server has its secret")

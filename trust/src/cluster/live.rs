@@ -51,6 +51,8 @@ pub struct TrustOptions {
     pub data_dir: Option<PathBuf>,
     /// The secret for a data directory that has none.
     pub secret_file: Option<PathBuf>,
+    /// The client properties for an external ZooKeeper.
+    pub coordinator_config: Option<PathBuf>,
     /// Whether a new cluster is to require TLS and logins.
     pub secure: bool,
     /// Whether other machines can connect.
@@ -220,6 +222,9 @@ impl Trust {
         let old_secret = before.credentials.as_deref().map(Credentials::secret);
         let (mut stored, mut secret) = (before.stored, old_secret.cloned());
         edit(&mut stored, &mut secret);
+        if stored.mode == Mode::Local && secret.is_some() {
+            stored.mode = Mode::Open;
+        }
         if stored.mode == Mode::Required {
             stored.peer_tls = PeerTls::Required;
         }

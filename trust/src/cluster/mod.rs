@@ -8,6 +8,7 @@
 //! | `credentials` | one server's certificates and TLS configurations |
 //! | `policy` | the cluster's mode and secret, as servers pass them on |
 //! | `live` | [`Trust`], the handle on a server's current policy |
+//! | `registry_user` | the users of the coordinator's port |
 //! | `files`, `error` | atomic writes; errors |
 
 mod authority;
@@ -16,6 +17,7 @@ mod error;
 mod files;
 mod live;
 mod policy;
+mod registry_user;
 mod sealing;
 mod secret;
 #[cfg(test)]
@@ -27,5 +29,6 @@ pub use error::TrustError;
 pub use files::{AUTHORITY_FILE, SECRET_FILE, write_private};
 pub use live::{PeerTls, SecretOrigin, Trust, TrustOptions};
 pub use policy::{Mode, Policy};
+pub use registry_user::RegistryUser;
 pub use sealing::ExchangeKey;
 pub use secret::ClusterSecret;

@@ -1,6 +1,7 @@
 //! SASL mechanisms as pure message codecs: the caller supplies nonces, credentials and the transport.
 
 pub mod bearer;
+pub mod digest_md5;
 pub mod plain;
 pub mod scram;
 

@@ -24,7 +24,7 @@ impl Session {
     ) -> Result<String, RegistryError> {
         let client = self.client();
         let mode = if numbered { zk::CreateMode::EphemeralSequential } else { zk::CreateMode::Ephemeral };
-        let options = mode.with_acls(zk::Acls::anyone_all());
+        let options = mode.with_acls(self.acls(path));
         let (_, number) = call(|| client.create(path, data, &options)).await?;
         Ok(if numbered { format!("{path}{number}") } else { path.to_owned() })
     }
@@ -39,7 +39,7 @@ impl Session {
         for (at, _) in path.match_indices('/').skip(1) {
             self.create_if_absent(&path[..at], b"").await?;
         }
-        let options = zk::CreateMode::Container.with_acls(zk::Acls::anyone_all());
+        let options = zk::CreateMode::Container.with_acls(self.acls(path));
         let create = || async {
             match client.create(path, b"", &options).await {
                 Err(zk::Error::Unimplemented) => Err(zk::Error::Unimplemented),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use loggos_protocol::zookeeper::meant_session_ms;
+use loggos_protocol::zookeeper::{WORD_REFUSED, meant_session_ms};
 use zookeeper_client as zk;
 
 use super::servers::Servers;
@@ -13,6 +13,8 @@ use crate::RegistryError;
 const NEAR_DEADLINE: Duration = Duration::from_secs(1);
 /// How long the first connection may take.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(20);
+/// Without a first session by then, the server is asked whether it requires TLS.
+const DIAGNOSE_AFTER: Duration = Duration::from_secs(1);
 /// No attempt asks for more because others failed: what a ZooKeeper gives at least by default.
 const PATIENT: Duration = Duration::from_secs(4);
 /// Pauses between attempts to replace an expired session.
@@ -41,6 +43,17 @@ pub(super) async fn first(
     near: Option<&str>,
     timeout: Duration,
 ) -> Result<zk::Client, RegistryError> {
+    tokio::select! {
+        client = retry_first(servers, near, timeout) => client,
+        error = missing_tls(servers) => Err(error),
+    }
+}
+
+async fn retry_first(
+    servers: &Servers,
+    near: Option<&str>,
+    timeout: Duration,
+) -> Result<zk::Client, RegistryError> {
     let deadline = tokio::time::Instant::now() + CONNECT_DEADLINE;
     let mut failed = 0;
     loop {
@@ -50,9 +63,26 @@ pub(super) async fn first(
                 failed += 1;
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
+            Err(RegistryError::Unreachable { cluster, mut reason }) if servers.security.has_tls() => {
+                reason += "; if it runs, its log says why TLS fails (an external ZooKeeper needs --coordinator-config)";
+                return Err(RegistryError::Unreachable { cluster, reason });
+            }
             other => return other,
         }
     }
+}
+
+/// Returns only if the ensemble is a secured Loggos cell and this client has no TLS, so that retrying is useless.
+async fn missing_tls(servers: &Servers) -> RegistryError {
+    tokio::time::sleep(DIAGNOSE_AFTER).await;
+    if let Some((host, port)) = servers.first().filter(|_| !servers.security.has_tls())
+        && servers.security.four_letter_word(host, port, "srvr").await == WORD_REFUSED
+    {
+        let reason =
+            "it requires TLS and a login: a broker needs --secret FILE, a tool --data-dir or --client-config";
+        return RegistryError::Unreachable { cluster: servers.text().to_owned(), reason: reason.to_owned() };
+    }
+    std::future::pending().await
 }
 
 /// A session, after so many attempts that failed. The client library waits for one no longer than for a part of the
@@ -83,7 +113,7 @@ async fn connect(
 ) -> Result<zk::Client, RegistryError> {
     if let Some(near) = near {
         // The library takes the servers of a list in any order.
-        match tokio::time::timeout(NEAR_DEADLINE, reach(timeout, near)).await {
+        match tokio::time::timeout(NEAR_DEADLINE, reach(servers, timeout, near)).await {
             Ok(Ok(client)) => return Ok(client),
             Ok(Err(reason)) => {
                 tracing::debug!(near, reason, "another server of the coordinator is looked for")
@@ -93,7 +123,7 @@ async fn connect(
     }
     let unreachable =
         |reason: String| RegistryError::Unreachable { cluster: servers.text().to_owned(), reason };
-    let client = reach(timeout, &servers.rooted().await).await.map_err(unreachable)?;
+    let client = reach(servers, timeout, &servers.rooted().await).await.map_err(unreachable)?;
     if let Some(chroot) = servers.chroot() {
         make_chroot(&client, chroot).await?;
     }
@@ -107,9 +137,9 @@ async fn make_chroot(client: &zk::Client, chroot: &str) -> Result<(), RegistryEr
         return Ok(());
     }
     for (end, _) in chroot.match_indices('/').skip(1) {
-        ensure_node(&whole, &chroot[..end], b"").await?;
+        ensure_node(&whole, &chroot[..end], b"", zk::Acls::anyone_all()).await?;
     }
-    ensure_node(&whole, chroot, b"").await
+    ensure_node(&whole, chroot, b"", zk::Acls::anyone_all()).await
 }
 
 /// The time-out to ask for: Loggos' coordinator gives a short session to nobody who doesn't say that it's meant.
@@ -119,9 +149,9 @@ fn meant(timeout: Duration) -> Duration {
 }
 
 /// Makes one attempt to establish a session.
-async fn reach(timeout: Duration, cluster: &str) -> Result<zk::Client, String> {
+async fn reach(servers: &Servers, timeout: Duration, cluster: &str) -> Result<zk::Client, String> {
     let connector = zk::Client::connector().with_session_timeout(meant(timeout));
-    match tokio::time::timeout(CONNECT_DEADLINE, connector.connect(cluster)).await {
+    match tokio::time::timeout(CONNECT_DEADLINE, servers.security.connect(connector, cluster)).await {
         Ok(connected) => connected.map_err(|error| error.to_string()),
         Err(_) => Err("no answer".to_owned()),
     }
@@ -134,7 +164,7 @@ async fn resume(shared: &Shared) -> Result<zk::Client, RegistryError> {
     let timeout = shared.client.read().session_timeout();
     let connector = zk::Client::connector().with_session_timeout(meant(timeout)).with_session(session);
     let servers = shared.servers.rooted().await;
-    let client = tokio::time::timeout(CONNECT_DEADLINE, connector.connect(&servers));
+    let client = tokio::time::timeout(CONNECT_DEADLINE, shared.servers.security.connect(connector, &servers));
     client.await.map_err(|_| RegistryError::Timeout)?.map_err(|error| error_of(&error))
 }
 

@@ -6,6 +6,8 @@
 //! | `servers` | parses and resolves the connection string |
 //! | `capabilities` | detects operations that an older ZooKeeper lacks |
 //! | `node`, `tree_watch` | nodes, operations and watches |
+//! | `security`, `node_acls` | TLS and login; the nodes' ACLs in an external ZooKeeper |
+//! | `four_letter` | four-letter words |
 //! | `ephemeral` | the calls that locks and leases need |
 //!
 //! An expired session is replaced by a new one. Owners of ephemeral nodes watch [`Session::generation`] and create
@@ -13,8 +15,11 @@
 
 mod capabilities;
 mod ephemeral;
+mod four_letter;
 mod lifecycle;
 mod node;
+mod node_acls;
+mod security;
 mod servers;
 mod tree_watch;
 
@@ -31,6 +36,7 @@ use zookeeper_client as zk;
 use super::RegistryError;
 use capabilities::{Capabilities, Capability};
 pub use node::{Done, Op, Znode};
+pub use security::RegistrySecurity;
 use servers::Servers;
 pub use tree_watch::TreeWatch;
 
@@ -42,6 +48,27 @@ const BUSY_PAUSE: Duration = Duration::from_millis(50);
 const BUSY_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Reads under way at the same time, where each is a question of its own.
 const READS: usize = 64;
+
+/// The options of [`Session::connect_with`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct SessionOptions {
+    /// The session time-out to ask for.
+    pub timeout: Duration,
+    /// TLS and login.
+    pub security: RegistrySecurity,
+    /// See [`Session::connect_near`].
+    pub near: Option<String>,
+    /// See [`Session::connect_with_grace`].
+    pub grace: Duration,
+}
+
+impl SessionOptions {
+    /// Options without a preferred server or a grace period.
+    pub const fn new(timeout: Duration, security: RegistrySecurity) -> Self {
+        Self { timeout, security, near: None, grace: Duration::ZERO }
+    }
+}
 
 /// A session that replaces itself.
 #[derive(Clone)]
@@ -110,8 +137,22 @@ impl Session {
         timeout: Duration,
         grace: Duration,
     ) -> Result<Self, RegistryError> {
-        let servers = Servers::parse(cluster)
+        Self::connect_with(
+            cluster,
+            SessionOptions { timeout, security: RegistrySecurity::default(), near, grace },
+        )
+        .await
+    }
+
+    /// As `connect`, with TLS and a login.
+    ///
+    /// # Errors
+    /// `Unreachable`.
+    pub async fn connect_with(cluster: &str, options: SessionOptions) -> Result<Self, RegistryError> {
+        let SessionOptions { timeout, security, near, grace } = options;
+        let mut servers = Servers::parse(cluster)
             .map_err(|reason| RegistryError::Unreachable { cluster: cluster.to_owned(), reason })?;
+        servers.security = security.clone();
         let client = lifecycle::first(&servers, near.as_deref(), timeout).await?;
         let capabilities = Capabilities::default();
         capabilities.learn(&client).await;
@@ -127,6 +168,7 @@ impl Session {
             capabilities,
         });
         tokio::spawn(lifecycle::replace_expired(Arc::downgrade(&shared)));
+        tokio::spawn(security.follow_secret(shared.generation.subscribe()));
         Ok(Self { shared })
     }
 
@@ -189,6 +231,14 @@ impl Session {
     /// Host and port of the first server that it was given.
     pub(super) fn first_server(&self) -> Option<(String, u16)> {
         self.shared.servers.first().map(|(host, port)| (host.to_owned(), port))
+    }
+
+    pub(super) fn security(&self) -> &RegistrySecurity {
+        &self.shared.servers.security
+    }
+
+    pub(super) async fn get_outside_chroot(&self, path: &str) -> Result<Option<Znode>, RegistryError> {
+        read(&self.client().chroot("/").map_err(|_| RegistryError::Absent)?, path).await
     }
 
     fn client(&self) -> zk::Client {
@@ -270,7 +320,18 @@ impl Session {
     /// # Errors
     /// As `get`; `Absent` without a parent.
     pub async fn create_if_absent(&self, path: &str, data: &[u8]) -> Result<(), RegistryError> {
-        ensure_node(&self.client(), path, data).await
+        ensure_node(&self.client(), path, data, self.acls(path)).await
+    }
+
+    /// Makes an empty node and its ancestors, unless they are there.
+    ///
+    /// # Errors
+    /// As `get`.
+    pub async fn create_path(&self, path: &str) -> Result<(), RegistryError> {
+        for (end, _) in path.match_indices('/').skip(1) {
+            self.create_if_absent(&path[..end], b"").await?;
+        }
+        self.create_if_absent(path, b"").await
     }
 
     /// Makes a node whose name gets the parent's next number.
@@ -279,7 +340,7 @@ impl Session {
     /// As `get`.
     pub async fn create_numbered(&self, path: &str, data: &[u8]) -> Result<(), RegistryError> {
         let client = self.client();
-        let options = zk::CreateMode::PersistentSequential.with_acls(zk::Acls::anyone_all());
+        let options = zk::CreateMode::PersistentSequential.with_acls(self.acls(path));
         call(|| client.create(path, data, &options)).await.map(|_| ())
     }
 
@@ -310,21 +371,15 @@ impl Session {
     /// `Refused` names the part that failed and why; else as `get`.
     pub async fn multi(&self, ops: &[Op]) -> Result<Vec<Done>, RegistryError> {
         let client = self.client();
-        let (persistent, with_session) = (
-            zk::CreateMode::Persistent.with_acls(zk::Acls::anyone_all()),
-            zk::CreateMode::Ephemeral.with_acls(zk::Acls::anyone_all()),
-        );
         let write = || async {
             let mut writer = client.new_multi_writer();
             for op in ops {
                 match op {
                     Op::Check { path, version } => writer.add_check_version(path, *version)?,
                     Op::Create { path, data, ephemeral } => {
-                        writer.add_create(
-                            path,
-                            data,
-                            if *ephemeral { &with_session } else { &persistent },
-                        )?;
+                        let mode =
+                            if *ephemeral { zk::CreateMode::Ephemeral } else { zk::CreateMode::Persistent };
+                        writer.add_create(path, data, &mode.with_acls(self.acls(path)))?;
                     }
                     Op::Set { path, data, version } => writer.add_set_data(path, data, *version)?,
                     Op::Delete { path, version } => writer.add_delete(path, *version)?,
@@ -402,8 +457,13 @@ async fn read(client: &zk::Client, path: &str) -> Result<Option<Znode>, Registry
 }
 
 /// Sees to it that a lasting node stands.
-async fn ensure_node(client: &zk::Client, path: &str, data: &[u8]) -> Result<(), RegistryError> {
-    let options = zk::CreateMode::Persistent.with_acls(zk::Acls::anyone_all());
+async fn ensure_node(
+    client: &zk::Client,
+    path: &str,
+    data: &[u8],
+    acls: zk::Acls<'_>,
+) -> Result<(), RegistryError> {
+    let options = zk::CreateMode::Persistent.with_acls(acls);
     created_or_exists(client, path, ask(|| client.create(path, data, &options)).await?).await
 }
 

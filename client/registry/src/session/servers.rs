@@ -5,19 +5,23 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use super::security::RegistrySecurity;
+
 /// The port that a server has which is named without one.
 const DEFAULT_PORT: u16 = 2181;
 /// The time allowed for resolving names. Slower names are resolved when connecting.
 const RESOLVE_DEADLINE: Duration = Duration::from_secs(1);
 
 /// The servers of an ensemble, and the part of its tree that is ours.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(super) struct Servers {
     /// As they were written, for messages.
     text: String,
     hosts: Vec<String>,
     /// A path, or nothing for the whole tree.
     chroot: String,
+    /// How to connect to them.
+    pub security: RegistrySecurity,
 }
 
 impl Servers {
@@ -42,7 +46,12 @@ impl Servers {
         if hosts.is_empty() {
             return Err("no server is named".to_owned());
         }
-        Ok(Self { text: text.to_owned(), hosts, chroot: chroot.to_owned() })
+        Ok(Self {
+            text: text.to_owned(),
+            hosts,
+            chroot: chroot.to_owned(),
+            security: RegistrySecurity::default(),
+        })
     }
 
     /// As they were written.

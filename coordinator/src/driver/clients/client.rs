@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use loggos_protocol::ids::{SessionId, Timestamp, Zxid};
 use loggos_protocol::zookeeper::reply::encode_reply;
-use loggos_protocol::zookeeper::{ConnectRequest, ConnectResponse, ErrorCode, Id, Reply, Request};
+use loggos_protocol::zookeeper::{ConnectRequest, ConnectResponse, ErrorCode, Reply, Request};
 
+use super::login::Login;
 use crate::driver::replica::clocks;
 use crate::paxos::event::ReadId;
 use crate::tree::Stamp;
@@ -30,8 +31,7 @@ pub(super) struct Client {
     pub stage: Stage,
     /// The fence of this connection, and the number of its next entry.
     pub stamp: Stamp,
-    /// Its identities: its address, and those that it has authenticated as.
-    pub ids: Vec<Id>,
+    pub login: Login,
     /// Unanswered requests, oldest first; empty unless a write or a barrier is under way.
     pub pending: VecDeque<Pending>,
     /// Proposed entries that aren't applied, oldest first.
@@ -110,7 +110,13 @@ impl Pending {
 }
 
 impl Client {
-    pub fn new(outbox: Arc<Outbox>, peer: SocketAddr, timeout: Duration, connect: &ConnectRequest) -> Self {
+    pub fn new(
+        outbox: Arc<Outbox>,
+        peer: SocketAddr,
+        login: Login,
+        timeout: Duration,
+        connect: &ConnectRequest,
+    ) -> Self {
         let (session, password, at) = (connect.session, connect.password.clone(), Instant::now());
         Self {
             outbox,
@@ -119,8 +125,7 @@ impl Client {
             timeout,
             stage: Stage::Opening(Handshake { session, password, at, synced: false, early: Vec::new() }),
             stamp: Stamp::default(),
-            // For ACLs, an IPv4 client on an IPv6 socket is an IPv4 client.
-            ids: vec![Id { scheme: "ip".to_owned(), id: peer.ip().to_canonical().to_string() }],
+            login,
             pending: VecDeque::new(),
             unapplied: VecDeque::new(),
             progress: at,

@@ -4,7 +4,6 @@
 //! effect or never will. This server may lag: a client that has seen a newer zxid waits for a third of its time-out,
 //! and a session is refused as unknown only after a read barrier.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,11 +12,13 @@ use loggos_protocol::zookeeper::code::op;
 use loggos_protocol::zookeeper::{ConnectRequest, ErrorCode};
 
 use super::client::{Call, Client, Stage};
+use super::login::Login;
 use super::{Clients, Output, Replica};
+use crate::client_log::Reason;
 use crate::tree::{Applied, Command, Fence, Stamp};
 use crate::watches::ConnectionId;
-use crate::wire::client_log::Reason;
 use crate::wire::outbox::Outbox;
+use crate::wire::request::Transport;
 
 /// The session id of every read-only client that came without one. It is valid for one connection.
 const READ_ONLY_SESSION: SessionId = SessionId::new(i64::MAX >> 1);
@@ -27,16 +28,17 @@ impl Clients {
         &mut self,
         replica: &Replica,
         connection: ConnectionId,
-        peer: SocketAddr,
+        transport: &Transport,
         connect: ConnectRequest,
         outbox: Arc<Outbox>,
     ) {
         if self.stopped {
-            self.log.report(peer, &Reason::Removed);
+            self.log.report(transport.peer, &Reason::Removed);
             return outbox.abort();
         }
         let timeout = replica.options.session_timeout(connect.timeout_ms);
-        self.connections.insert(connection, Client::new(outbox, peer, timeout, &connect));
+        let login = Login::new(replica, transport);
+        self.connections.insert(connection, Client::new(outbox, transport.peer, login, timeout, &connect));
         let read_only =
             replica.leaderless.is_some() && replica.options.read_only && connect.read_only == Some(true);
         let seen = connect.last_zxid_seen;

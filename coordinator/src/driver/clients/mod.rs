@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `client` | the state of one connection |
 //! | `handshake` | creating sessions, and moving them to this server |
+//! | `login` | who a client is, and whether it may send a request |
 //! | `requests` | each client's requests and replies, in order |
 //! | `reconfig` | a client's `reconfig` in that order |
 //! | `statistics` | counters for four-letter words |
@@ -13,11 +14,13 @@
 
 mod client;
 mod handshake;
+mod login;
 mod reconfig;
 mod requests;
 mod statistics;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -25,12 +28,12 @@ use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::reply::encode_notification;
 
 use super::replica::Replica;
+use crate::client_log::ClientLog;
 use crate::metrics;
 use crate::paxos::event::ReadId;
 use crate::peer::handshake::ReconfigRequest;
 use crate::tree::{Applied, Command, Fence};
 use crate::watches::{ConnectionId, Watches};
-use crate::wire::client_log::ClientLog;
 use client::{Client, Stage};
 use reconfig::Reconfig;
 use statistics::Statistics;
@@ -163,7 +166,7 @@ impl Clients {
             let mut count = 0;
             for connection in self.watches.fire(event.event.event, &event.event.path) {
                 let Some(client) = self.connections.get(&connection) else { continue };
-                if event.readable_by(&client.ids) {
+                if event.readable_by(&client.login.ids) {
                     client.outbox.queue(|out| encode_notification(out, applied.zxid, &event.event));
                     self.dirty.insert(connection);
                     count += 1;
@@ -213,6 +216,22 @@ impl Clients {
     /// A new leader may have none of the unapplied commands.
     pub fn propose_all_again(&mut self) {
         self.propose_again(Duration::ZERO);
+    }
+
+    /// Ends the connections whose login is missing or no longer valid.
+    pub fn disconnect_revoked(&mut self, replica: &Replica) {
+        let log = self.log.clone();
+        self.disconnect_if(|client| {
+            client.login.revocation(replica).inspect(|why| log.report(client.peer, why)).is_some()
+        });
+    }
+
+    /// The clients that mode `required` would refuse. A combined server's broker changes to TLS by itself.
+    pub fn unauthenticated(&self, replica: &Replica) -> BTreeSet<IpAddr> {
+        let is_refused = |client: &&Client| {
+            !client.login.is_authenticated() && replica.tree.server_beside(client.session) == 0
+        };
+        self.connections.values().filter(is_refused).map(|client| client.peer.ip().to_canonical()).collect()
     }
 
     pub fn disconnect_all(&mut self) {

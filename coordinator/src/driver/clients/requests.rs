@@ -4,17 +4,19 @@
 use std::time::Instant;
 
 use loggos_protocol::ids::Zxid;
+use loggos_protocol::registry::policy_path::POLICY_IN_FORCE;
 use loggos_protocol::zookeeper::code::{XID_AUTH, XID_PING, op};
 use loggos_protocol::zookeeper::reply::encode_notification;
-use loggos_protocol::zookeeper::{ErrorCode, Reply, Request};
+use loggos_protocol::zookeeper::{ErrorCode, Reply, Request, Stat};
+use loggos_trust::PeerTls;
 
-use super::client::{Call, Pending, Progress, Stage};
+use super::client::{Call, Outcome, Pending, Progress, Stage};
 use super::{Clients, Output, Replica};
+use crate::client_log::Reason;
 use crate::metrics;
 use crate::tree::Applied;
 use crate::watches::ConnectionId;
-use crate::wire::client_log::Reason;
-use crate::wire::request::{self, Arrival, Classified, Reader};
+use crate::wire::request::{self, Arrival, Classified, Reader, WriteRules};
 
 impl Clients {
     pub fn on_request(&mut self, replica: &Replica, connection: ConnectionId, arrival: Arrival) {
@@ -27,11 +29,23 @@ impl Clients {
             Stage::Closing => return,
         }
         client.received += 1;
-        let Arrival { header, request, at, permit } = arrival;
+        let Arrival { header, mut request, at, permit } = arrival;
         let call = Call { xid: header.xid, op: header.op, at };
         let (session, read_only, options) = (client.session, client.is_read_only(), &replica.options);
-        let request =
-            request::classify(call.op, request, session, client.stamp, options.enforce_quota, &client.ids);
+        let request = match client.login.authorize(replica, &mut request) {
+            Ok(()) => request::classify(
+                call.op,
+                request,
+                session,
+                client.stamp,
+                write_rules(replica),
+                &client.login.ids,
+            ),
+            Err(reason) => {
+                self.log.report(client.peer, &reason);
+                Classified::Refused { code: ErrorCode::NO_AUTH, last: false }
+            }
+        };
         if !matches!(request, Classified::Ping) && !read_only {
             self.outputs.push_back(Output::Touch(session));
         }
@@ -63,14 +77,18 @@ impl Clients {
             }
             Classified::Reconfig(request) => return self.start_reconfig(replica, connection, call, request),
             Classified::Auth { scheme, auth } => {
-                let proved = request::prove(&scheme, &auth, options.super_digest.as_deref())
-                    .and_then(|proved| request::with_proved(&client.ids, proved))
-                    .map(|ids| client.ids = ids);
-                if proved.is_err() {
-                    self.statistics.refused_identities += 1;
-                    self.log.report(client.peer, &Reason::Credentials { scheme });
-                }
-                (Progress::Decided(proved.map(|()| Reply::Empty)), proved.is_err())
+                let outcome = client.login.add_auth(replica, &scheme, &auth);
+                self.after_login(connection, scheme, outcome)
+            }
+            Classified::Sasl(token) => {
+                let outcome = client.login.sasl(replica, &token);
+                self.after_login(connection, "sasl".to_owned(), outcome)
+            }
+            Classified::Read(Request::GetData { path, .. })
+                if path == POLICY_IN_FORCE && client.login.is_super() =>
+            {
+                let record = replica.trust.policy().map(|policy| policy.seal().into());
+                (Progress::Decided(Ok(Reply::Data(record, Stat::default()))), false)
             }
             Classified::Read(Request::Sync { path }) => {
                 (Progress::Sync { id: self.request_barrier(connection), path, reached: false }, false)
@@ -82,11 +100,26 @@ impl Clients {
             }
             Classified::Refused { code, last: false } => refuse(code),
             Classified::Refused { code, last: true } => {
-                self.log.report(client.peer, &refusal_reason(code, call));
+                self.log.report(client.peer, &Reason::Operation { code: call.op });
                 (Progress::Decided(Err(code)), true)
             }
         };
         self.answer_in_turn(replica, connection, Pending { call, state, last, _permit: permit });
+    }
+
+    /// The reply to a step of a login, and whether it closes the connection.
+    fn after_login(
+        &mut self,
+        connection: ConnectionId,
+        scheme: String,
+        outcome: Outcome,
+    ) -> (Progress, bool) {
+        let has_failed = outcome.is_err();
+        if has_failed && let Some(client) = self.connections.get(&connection) {
+            self.statistics.refused_identities += 1;
+            self.log.report(client.peer, &Reason::Credentials { scheme });
+        }
+        (Progress::Decided(outcome), has_failed)
     }
 
     /// Answers a ping that the leader has registered.
@@ -152,7 +185,7 @@ impl Clients {
                     watches: &mut self.watches,
                     connection,
                     session: client.session,
-                    ids: &client.ids,
+                    ids: &client.login.ids,
                     missed: Vec::new(),
                 };
                 let outcome = reader.answer(request);
@@ -176,10 +209,8 @@ impl Clients {
     }
 }
 
-/// The reason to log for a refusal that closes the connection.
-fn refusal_reason(code: ErrorCode, call: Call) -> Reason {
-    match code {
-        ErrorCode::AUTH_FAILED => Reason::Credentials { scheme: "sasl".to_owned() },
-        _ => Reason::Operation { code: call.op },
-    }
+fn write_rules(replica: &Replica) -> WriteRules {
+    // A version without the login schemes has no TLS on its peer ports either.
+    let login_schemes = replica.trust.peer_tls() == PeerTls::Required;
+    WriteRules { quotas_bind: replica.options.enforce_quota, login_schemes }
 }

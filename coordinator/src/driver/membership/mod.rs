@@ -86,6 +86,8 @@ impl Membership {
                     Answer::ServerInfo(Box::new(ServerInfo { config, leader, ..self.info.clone() })),
                 )
             }
+            // The listener and the driver answer these.
+            Question::Announcement { .. } | Question::Policy { .. } | Question::Unauthenticated => None,
             _ if self.removed => {
                 respond(answer, Answer::Refused("this server was removed from its cell".to_owned()))
             }
@@ -121,8 +123,9 @@ impl Membership {
             });
             return self.start_reconfig(replica, &request, answer);
         }
+        let trust = replica.trust.clone();
         tokio::spawn(async move {
-            let asked = ask(&leader, Some(identity), &Question::Reconfig(request)).await;
+            let asked = ask(&trust, &leader, Some(identity), &Question::Reconfig(request)).await;
             reply(asked.ok().map(|(answer, _)| answer)).await;
         });
         None
@@ -161,9 +164,11 @@ impl Membership {
         self.polled = Some(Instant::now());
         let identity = replica.identity;
         for member in replica.config().members.iter().filter(|member| member.id != identity.server) {
-            let (peer, replies) = (member.peer.clone(), self.replies.clone());
+            let (trust, peer, replies) = (replica.trust.clone(), member.peer.clone(), self.replies.clone());
             tokio::spawn(async move {
-                if let Ok((Answer::ServerInfo(info), _)) = ask(&peer, Some(identity), &Question::Info).await {
+                if let Ok((Answer::ServerInfo(info), _)) =
+                    ask(&trust, &peer, Some(identity), &Question::Info).await
+                {
                     drop(replies.send(PeerReply::Info(info)).await);
                 }
             });

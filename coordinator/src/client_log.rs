@@ -34,6 +34,20 @@ pub(crate) enum Reason {
     Http,
     /// It speaks TLS.
     Tls,
+    /// Its TLS handshake has failed, with the cause and the remedy.
+    Handshake(String),
+    /// It doesn't use TLS in mode `required`.
+    Plaintext,
+    /// It hasn't logged in as a registry user.
+    NoLogin,
+    /// It asks for a node outside its user's subtrees.
+    Forbidden { user: String },
+    /// The mode, the secret or its user has changed.
+    Revoked,
+    /// It connects to a peer port without the cluster secret.
+    NoServer,
+    /// It connects to a peer port, and doesn't speak the protocol of this cell.
+    NoPeer,
     /// Its first bytes aren't ZooKeeper's protocol.
     UnknownProtocol { begins: [u8; 4] },
     /// Its first request doesn't begin a session.
@@ -86,7 +100,7 @@ impl Reason {
 
     /// Whether it happens in a healthy cluster too.
     const fn is_usual(&self) -> bool {
-        matches!(self, Self::SessionGone { .. } | Self::Ahead { .. })
+        matches!(self, Self::SessionGone { .. } | Self::Ahead { .. } | Self::Revoked)
     }
 }
 
@@ -101,7 +115,25 @@ impl fmt::Display for Reason {
             Self::Http => f.write_str(
                 "it speaks HTTP, and this port speaks ZooKeeper's protocol: pages and health checks are at --http-listen",
             ),
-            Self::Tls => f.write_str("it speaks TLS, which isn't served here: have it connect without"),
+            Self::Tls => f.write_str("it speaks TLS, and this server has no cluster secret: connect without TLS, or see --secure"),
+            Self::Handshake(advice) => f.write_str(advice),
+            Self::Plaintext => f.write_str(
+                "it doesn't use TLS, which this cluster requires: a broker needs --secret FILE, a Java client \
+                 zookeeper.client.secure=true and <data-dir>/ca.pem",
+            ),
+            Self::NoLogin => f.write_str(
+                "it has not logged in as a registry user: check its password, or run `loggos registry user create`",
+            ),
+            Self::Forbidden { user } => {
+                write!(f, "user {user} has no such access to that path: see `loggos registry user list`")
+            }
+            Self::Revoked => f.write_str("the security mode, the secret or its user has changed: it must log in again"),
+            Self::NoServer => f.write_str(
+                "it connected to a peer port without the cluster secret: a server needs this version and --secret FILE",
+            ),
+            Self::NoPeer => f.write_str(
+                "it connected to a peer port and is no server of this cell: clients use --listen or --coordinator-listen",
+            ),
             Self::UnknownProtocol { begins } => write!(
                 f,
                 "it began with '{}', which is nothing of ZooKeeper's protocol: is it meant for another port?",
@@ -135,7 +167,9 @@ impl fmt::Display for Reason {
             ),
             Self::Credentials { scheme } => write!(
                 f,
-                "it can't prove who it is by the scheme '{scheme}': digest is served, SASL and certificates aren't"
+                "it can't prove who it is by the scheme '{scheme}': use digest, or a registry user's DIGEST-MD5 password \
+                 or certificate",
+                scheme = scheme.chars().take(32).flat_map(char::escape_debug).collect::<String>()
             ),
             Self::Operation { code } => {
                 write!(f, "it asked for operation {code}, which isn't served: does it speak a newer protocol?")
@@ -171,6 +205,7 @@ impl ClientLog {
         let what = match why {
             Reason::OverQuota { .. } => "a client exceeds a quota",
             Reason::LongAnswer { .. } => "a client may close its connection",
+            Reason::NoLogin | Reason::Forbidden { .. } => "a client's request is refused",
             _ => "a client's connection is closed",
         };
         if why.is_usual() {

@@ -1,0 +1,122 @@
+//! Connects a broker to the registry, and keeps it in step with the cluster's security mode and secret.
+//!
+//! In a combined server the coordinator applies the policy. A broker alone reads it from the registry. Both report its
+//! epoch, which `loggos security` waits for.
+
+use std::time::Duration;
+
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::registry::path::BROKER_IDS;
+use loggos_registry::{Registry, RegistrySecurity, SessionOptions};
+use loggos_trust::{Mode, Policy, Trust, TrustError};
+
+use crate::error::BrokerError;
+use crate::options::BrokerOptions;
+
+/// The interval at which the policy is checked.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a failure that a reconnect doesn't cure.
+const FAILURE_PAUSE: Duration = Duration::from_secs(10);
+const NEEDS_SECRET: &str = "--secret: a broker of a secured cluster needs the cluster secret: give a copy of the file `secret` \
+     in a server's data directory, or for an external ZooKeeper the output of `loggos secret new`";
+
+/// Opens the broker's session. The cluster's policy is in force when this returns.
+pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Registry, BrokerError> {
+    let is_alone = options.beside.is_none();
+    let has_secret = trust.credentials().is_some_and(|own| !own.secret().is_witness());
+    if is_alone
+        && !has_secret
+        && (trust.options().secure || trust.mode() == Mode::Required || trust.credentials().is_some())
+    {
+        return Err(BrokerError::Config(NEEDS_SECRET.to_owned()));
+    }
+    let security = RegistrySecurity::of_server(trust, !is_alone).map_err(BrokerError::Config)?;
+    let mut session = SessionOptions::new(options.session_timeout, security);
+    session.near = options.beside.as_ref().map(|beside| beside.address.clone());
+    let registry = Registry::connect_with(&options.coordinator, session).await?;
+    if is_alone && has_secret {
+        secure_new_cluster(&registry, trust).await?;
+        apply(&registry, trust).await?;
+    } else if is_alone
+        && registry.session().is_external()
+        && registry
+            .policy()
+            .await?
+            .is_some_and(|record| Policy::claimed_mode(&record) == Some(Mode::Required))
+    {
+        return Err(BrokerError::Config(NEEDS_SECRET.to_owned()));
+    }
+    Ok(registry)
+}
+
+/// On an external ZooKeeper, `--secure` takes effect if no broker runs and no policy is stored.
+async fn secure_new_cluster(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
+    let Some(own) = trust.policy().filter(|_| trust.options().secure && registry.session().is_external())
+    else {
+        return Ok(());
+    };
+    if registry.session().latest_children(BROKER_IDS).await?.is_empty() && registry.policy().await?.is_none()
+    {
+        match registry
+            .set_policy(&own, &Policy { epoch: own.epoch + 1, mode: Mode::Required, ..own.clone() })
+            .await
+        {
+            // Another broker has started at the same time.
+            Err(loggos_registry::RegistryError::Conflict) => {}
+            stored => stored?,
+        }
+    }
+    Ok(())
+}
+
+async fn apply(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
+    let (Some(own), Some(record)) = (trust.policy(), registry.policy().await?) else { return Ok(()) };
+    let differs = || {
+        BrokerError::Config("--secret: the cluster has another secret; copy the file `secret` from a working server into the data directory".to_owned())
+    };
+    let (policy, trust) = (Policy::open(&record, &own.secret).ok_or_else(differs)?, trust.clone());
+    if policy == own {
+        return Ok(());
+    }
+    let stored = tokio::task::spawn_blocking(move || trust.apply(&policy))
+        .await
+        .map_err(|_| BrokerError::Interrupted)?;
+    stored.map_err(|error: TrustError| BrokerError::Config(format!("--data-dir: {error}")))
+}
+
+/// Follows the policy until the task is aborted.
+pub(crate) async fn follow(id: BrokerId, registry: Registry, trust: Trust, is_alone: bool) {
+    let mut reported = None;
+    while trust.mode() != Mode::Local {
+        let step = async {
+            if is_alone && trust.credentials().is_some() {
+                apply(&registry, &trust).await?;
+            }
+            let now = trust.policy().map(|policy| (registry.session().id(), policy.epoch));
+            if let Some((_, epoch)) = now.filter(|_| now != reported) {
+                report(id, &registry, epoch).await?;
+                reported = now;
+            }
+            Ok(())
+        };
+        let pause = match step.await {
+            Ok(()) => INTERVAL,
+            Err(BrokerError::Registry(error)) if error.retriable() => INTERVAL,
+            Err(error) => {
+                tracing::error!(%error, "can't follow the cluster's security policy; retrying");
+                FAILURE_PAUSE
+            }
+        };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// The report follows the ACLs, so an interrupted update of them is repeated.
+async fn report(id: BrokerId, registry: &Registry, epoch: u64) -> Result<(), BrokerError> {
+    if registry.session().is_external()
+        && registry.reported_policy_epoch(id).await?.map_or(0, |(_, last)| last) != epoch
+    {
+        registry.session().update_acls().await?;
+    }
+    Ok(registry.report_policy_epoch(id, epoch).await?)
+}

@@ -1,0 +1,77 @@
+//! The cluster's security policy, and how far each broker has followed it.
+
+use std::collections::BTreeMap;
+
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::registry::path::{self, BROKER_IDS};
+use loggos_protocol::registry::policy_path::{self, POLICY, POLICY_IN_FORCE};
+use loggos_trust::Policy;
+
+use super::{Registry, RegistryError};
+
+impl Registry {
+    /// The sealed policy in force, if there is one.
+    ///
+    /// # Errors
+    /// A connection or session error.
+    pub async fn policy(&self) -> Result<Option<Vec<u8>>, RegistryError> {
+        let node = match self.session.security().server {
+            Some(_) => self.session.get_outside_chroot(POLICY_IN_FORCE).await?,
+            None => self.session.get(POLICY).await?,
+        };
+        Ok(node.map(|node| node.data).filter(|data| !data.is_empty()))
+    }
+
+    /// Stores a policy that follows `before`.
+    ///
+    /// # Errors
+    /// `Conflict` if another has followed it already.
+    pub async fn set_policy(&self, before: &Policy, policy: &Policy) -> Result<(), RegistryError> {
+        self.session.create_path(POLICY).await?;
+        let node = self.session.get_latest(POLICY).await?.ok_or(RegistryError::Conflict)?;
+        if Policy::open(&node.data, &before.secret).is_some_and(|stored| stored.epoch > before.epoch) {
+            return Err(RegistryError::Conflict);
+        }
+        self.session.set(POLICY, &policy.seal(), Some(node.version)).await.map(drop)
+    }
+
+    /// Reports that a broker has applied a policy. The report counts while this session holds its registration.
+    ///
+    /// # Errors
+    /// A connection or session error.
+    pub async fn report_policy_epoch(&self, broker: BrokerId, epoch: u64) -> Result<(), RegistryError> {
+        let path = policy_path::broker_epoch(broker);
+        self.session.create_path(&path).await?;
+        self.session.set(&path, format!("{} {epoch}", self.session.id()).as_bytes(), None).await.map(drop)
+    }
+
+    /// The session and the epoch of a broker's last report.
+    ///
+    /// # Errors
+    /// A connection or session error.
+    pub async fn reported_policy_epoch(&self, broker: BrokerId) -> Result<Option<(i64, u64)>, RegistryError> {
+        let node = self.session.get(&policy_path::broker_epoch(broker)).await?;
+        Ok(node.and_then(|node| {
+            let (session, epoch) = std::str::from_utf8(&node.data).ok()?.split_once(' ')?;
+            session.parse().ok().zip(epoch.parse().ok())
+        }))
+    }
+
+    /// The epoch of each live broker; `None` for one without the secret, or of an older version.
+    ///
+    /// # Errors
+    /// A connection or session error.
+    pub async fn policy_epochs(&self) -> Result<BTreeMap<BrokerId, Option<u64>>, RegistryError> {
+        let mut epochs = BTreeMap::new();
+        for name in self.session.children(BROKER_IDS).await? {
+            let Ok(id) = name.parse().map(BrokerId::new) else { continue };
+            let Some(registration) = self.session.get(&path::broker(id)).await? else { continue };
+            let report = self.reported_policy_epoch(id).await?;
+            epochs.insert(
+                id,
+                report.filter(|(session, _)| *session == registration.owner).map(|(_, epoch)| epoch),
+            );
+        }
+        Ok(epochs)
+    }
+}

@@ -1,0 +1,43 @@
+//! Passes changes of the membership and of the policy node on to the secret exchange.
+
+use std::sync::Arc;
+
+use loggos_protocol::ids::Zxid;
+use loggos_protocol::registry::policy_path::POLICY;
+
+use super::replica::Replica;
+use crate::paxos::membership::Config;
+use crate::peer::exchange::{SecretExchange, ServerList};
+
+/// Remembers what the exchange was last told.
+pub(crate) struct PolicyFeed {
+    exchange: Arc<SecretExchange>,
+    config: Arc<Config>,
+    modified: Option<Zxid>,
+}
+
+impl PolicyFeed {
+    pub fn new(exchange: Arc<SecretExchange>, replica: &Replica) -> Self {
+        let mut feed = Self { exchange, config: Arc::default(), modified: None };
+        feed.tick(replica);
+        feed
+    }
+
+    pub fn tick(&mut self, replica: &Replica) {
+        // Before the log is replayed, a server that others have joined seems to be alone.
+        let is_known = replica.config().members.len() > 1 || replica.view.leading;
+        if is_known && !Arc::ptr_eq(&self.config, replica.config()) {
+            self.config = Arc::clone(replica.config());
+            let members = || self.config.members.iter();
+            self.exchange.set_list(ServerList {
+                addresses: members().map(|member| member.peer.clone()).collect(),
+                own: members().position(|member| member.id == replica.identity.server),
+                is_membership: true,
+            });
+        }
+        let modified = replica.tree.stat(POLICY).map(|stat| stat.mzxid);
+        if std::mem::replace(&mut self.modified, modified) != modified {
+            self.exchange.set_record(replica.tree.data(POLICY).unwrap_or_default());
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! A seeded simulation of the exchange: interleaved rounds, lost answers, crashes between steps, rolling updates and
+//! replaced disks. Encryption is modelled: a grant can be read by its recipient only.
+
+use loggos_trust::{PeerTls, SecretOrigin};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::rules::{Action, Announcement, Grant, decide};
+
+const SEEDS: u64 = 200;
+const STEPS: usize = 600;
+
+#[derive(Default)]
+struct Server {
+    own: Announcement,
+    origin: SecretOrigin,
+    is_old_version: bool,
+    /// The answers of its current round.
+    answers: Vec<Option<Announcement>>,
+}
+
+struct Cell {
+    seed: u64,
+    rng: StdRng,
+    servers: Vec<Server>,
+    generated: usize,
+}
+
+impl Cell {
+    fn new(seed: u64, is_required: bool) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let (count, witness) = (3 + 2 * rng.random_range(0..2), rng.random_range(0..6));
+        let mut cell = Self { seed, rng, servers: Vec::new(), generated: 0 };
+        for at in 0..count {
+            let own = Announcement {
+                is_required,
+                is_member: !is_required,
+                is_witness: at == witness,
+                ..Announcement::default()
+            };
+            cell.servers.push(Server { own, is_old_version: !is_required, ..Server::default() });
+            cell.replace_disk(at);
+        }
+        cell
+    }
+
+    fn restart(&mut self, at: usize) {
+        let server = &mut self.servers[at];
+        server.own.key = self.rng.random::<[u8; 8]>().to_vec();
+        server.own.grants.clear();
+        server.answers.clear();
+    }
+
+    fn replace_disk(&mut self, at: usize) {
+        let own = &mut self.servers[at].own;
+        own.secret_ids.clear();
+        own.peer_tls = if own.is_required { PeerTls::Required } else { PeerTls::Off };
+        own.is_member = !own.is_required;
+        self.restart(at);
+    }
+
+    /// One server fetches one answer, or ends its round.
+    fn step(&mut self, faults: f64) {
+        let at = self.rng.random_range(0..self.servers.len());
+        if self.servers[at].is_old_version {
+            self.servers[at].is_old_version = self.rng.random_bool(faults * 9.0);
+        } else if self.rng.random_bool(faults / 4.0) {
+            self.restart(at);
+        } else if let Some(asked) = self.servers.get(self.servers[at].answers.len()) {
+            let answer = (!asked.is_old_version && !self.rng.random_bool(faults)).then(|| asked.own.clone());
+            self.servers[at].answers.push(answer);
+        } else {
+            self.end_round(at, faults);
+        }
+        assert!(self.generated <= 1, "seed {}: two secrets", self.seed);
+    }
+
+    fn end_round(&mut self, at: usize, faults: f64) {
+        let can_form = self.servers.iter().all(|server| server.own.has_secret());
+        let Server { own, origin, answers, .. } = &mut self.servers[at];
+        let answers = std::mem::take(answers);
+        own.grants.clear();
+        for action in decide(own, *origin, &answers) {
+            match action {
+                _ if self.rng.random_bool(faults) => return self.restart(at),
+                Action::Generate => {
+                    assert!(!own.is_witness, "seed {}: a witness has the whole secret", self.seed);
+                    self.generated += 1;
+                    (own.secret_ids, *origin) = (vec![self.generated.to_string()], SecretOrigin::Generated);
+                }
+                Action::Accept { from, grant } => {
+                    assert!(grant.recipient == own.key && !from.is_witness, "seed {}", self.seed);
+                    (own.secret_ids, *origin) = (from.secret_ids.clone(), SecretOrigin::Received);
+                }
+                Action::Grant { to } => {
+                    own.grants.push(Grant { recipient: to.key.clone(), sealed: Vec::new() })
+                }
+                Action::Raise(peer_tls) => own.peer_tls = peer_tls,
+                Action::FetchPolicy(_) => panic!("seed {}: the policy hasn't changed", self.seed),
+            }
+        }
+        own.is_member |= can_form;
+    }
+
+    fn run(&mut self, invariant: fn(&Self) -> bool) {
+        for faults in [0.1, 0.0] {
+            for _ in 0..STEPS {
+                self.step(faults);
+                assert!(invariant(self), "seed {}", self.seed);
+            }
+        }
+    }
+
+    fn is_connected(&self) -> bool {
+        let reaches = |from: &Server, to: &Server| match from.own.peer_tls {
+            PeerTls::Off => to.own.peer_tls < PeerTls::Required,
+            _ => to.own.shares_secret(&from.own),
+        };
+        self.servers.iter().all(|from| self.servers.iter().all(|to| reaches(from, to)))
+    }
+
+    fn is_settled(&self) -> bool {
+        self.is_connected() && self.servers.iter().all(|server| server.own.peer_tls == PeerTls::Required)
+    }
+}
+
+#[test]
+fn an_updated_cell_changes_to_tls_without_cutting_off_a_server_and_takes_back_an_empty_one() {
+    for seed in 0..SEEDS {
+        let mut cell = Cell::new(seed, false);
+        cell.run(Cell::is_connected);
+        assert!(cell.is_settled(), "seed {seed}");
+        cell.replace_disk(seed as usize % 3);
+        cell.run(|_| true);
+        assert!(cell.is_settled(), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_secured_cell_forms_with_one_secret_and_gives_it_to_nobody_afterwards() {
+    for seed in 0..SEEDS {
+        let mut cell = Cell::new(seed, true);
+        cell.run(|_| true);
+        assert!(cell.is_settled(), "seed {seed}");
+        cell.replace_disk(seed as usize % 3);
+        cell.run(|cell| !cell.servers[cell.seed as usize % 3].own.has_secret());
+    }
+}

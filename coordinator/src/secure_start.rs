@@ -1,0 +1,109 @@
+//! The security steps of a server's start: when `--secure` takes effect, and when the server must have its secret.
+
+use std::time::{Duration, Instant};
+
+use loggos_trust::{Mode, PeerTls, Trust};
+
+use crate::bootstrap::{self, Listening};
+use crate::config::CoordinatorOptions;
+use crate::error::CoordinatorError;
+use crate::ledger::{Identity, IdentityFile};
+use crate::peer::exchange::{SecretExchange, ServerList};
+use crate::peer::handshake::ServerInfo;
+use crate::peer::listener::NEEDS_SECRET;
+
+/// The pause between two checks whether the log is replayed,
+const REPLAY_POLL: Duration = Duration::from_millis(2);
+/// and how long a start waits for that. After it the server stays open, and its banner says so.
+const REPLAY_DEADLINE: Duration = Duration::from_secs(60);
+
+/// Checks the secret against the server's role, and applies `--secure` to a new data directory.
+pub(crate) async fn prepare_exchange(
+    trust: Trust,
+    options: &CoordinatorOptions,
+    identity: &Identity,
+    is_witness: bool,
+) -> Result<SecretExchange, CoordinatorError> {
+    let refuse = |why: &str| Err(CoordinatorError::Option { option: "--secret", why: why.to_owned() });
+    match trust.credentials() {
+        Some(own) if own.secret().is_witness() && !is_witness => {
+            return refuse(
+                "this is a witness's secret; replace the file `secret` in the data directory by a full server's",
+            );
+        }
+        None if identity.is_member() && trust.mode() == Mode::Required => return refuse(NEEDS_SECRET),
+        _ => {}
+    }
+    let listed = options.servers.iter().chain(&options.join).filter(|_| !identity.is_member());
+    let addresses: Vec<String> = listed.cloned().collect();
+    let founds_alone = addresses.is_empty() && !is_witness && trust.mode() != Mode::Local;
+    let exchange = SecretExchange::new(
+        trust,
+        is_witness,
+        ServerList { addresses, own: None, is_membership: identity.is_member() },
+    );
+    if !identity.is_member() {
+        exchange.change(Trust::secure_if_asked).await.map_err(cannot_store)?;
+        if founds_alone {
+            secure_alone(&exchange).await?;
+        }
+    }
+    Ok(exchange)
+}
+
+/// Forms or joins a cell, while the exchange obtains the secret.
+pub(crate) async fn become_member(
+    exchange: &SecretExchange,
+    options: &CoordinatorOptions,
+    listening: &Listening,
+    info: &ServerInfo,
+    file: IdentityFile,
+) -> Result<IdentityFile, CoordinatorError> {
+    if file.get().is_member() {
+        return Ok(file);
+    }
+    let file = tokio::select! {
+        file = bootstrap::ensure_member(&exchange.trust, options, listening, info, file) => file?,
+        never = exchange.run() => match never {},
+    };
+    // The cell's policy replaces what this server's flags said. Later rounds report a failure.
+    let _ = exchange.round().await;
+    Ok(file)
+}
+
+/// Gives an existing single server its secret, and applies `--secure` to it.
+pub(crate) async fn secure_if_alone(exchange: &SecretExchange) -> Result<(), CoordinatorError> {
+    let trust = &exchange.trust;
+    let is_pending = trust.mode() == Mode::Open && (trust.options().secure || trust.credentials().is_none());
+    if is_pending && is_alone(exchange).await { secure_alone(exchange).await } else { Ok(()) }
+}
+
+/// Whether the cell has one server. The snapshot doesn't tell: others may have joined in the log that follows it.
+async fn is_alone(exchange: &SecretExchange) -> bool {
+    let deadline = Instant::now() + REPLAY_DEADLINE;
+    while exchange.listed() == 0 && Instant::now() < deadline {
+        tokio::time::sleep(REPLAY_POLL).await;
+    }
+    exchange.listed() == 1
+}
+
+/// A single server has nobody to agree with: it has its secret, and obeys `--secure`, before its start returns.
+async fn secure_alone(exchange: &SecretExchange) -> Result<(), CoordinatorError> {
+    let stored = exchange.change(|trust| {
+        trust.generate_secret()?;
+        trust.raise_peer_tls(PeerTls::Required)?;
+        trust.secure_if_asked()
+    });
+    match stored.await {
+        Err(error) if exchange.trust.options().secure => Err(cannot_store(error)),
+        // An open server starts on a full disk too. The exchange retries.
+        _ => Ok(()),
+    }
+}
+
+fn cannot_store(error: std::io::Error) -> CoordinatorError {
+    CoordinatorError::Option {
+        option: "--data-dir",
+        why: format!("can't store the security settings: {error}"),
+    }
+}

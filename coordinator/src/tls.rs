@@ -1,0 +1,38 @@
+//! Accepts plain and TLS connections on one port, and notices when the policy stops allowing one.
+
+use loggos_trust::stream::{Stream, handshake_advice, starts_with_tls};
+use loggos_trust::{Credentials, Subject, Trust};
+use std::sync::Arc;
+use tokio::net::TcpStream;
+
+use crate::client_log::Reason;
+
+/// Performs the TLS handshake if the client begins one. The caller sets the deadline.
+pub(crate) async fn accept(tcp: TcpStream, credentials: Option<Arc<Credentials>>) -> Result<Stream, Reason> {
+    // A socket's error recurs at the first read.
+    if !starts_with_tls(&tcp).await.unwrap_or(false) {
+        return Ok(tcp.into());
+    }
+    let stream =
+        Stream::accept(tcp, credentials.ok_or(Reason::Tls)?.server_config()).await.map_err(|error| {
+            let (what, remedy) = handshake_advice(&error);
+            Reason::Handshake(format!("{what}: {remedy}"))
+        })?;
+    // A client with Nagle's algorithm holds its first request back until the end of its handshake is acknowledged.
+    let _ = stream.tcp().set_quickack(true);
+    Ok(stream)
+}
+
+/// The holder of the client's certificate, if that is valid under these credentials.
+pub(crate) fn subject(stream: &Stream, credentials: Option<Arc<Credentials>>) -> Option<Subject> {
+    credentials?.authority().identify(&stream.peer_certificates())
+}
+
+/// Returns when `is_allowed` is false, which is asked now and after each change of the policy.
+pub(crate) async fn until_disallowed(trust: &Trust, is_allowed: impl Fn() -> bool) {
+    let mut changes = trust.changes();
+    while is_allowed() {
+        // The sender lives as long as `trust`.
+        let _ = changes.changed().await;
+    }
+}

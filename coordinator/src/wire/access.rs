@@ -1,0 +1,98 @@
+//! Which requests a client may send in mode `required` (pure). The nodes' own ACLs apply in addition.
+//!
+//! The server that receives a request decides this, before the request enters the log. Nothing in the tree changes with
+//! the mode, and replicas can't disagree about it.
+
+use loggos_protocol::registry::policy_path::is_within;
+use loggos_protocol::zookeeper::Request;
+use loggos_protocol::zookeeper::request::SetWatches;
+use loggos_trust::RegistryUser;
+
+use crate::tree::{CONFIG, CreateKind, Setting};
+
+/// Whether a registry user, or a client that has not logged in, may send this request.
+pub(crate) fn permits(user: Option<&RegistryUser>, request: &Request) -> bool {
+    let writes = |path: &str| {
+        user.is_some_and(|user| {
+            Setting::at(path).is_some() || user.write.iter().any(|root| is_within(path, root))
+        })
+    };
+    let roots = || {
+        user.into_iter()
+            .flat_map(|user| user.read.iter().chain(&user.write).map(String::as_str).chain([CONFIG]))
+    };
+    let reads = |path: &str| writes(path) || roots().any(|root| is_within(path, root));
+    match request {
+        Request::Ping
+        | Request::Auth { .. }
+        | Request::Sasl { .. }
+        | Request::CloseSession
+        | Request::WhoAmI => true,
+        _ if user.is_none() => false,
+        Request::Sync { .. }
+        | Request::GetEphemerals { .. }
+        | Request::CheckWatches { .. }
+        | Request::RemoveWatches { .. } => true,
+        // A number is appended to the name, so only the parent says where the node will be.
+        Request::Create(create)
+            if CreateKind::from_flags(create.flags, create.ttl_ms).is_none_or(CreateKind::is_sequential) =>
+        {
+            create.path.rsplit_once('/').is_some_and(|(parent, _)| writes(parent))
+        }
+        Request::Create(create) => writes(&create.path),
+        Request::Delete { path, .. }
+        | Request::DeleteContainer { path }
+        | Request::SetData { path, .. }
+        | Request::SetAcl { path, .. } => writes(path),
+        // Clients check the ancestors of a node before they create it.
+        Request::Exists { path, watch: false } => reads(path) || roots().any(|root| is_within(root, path)),
+        Request::Exists { path, .. }
+        | Request::GetData { path, .. }
+        | Request::GetAcl { path }
+        | Request::GetChildren { path, .. }
+        | Request::GetChildren2 { path, .. }
+        | Request::GetAllChildrenNumber { path }
+        | Request::AddWatch { path, .. }
+        | Request::Check { path, .. } => reads(path),
+        Request::Multi(parts) | Request::MultiRead(parts) => parts.iter().all(|part| permits(user, part)),
+        Request::SetWatches(watches) | Request::SetWatches2(watches) => {
+            let SetWatches { relative_zxid: _, data, exist, child, persistent, recursive } = watches;
+            [data, exist, child, persistent, recursive].into_iter().flatten().all(|path| reads(path))
+        }
+        Request::Reconfig { .. } => writes(CONFIG),
+    }
+}
+
+/// Drops the watches that a reconnecting user may no longer have. Clients ignore a refusal of the whole request, and would
+/// lose their other watches with it.
+pub(crate) fn drop_forbidden_watches(user: &RegistryUser, request: &mut Request) {
+    if let Request::SetWatches(watches) | Request::SetWatches2(watches) = request {
+        let SetWatches { relative_zxid: _, data, exist, child, persistent, recursive } = watches;
+        for paths in [data, exist, child, persistent, recursive] {
+            paths.retain(|path| permits(Some(user), &Request::GetData { path: path.clone(), watch: true }));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::zookeeper::request::Create;
+
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn a_user_creates_and_watches_only_in_its_subtrees(path in "(/(a|b|ab)){1,3}", flags in 0..4) {
+            let user = RegistryUser { write: vec!["/a/a".into()], read: vec!["/b".into()], ..RegistryUser::default() };
+            let created = if flags < 2 { format!("{path}/") } else { format!("{path}0000000001/") };
+            let create = Request::Create(Create { op: 1, path: path.clone(), data: None, acl: vec![], flags, ttl_ms: None });
+            assert!(!permits(None, &create));
+            assert_eq!(permits(Some(&user), &Request::Multi(vec![create])), created.starts_with("/a/a/"));
+            let is_readable = ["/a/a/", "/b/"].iter().any(|root| format!("{path}/").starts_with(root));
+            let mut watches = Request::SetWatches2(SetWatches { recursive: vec![path], ..SetWatches::default() });
+            assert_eq!(permits(Some(&user), &watches), is_readable);
+            drop_forbidden_watches(&user, &mut watches);
+            assert!(permits(Some(&user), &watches));
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! The effects of mode `required`. Anybody could create users and ACLs while the cluster was open, so they are listed too.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+
+use loggos_protocol::acl::{Acl, ResourcePattern, ResourceType, WILDCARD};
+use loggos_protocol::registry::policy_path::REGISTRY_USERS;
+
+use super::cluster::{SecuredCluster, Server, failed};
+use crate::exit::Failure;
+
+/// Prints who would be refused, and who would keep access.
+pub async fn print(cluster: &SecuredCluster, servers: &[Server]) -> Result<(), Failure> {
+    let (registry, mut refused) = (&cluster.registry, BTreeSet::new());
+    for (broker, report) in registry.client_reports().await.map_err(failed)? {
+        refused.extend(report.refusals.iter().map(ToString::to_string));
+        refused
+            .extend(report.is_truncated.then(|| format!("more clients than broker {broker} keeps track of")));
+    }
+    for address in servers.iter().flat_map(|server| &server.unauthenticated) {
+        refused.insert(format!("a ZooKeeper client at {address} lacks TLS or a login: loggos registry user create NAME --path PATH"));
+    }
+    section(
+        "Clients that will be refused (Kafka's in the last hour, ZooKeeper's now)",
+        Vec::from_iter(refused),
+    )?;
+    section("Servers", servers.iter().map(|server| server.name.clone()).collect())?;
+    section(
+        "Users, whoever created them (loggos user list)",
+        registry.session().children("/config/users").await.map_err(failed)?,
+    )?;
+    let mut broad = Vec::new();
+    for pattern in [ResourcePattern::cluster(), ResourcePattern::parse(ResourceType::Topic, WILDCARD)] {
+        let (entries, _) = registry.acls(&pattern).await.map_err(failed)?;
+        broad.extend(entries.into_iter().map(|entry| Acl { pattern: pattern.clone(), entry }.to_string()));
+    }
+    section("ACLs on the cluster or on all topics (loggos acl list)", broad)?;
+    section("Registry users", registry.session().children(REGISTRY_USERS).await.map_err(failed)?)
+}
+
+fn section(title: &str, lines: Vec<String>) -> Result<(), Failure> {
+    let mut out = io::stdout().lock();
+    writeln!(out, "{title}:{}", if lines.is_empty() { " none" } else { "" })?;
+    // Clients chose parts of these lines.
+    Ok(lines.iter().try_for_each(|line| writeln!(out, "  {}", line.replace(char::is_control, " ")))?)
+}

@@ -1,0 +1,125 @@
+//! ZooKeeper clients of a secured server, and a secured broker on ZooKeeper.
+
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use loggos_registry::{RegistrySecurity, Session, SessionOptions};
+
+use crate::support::paths::{peers, root};
+use crate::support::process::{Server, ask, eventually, loggos};
+use crate::support::scratch::Scratch;
+use crate::support::zookeeper::ZooKeeper;
+
+/// A secured server with the users `app` and `cert`, and the address of its ZooKeeper port.
+fn with_users(scratch: &Scratch) -> (Server, String) {
+    let server = Server::secured(&["--unused-check-ms", "200"]);
+    let create = format!("registry user create --path /apps/a {}", server.as_server());
+    scratch.write("password", "\u{feff}se:cret\r\n");
+    scratch.ok(&format!("{create} app --group billing --password-file password"));
+    scratch.ok(&format!("{create} cert --certificate"));
+    scratch.run(&format!("{create} app --output elsewhere"), 1, &["exists"]);
+    let address = server.addresses().coordinator.expect("a combined server").to_string();
+    (server, address)
+}
+
+fn output(command: &mut Command) -> (bool, String) {
+    let output = command.stdin(Stdio::null()).output().expect("it starts");
+    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[test]
+fn registry_users_are_confined_to_their_subtrees_and_others_get_nothing() {
+    let scratch = Scratch::new();
+    let (server, address) = with_users(&scratch);
+    let (own, port) = (server.as_server(), address.parse().unwrap());
+    assert_eq!([ask(port, "ruok"), ask(port, "isro")], ["imok", "rw"]);
+    assert!(ask(port, "dump").contains("requires TLS"));
+    scratch.run(&format!("registry ls / --coordinator {address}"), 1, &["requires TLS", "--client-config"]);
+    server.logs(&["127.0.0.1", "doesn't use TLS"]);
+    for user in ["app", "cert"] {
+        let login = format!("--coordinator {address} --client-config {user}-registry/client.properties");
+        scratch.ok(&format!("registry set /apps/a/{user} hello --create {login}"));
+        scratch.run(&format!("registry set /controller x {login}"), 1, &["not authorized"]);
+    }
+    server.logs(&["user app has no such access"]);
+
+    scratch.produce(&format!("orders {own}"), "first\n");
+    let member =
+        format!("--group billing --registry {address} --registry-config app-registry/client.properties");
+    scratch.run(&format!("consume orders --from beginning --max 1 {member} {own}"), 0, &["first"]);
+
+    let python = peers().join("python/bin/python");
+    if python.exists() {
+        let script = root().join("tests/interop/python/kazoo_secured.py");
+        let (is_ok, said) = output(Command::new(python).arg(script).arg(&address).arg(scratch.path("")));
+        assert!(is_ok, "{said}");
+    } else {
+        eprintln!("skipped: kazoo (make setup installs it)");
+    }
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let security = RegistrySecurity::from_file(scratch.path("cert-registry/client.properties")).unwrap();
+    let session = runtime
+        .block_on(Session::connect_with(&address, SessionOptions::new(Duration::from_secs(30), security)))
+        .unwrap();
+    assert!(runtime.block_on(session.get("/apps/a")).unwrap().is_some());
+    scratch.ok(&format!("registry user delete cert {own}"));
+    eventually("a deleted user loses its access", || {
+        runtime.block_on(session.get("/apps/a")).is_err_and(|error| !error.retriable())
+    });
+}
+
+#[test]
+#[ignore = "starts several JVMs: make interop"]
+fn interop_zkcli_and_curator_log_in_over_tls_during_a_rotation() {
+    let scratch = Scratch::new();
+    let (server, address) = with_users(&scratch);
+    scratch.ok(&format!("secret rotate {}", server.as_server()));
+    let java = |home: &str, line: String| {
+        let class_path = format!("{0}/build/classes:{0}/lib/*", peers().join(home).display());
+        let options = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", &class_path];
+        output(Command::new("java").current_dir(scratch.path("")).args(options).args(line.split_whitespace()))
+            .1
+    };
+    let jaas = "-Djava.security.auth.login.config=app-registry/jaas.conf";
+    for (options, user, command, expected) in [
+        (jaas, "app", "create /apps/a/s x sasl:app:cdrwa", "Created /apps/a/s"),
+        ("", "cert", "create /apps/a/x x x509:CN=cert:cdrwa", "Created /apps/a/x"),
+        ("", "cert", "get /cluster/id", "Insufficient permission"),
+    ] {
+        let main = format!("org.apache.zookeeper.ZooKeeperMain -server {address}");
+        let said = java(
+            "zookeeper",
+            format!("{options} {main} -client-configuration {user}-registry/client.properties {command}"),
+        );
+        assert!(said.contains(expected), "{said}\n{}", server.said());
+    }
+    let properties = std::fs::read_to_string(scratch.path("app-registry/client.properties")).unwrap();
+    let flags: String = properties.lines().map(|line| format!("-D{} ", line.replace('\\', ""))).collect();
+    let said = java("curator", format!("{jaas} {flags} loggos.Recipes {address}/apps/a"));
+    assert!(said.contains("curator: ok"), "{said}\n{}", server.said());
+}
+
+#[test]
+#[ignore = "starts a JVM: make interop"]
+fn interop_a_secured_broker_locks_and_unlocks_its_nodes_in_zookeeper() {
+    let Some(zookeeper) = ZooKeeper::start() else { return };
+    let (scratch, address) = (Scratch::new(), format!("{}/kafka", zookeeper.address()));
+    scratch.write("zk", "zookeeper.client.secure=false\ndigest.username=broker\ndigest.password=p\n");
+    scratch.ok("secret new secret");
+    let [config, secret] = ["zk", "secret"].map(|name| scratch.path(name).display().to_string());
+    let server =
+        Server::secured(&["--coordinator", &address, "--coordinator-config", &config, "--secret", &secret]);
+    let own = format!("{} --coordinator {address} --coordinator-config zk", server.as_server());
+    let anybody_may = |words: &[&str]| {
+        loggos(&[&["registry"], words, &["--coordinator", &address]].concat()).status.success()
+    };
+    scratch.ok(&format!("topic create orders {}", server.as_server()));
+    assert!(!anybody_may(&["set", "/brokers/topics/orders", "x"]));
+    for (mode, is_open) in [("open", true), ("required", false)] {
+        scratch.ok(&format!("security {mode} --yes {own}"));
+        assert_eq!(anybody_may(&["set", "/brokers/topics/orders/partitions", ""]), is_open);
+        assert_eq!(anybody_may(&["ls", "/config/users"]), is_open);
+        assert!(anybody_may(&["ls", "/brokers/ids"]));
+    }
+}
