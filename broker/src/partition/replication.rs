@@ -93,6 +93,9 @@ pub struct Replication {
     pending: Option<IsrChange>,
     own_flushed: Offset,
     own_end: Offset,
+    /// The leader's high watermark, as far as our log reached when it was announced. It is announced only once, which
+    /// can be before our flush.
+    announced: Offset,
     /// The state of each follower, while we lead.
     followers: BTreeMap<BrokerId, Follower>,
     high_watermark: Offset,
@@ -119,6 +122,7 @@ impl Replication {
             pending: None,
             own_flushed: flushed,
             own_end: end,
+            announced: Offset::ZERO,
             followers: BTreeMap::new(),
             high_watermark: Offset::ZERO,
             epoch_start: Offset::ZERO,
@@ -223,6 +227,7 @@ impl Replication {
         self.own_end = end;
         self.own_flushed = self.own_flushed.min(end);
         self.high_watermark = self.high_watermark.min(end);
+        self.announced = self.announced.min(end);
     }
 
     /// A follower whose log agrees with ours asks for what comes next.
@@ -293,7 +298,8 @@ impl Replication {
     /// As a follower we are told by the leader of our epoch how far its high watermark is.
     pub fn leader_says(&mut self, high_watermark: Offset) {
         if !self.leads() {
-            self.high_watermark = self.high_watermark.max(high_watermark.min(self.exposable()));
+            self.announced = self.announced.max(high_watermark.min(self.own_end));
+            self.advance_high_watermark();
         }
     }
 
@@ -323,6 +329,8 @@ impl Replication {
                 .map(|broker| self.followers.get(broker).map_or(Offset::ZERO, |known| known.flushed))
                 .fold(self.exposable(), Offset::min);
             self.high_watermark = self.high_watermark.max(least);
+        } else {
+            self.high_watermark = self.high_watermark.max(self.announced.min(self.exposable()));
         }
         assert!(
             self.high_watermark <= self.own_end.max(Offset::ZERO),

@@ -62,7 +62,6 @@ fn a_follower_sees_what_it_has_flushed_itself() {
     replica.leader_says(Offset::new(8));
     assert_eq!(replica.high_watermark(), Offset::new(4));
     replica.flushed(Offset::new(9));
-    replica.leader_says(Offset::new(8));
     assert_eq!(replica.high_watermark(), Offset::new(8));
     replica.truncated(Offset::new(3));
     assert_eq!(replica.high_watermark(), Offset::new(3));
