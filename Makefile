@@ -93,6 +93,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench scale -- $(BENCH_SCALE)
 	$(CARGO) bench -p loggos-benches --bench transactions -- loggos kafka
 	$(CARGO) bench -p loggos-benches --bench groups -- $(BENCH_GROUPS)
+	$(CARGO) bench -p loggos-benches --bench compaction -- $(BENCH_COMPACTION)
 	$(CARGO) bench -p loggos-benches --bench consumer -- $(BENCH_CONSUMER)
 	$(CARGO) bench -p loggos-benches --bench mirror -- $(BENCH_MIRROR)
 

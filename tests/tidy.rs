@@ -84,6 +84,8 @@ const PURE: &[&str] = &[
     "coordinator/src/wire/access.rs",
     "coordinator/src/peer/exchange/rules.rs",
     "coordinator/src/driver/membership/server_list.rs",
+    "broker/src/log/compaction/filter.rs",
+    "broker/src/log/compaction/plan.rs",
     "broker/src/log/policy.rs",
     "broker/src/log/producers",
     "broker/src/partition/admission.rs",

@@ -17,6 +17,7 @@ use tokio::task::JoinHandle;
 use crate::api::Context;
 use crate::authentication::{Authentication, Settings};
 use crate::cluster_policy;
+use crate::cleaner;
 use crate::config::BrokerConfigs;
 use crate::controller::{Admin, Controller};
 use crate::dialer::{BrokerCredentials, Dialer};
@@ -145,6 +146,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         tokio::spawn(securing),
         tokio::spawn(follow(metadata.clone(), Arc::clone(&table))),
         tokio::spawn(expire(Arc::clone(&table))),
+        tokio::spawn(cleaner::run(metadata.clone(), Arc::clone(&table))),
         tokio::spawn(repair::scrub(Arc::clone(&table))),
         tokio::spawn(repair::run(admin.clone(), Arc::clone(&table))),
         tokio::spawn(follower::run(id, metadata.clone(), Arc::clone(&table), dialer.clone())),
@@ -440,6 +442,7 @@ async fn gauges(table: Arc<Table>) {
         metrics::gauge!("loggos_broker_partitions").set(partitions.len() as f64);
         metrics::gauge!("loggos_broker_partitions_led").set(leading as f64);
         metrics::gauge!("loggos_broker_log_bytes").set(bytes as f64);
+        cleaner::set_gauges(&partitions);
         let offline = table.dir().failure().is_some();
         metrics::gauge!("loggos_broker_log_dir_offline").set(f64::from(u8::from(offline)));
         tokio::time::sleep(GAUGES_EVERY).await;

@@ -1,8 +1,10 @@
 //! The features that a broker names in its registration, so that a cluster of mixed versions can wait until all of its
 //! brokers support one (KIP-584).
 
+/// Following a log that compaction has rewritten.
+pub(crate) const COMPACTION: &str = "loggos.compaction";
 /// Transactions; level 2 is the protocol of KIP-890.
 pub(crate) const TRANSACTION_VERSION: &str = "transaction.version";
 
 /// The features of this broker, each with its highest level.
-pub(crate) const SUPPORTED: &[(&str, i16)] = &[(TRANSACTION_VERSION, 2)];
+pub(crate) const SUPPORTED: &[(&str, i16)] = &[(COMPACTION, 1), (TRANSACTION_VERSION, 2)];

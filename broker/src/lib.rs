@@ -14,6 +14,7 @@
 //! | [`listeners`], [`authentication`] | where clients connect; who they are |
 //! | `dialer` | connections to other brokers |
 //! | [`config`] | Kafka's configs, as far as they are known |
+//! | `cleaner` | schedules log compaction |
 //! | `repair` | finds and repairs corrupt batches |
 //! | `orphans` | ends transactions that no coordinator will end |
 //! | `joining` | how this broker joins its cluster |
@@ -34,6 +35,7 @@ pub mod api;
 pub mod authentication;
 pub mod broker;
 mod cluster_policy;
+mod cleaner;
 pub mod config;
 pub mod controller;
 mod dialer;

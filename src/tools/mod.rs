@@ -25,6 +25,7 @@
 
 mod broker;
 pub mod cell;
+mod compaction;
 mod consume;
 mod consume_group;
 mod credentials;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::json::{self, Shown};
 use super::options::{Bootstrap, pair, topic_name};
-use super::{Failure, ends, reassign, table};
+use super::{Failure, compaction, ends, reassign, table};
 
 /// How long a command waits until what it did is seen by the broker that it asks; nothing fails after that.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(5);
@@ -197,6 +197,13 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
         ends::offsets(&consumer, led, OffsetSpec::Latest)
     );
     let configs = admin.describe_configs(&ConfigOwner::Topic(name.clone())).await?;
+    let policy = configs
+        .iter()
+        .find(|config| config.name == "cleanup.policy")
+        .and_then(|config| config.value.as_ref());
+    let is_compacted = policy.is_some_and(|policy| policy.contains("compact"));
+    let statuses =
+        if is_compacted { admin.describe_compaction(&name).await? } else { compaction::Statuses::new() };
     let configs = configs.into_iter().filter(|config| !config.is_default);
     if json {
         let partitions = topic.partitions.iter().map(|(number, partition)| {
@@ -209,6 +216,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
         return json::print(&json!({
             "topic": name, "id": topic.id.to_string(), "partitions": Value::from_iter(partitions),
             "configs": Value::from_iter(configs.map(|config| (config.name, config.value))),
+            "compaction": compaction::to_json(&statuses),
         }));
     }
     let mut rows =
@@ -232,6 +240,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
         let origin = if config.is_own { "" } else { "  (the broker's)" };
         writeln!(out, "{}={}{origin}", config.name, config.value.unwrap_or_default())?;
     }
+    compaction::print(&mut out, &statuses)?;
     Ok(out.flush()?)
 }
 

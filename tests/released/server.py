@@ -51,6 +51,8 @@ def start(exe, data):
             "10000",
             "--set",
             "loggos.journal.bytes=33554432",
+            "--set",
+            "log.cleaner.enable=false",  # every stored record is compared
         ],
         stdout=log,
         stderr=log,

@@ -1,9 +1,10 @@
-//! DescribeLogDirs: how large each replica is, and how much space is left.
+//! DescribeLogDirs: how large each replica is and how far it is compacted, and how much space is left.
 
 use std::collections::BTreeMap;
 
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::compaction::STATUS_TAG;
 use loggos_protocol::kafka::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
@@ -18,17 +19,21 @@ pub(super) fn handle(context: &Context, request: DescribeLogDirsRequest) -> Desc
             .iter()
             .any(|topic| names::topic(&topic.topic) == *name && topic.partitions.contains(&partition.raw())),
     };
+    let wants_compaction = request.unknown_tagged_fields.contains_key(&STATUS_TAG);
     let mut topics: BTreeMap<TopicName, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
     for partition in context.table.all() {
         if !wanted(partition.topic(), partition.id()) {
             continue;
         }
         let size = i64::try_from(partition.log().size()).unwrap_or(i64::MAX);
+        let status = wants_compaction.then(|| partition.compaction_status()).flatten();
+        let tagged = status.map(|status| (STATUS_TAG, status.to_bytes().into()));
         topics.entry(partition.topic().clone()).or_default().push(
             DescribeLogDirsPartition::default()
                 .with_partition_index(partition.id().raw())
                 .with_partition_size(size)
-                .with_offset_lag(0),
+                .with_offset_lag(0)
+                .with_unknown_tagged_fields(tagged.into_iter().collect()),
         );
     }
     let dir = context.table.dir();

@@ -165,6 +165,13 @@ fn append(
         Ok(None) => return failed(ErrorCode::INVALID_RECORD, None),
         Err(error) => return failed(code_of(&error), Some(error.to_string())),
     };
+    // A mirror's copy takes whatever its source holds.
+    if config.log.compaction.is_some()
+        && !config.log.offsets_given
+        && let Err(reason) = check_keys(&batch)
+    {
+        return failed(ErrorCode::INVALID_RECORD, Some(reason));
+    }
     let refused = |code, why: &str| failed(code, Some(why.to_owned()));
     let result = match transaction {
         _ if !batch.header.is_transactional() => partition.append(batch, acks, now).map(Accepted::Plain),
@@ -186,6 +193,19 @@ fn append(
         }
     };
     Appended { index: data.index, result, message: None, partition: found.ok() }
+}
+
+/// Checks that every record has a key, as a compacted topic requires.
+fn check_keys(batch: &batch::Batch) -> Result<(), String> {
+    let decompressed = batch::Decompressed::new(batch).map_err(|error| error.to_string())?;
+    for (index, record) in decompressed.records().enumerate() {
+        if record.map_err(|error| error.to_string())?.key.is_none() {
+            return Err(format!(
+                "Compacted topic cannot accept message without key (record {index} of the batch)"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// The endpoints of the leaders that a response hints at.

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::log::LogConfig;
+use crate::log::{CompactionConfig, LogConfig};
 
 pub use change::Refusal;
 pub use keys::{
@@ -255,6 +255,12 @@ impl TopicConfig {
             retention_ms: optional("retention.ms"),
             retention_bytes: optional("retention.bytes").map(i64::unsigned_abs),
             expires: has_policy("delete"),
+            compaction: has_policy("compact").then(|| CompactionConfig {
+                min_dirty_ppm: (text("min.cleanable.dirty.ratio").parse().unwrap_or(0.5) * 1e6_f64) as u32,
+                min_lag_ms: number("min.compaction.lag.ms"),
+                max_lag_ms: number("max.compaction.lag.ms"),
+                delete_retention_ms: number("delete.retention.ms"),
+            }),
             flush_messages: if by_time_alone { i64::MAX.unsigned_abs() } else { positive("flush.messages") },
             flush_ms: number("flush.ms"),
             producer_expiration_ms: broker.number("producer.id.expiration.ms"),

@@ -34,6 +34,7 @@ impl Log {
         let disk = self.files.disk();
         disk.create_dir_all(&folder).map_err(failed)?;
         while self.log_end() > offset {
+            self.cancel_cleaning(&mut self.writer.lock())?;
             let last = self.segments.read().iter().rfind(|segment| segment.len() > 0).cloned();
             let Some(last) = last else { break };
             let (end, segment, position) = self.place_of_cut(offset.max(last.base))?;

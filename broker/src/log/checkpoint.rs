@@ -4,6 +4,7 @@
 //! Called by `commit` and `recovery`.
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::Path;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, ProducerId, Timestamp, TopicId, TopicName};
@@ -12,6 +13,7 @@ use loggos_storage::journal::Lsn;
 use serde::{Deserialize, Serialize};
 
 use super::LogId;
+use super::compaction::Progress;
 use super::producers::{FileId, InlineProducer};
 
 /// The checkpoint's name in the log directory.
@@ -45,6 +47,8 @@ pub(super) struct LogRecord {
     /// The active segment's base, and its length with everything before `end`.
     pub active: Offset,
     pub active_len: u64,
+    #[serde(default, skip_serializing_if = "Progress::is_initial")]
+    pub compaction: Progress,
     /// Times of the segments' records: base, first, greatest.
     pub times: Vec<(Offset, Option<Timestamp>, Timestamp)>,
     /// The segments among them whose times an older version took from the batches' headers alone, and whose records were
@@ -59,6 +63,20 @@ pub(super) struct LogRecord {
 }
 
 impl LogRecord {
+    /// The first and the greatest time of the segment that covers `offsets`, and whether they are its records'.
+    /// Compaction may have merged it from several since this checkpoint.
+    pub(super) fn times_of(&self, offsets: Range<Offset>) -> (Option<Timestamp>, Timestamp, bool) {
+        let index = |offset| self.times.partition_point(|(base, ..)| *base < offset);
+        let parts = &self.times[index(offsets.start)..index(offsets.end)];
+        let is_timed =
+            |untimed: &Vec<Offset>| parts.iter().all(|(base, ..)| untimed.binary_search(base).is_err());
+        (
+            parts.iter().find_map(|(_, first, _)| *first),
+            parts.iter().map(|(.., max)| *max).max().unwrap_or(Timestamp::NONE),
+            self.untimed.as_ref().is_some_and(is_timed),
+        )
+    }
+
     pub(super) fn id(&self) -> Option<LogId> {
         Some(LogId {
             topic_id: TopicId::parse(&self.topic_id)?,

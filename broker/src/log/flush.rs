@@ -119,7 +119,8 @@ impl Log {
         if writer.held_records == 0 {
             writer.held_since = now;
         }
-        writer.held_records += u64::try_from(header.record_count).unwrap_or(0);
+        // A batch that compaction has emptied must be flushed too.
+        writer.held_records += u64::try_from(header.record_count).unwrap_or(0).max(1);
         writer.held_bytes += entry.head.len() + entry.body.len();
         writer.held.push(entry);
         if writer.held_bytes > HELD_BYTES_MAX {

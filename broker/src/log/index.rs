@@ -174,6 +174,19 @@ impl Index {
         Ok(())
     }
 
+    /// Moves the entries into memory, so that the file is not used again. Unreadable ones are left out.
+    pub(super) fn detach(&mut self, disk: &dyn Disk, len: u64) {
+        let read = |file: Arc<dyn DiskFile>| {
+            let stored =
+                if self.sealed && !self.checked { sealed_entries(file.as_ref(), len)? } else { self.stored };
+            let mut bytes = vec![0; stored * ENTRY];
+            file.read_exact_at(&mut bytes, 0).map(|()| bytes)
+        };
+        let bytes = self.open(disk).and_then(read).unwrap_or_default();
+        self.tail.splice(..0, bytes.chunks_exact(ENTRY).map(IndexEntry::decode));
+        (self.stored, self.sealed, self.checked) = (0, true, true);
+    }
+
     pub(super) const fn is_sealed(&self) -> bool {
         self.sealed
     }

@@ -7,6 +7,7 @@
 //! | `flush` | how far it is flushed, and what makes it so |
 //! | `truncation` | cuts at the end |
 //! | `retention` | expired and deleted records at the start |
+//! | `compaction`, `swap`, `replay_fence` | keeping the latest record of each key; replacing segment files |
 //! | `aside` | what is kept of a truncation |
 //! | `scrub` | scanning for corruption |
 //! | `reader` | what the log gives to read: slices of files, bytes not read |
@@ -24,6 +25,7 @@
 mod aside;
 mod checkpoint;
 mod commit;
+mod compaction;
 mod dir;
 mod entry;
 mod epochs;
@@ -37,10 +39,12 @@ mod producer_files;
 mod producers;
 mod reader;
 mod recovery;
+mod replay_fence;
 mod restore;
 mod retention;
 mod scrub;
 mod segment;
+mod swap;
 mod times;
 #[cfg(test)]
 mod transaction_tests;
@@ -58,10 +62,11 @@ use loggos_storage::journal;
 use parking_lot::{Mutex, RwLock};
 
 pub use commit::{Backpressure, JournalMode};
+pub use compaction::{Cleaned, CleanerResources, CleaningBounds};
 pub use dir::{LogDir, LogDirOptions};
 pub use epochs::Epochs;
 pub use error::LogError;
-pub use policy::LogConfig;
+pub use policy::{CompactionConfig, LogConfig};
 pub(crate) use producers::precedes;
 pub use producers::{
     AbortedTransaction, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction, ProducerState, Producers,
@@ -73,6 +78,7 @@ pub use times::TimedOffset;
 
 use checkpoint::LogRecord;
 use commit::Commit;
+use compaction::Compaction;
 use entry::Replica;
 use flush::Core;
 use open_files::OpenFiles;
@@ -167,6 +173,7 @@ pub struct Log {
     producer_files: Mutex<ProducerFiles>,
     segments: RwLock<Vec<Arc<Segment>>>,
     tail: Mutex<Tail>,
+    compaction: Compaction,
 }
 
 impl Log {
@@ -200,6 +207,7 @@ impl Log {
             producer_files: Mutex::default(),
             segments: RwLock::new(Vec::new()),
             tail: Mutex::new(Tail::default()),
+            compaction: Compaction::default(),
         })
     }
 
@@ -368,6 +376,13 @@ impl Log {
         if batch.header.next_offset() <= expected {
             return Ok(());
         }
+        // Replicas merge removed batches differently, and a log can start inside a batch.
+        if found < expected
+            && (batch.header.record_count == 0 || expected == self.log_start())
+            && let Some(rest) = batch.starting_at(expected)
+        {
+            return self.write(writer, &rest, config, now);
+        }
         if found < expected || (found > expected && self.size() > 0 && expected > self.log_start()) {
             return Err(LogError::Gap { expected, found });
         }
@@ -471,6 +486,7 @@ impl Log {
             since: self.commit.journal().durable_end(),
             active: active.map_or(self.log_end(), |active| active.base),
             active_len: active.map_or(0, |active| active.len()),
+            compaction: self.compaction.progress(),
             times: facts
                 .iter()
                 .map(|facts| {

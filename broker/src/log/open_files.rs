@@ -146,6 +146,13 @@ impl SegmentFile {
         self.len.store(len, Ordering::Release);
     }
 
+    /// It has `len` bytes, which were written and synced through another descriptor.
+    pub(super) fn set_synced(&self, len: u64) {
+        for mark in [&self.len, &self.synced, &self.written_back] {
+            mark.store(len, Ordering::Release);
+        }
+    }
+
     /// These bytes were written again, or by a replay, and no sync has covered them.
     pub(super) fn written_again(&self, from: u64, end: u64) {
         self.len.fetch_max(end, Ordering::AcqRel);

@@ -18,8 +18,10 @@ pub struct LogConfig {
     pub retention_ms: Option<i64>,
     /// `retention.bytes`; `None` sets no limit.
     pub retention_bytes: Option<u64>,
-    /// Whether `cleanup.policy` says delete: a compacted topic never expires.
+    /// Whether `cleanup.policy` says delete.
     pub expires: bool,
+    /// The compaction configs, if `cleanup.policy` says compact.
+    pub compaction: Option<CompactionConfig>,
     /// `flush.messages`: records after which a flush is due; 1 is at once, with whatever else waits for the disk.
     pub flush_messages: u64,
     /// `flush.ms`: how long an unflushed record may wait for others.
@@ -28,6 +30,31 @@ pub struct LogConfig {
     pub producer_expiration_ms: i64,
     /// `loggos.append.offsets=given`: a produced batch says at which offset it goes.
     pub offsets_given: bool,
+}
+
+/// The configs of a compacted topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompactionConfig {
+    /// `min.cleanable.dirty.ratio`, in parts per million.
+    pub min_dirty_ppm: u32,
+    /// `min.compaction.lag.ms`.
+    pub min_lag_ms: i64,
+    /// `max.compaction.lag.ms`.
+    pub max_lag_ms: i64,
+    /// `delete.retention.ms`.
+    pub delete_retention_ms: i64,
+}
+
+impl CompactionConfig {
+    pub(super) fn min_dirty_ratio(&self) -> f64 {
+        f64::from(self.min_dirty_ppm) / 1e6
+    }
+}
+
+impl Default for CompactionConfig {
+    fn default() -> Self {
+        Self { min_dirty_ppm: 500_000, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 86_400_000 }
+    }
 }
 
 impl Default for LogConfig {
@@ -39,6 +66,7 @@ impl Default for LogConfig {
             retention_ms: Some(604_800_000),
             retention_bytes: None,
             expires: true,
+            compaction: None,
             flush_messages: 1,
             flush_ms: i64::MAX,
             producer_expiration_ms: 86_400_000,
@@ -79,7 +107,7 @@ pub(super) struct SegmentFacts {
 
 impl SegmentFacts {
     /// The time that retention goes by. Records without any are as old as the file.
-    fn newest(&self) -> Option<Timestamp> {
+    pub(super) fn newest(&self) -> Option<Timestamp> {
         self.max_timestamp.map(|max| if max.raw() >= 0 { max } else { self.changed })
     }
 }

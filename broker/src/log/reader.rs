@@ -15,7 +15,7 @@ use loggos_protocol::ids::Offset;
 use loggos_storage::disk::{self, DiskFile};
 
 use super::segment::Segment;
-use super::segment::{Placed, is_damage};
+use super::segment::{EmptyPairs, Placed, is_damage};
 use super::{Log, LogError};
 
 /// Batches at the end whose places are kept in memory: a reader near the end needs no index.
@@ -24,16 +24,24 @@ const TAIL_BATCHES: usize = 128;
 /// The places of the last batches.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
-    batches: VecDeque<TailBatch>,
+    batches: VecDeque<BatchPlace>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct TailBatch {
+struct BatchPlace {
     base: Offset,
     next: Offset,
     segment: Offset,
     position: u64,
     len: u64,
+    is_sparse: bool,
+}
+
+impl BatchPlace {
+    const fn new(header: &BatchHeader, segment: Offset, position: u64) -> Self {
+        let (base, next, len) = (header.base_offset, header.next_offset(), header.total_len() as u64);
+        Self { base, next, segment, position, len, is_sparse: header.is_sparse() }
+    }
 }
 
 impl Tail {
@@ -41,8 +49,11 @@ impl Tail {
         if self.batches.len() == TAIL_BATCHES {
             self.batches.pop_front();
         }
-        let (base, next, len) = (header.base_offset, header.next_offset(), header.total_len() as u64);
-        self.batches.push_back(TailBatch { base, next, segment, position, len });
+        self.batches.push_back(BatchPlace::new(header, segment, position));
+    }
+
+    pub(super) fn forget_before(&mut self, offset: Offset) {
+        self.batches.retain(|batch| batch.base >= offset);
     }
 
     pub(super) fn clear(&mut self) {
@@ -50,7 +61,7 @@ impl Tail {
     }
 
     /// The batch with the record at `offset`, or the first one behind it.
-    fn find(&self, offset: Offset) -> Option<TailBatch> {
+    fn find(&self, offset: Offset) -> Option<BatchPlace> {
         self.batches.front().filter(|first| first.base <= offset)?;
         let at = self.batches.partition_point(|batch| batch.next <= offset);
         self.batches.get(at).copied()
@@ -79,6 +90,9 @@ pub struct LogSlice {
     len: usize,
     segment: Arc<Segment>,
     has_more: bool,
+    /// Whether its first batch has offsets without a record.
+    starts_sparse: bool,
+    is_for_consumer: bool,
 }
 
 impl LogSlice {
@@ -161,15 +175,21 @@ impl LogSlice {
         let bytes = self.read_past_damage().map_err(|error| LogError::io("read", &path, error))?;
         let mut whole = 0;
         let mut damaged = None;
+        let mut empty_pairs = EmptyPairs::default();
         for view in batch::scan(&bytes) {
             match view.and_then(|view| view.check_crc().map(|()| view)) {
-                Ok(view) => whole = view.position + view.bytes.len(),
+                Ok(view) => {
+                    empty_pairs.note(&Placed { position: self.position + whole as u64, header: view.header });
+                    whole += view.bytes.len();
+                }
                 Err(error) => {
                     damaged = Some(error);
                     break;
                 }
             }
         }
+        self.segment.empty_pairs.lock().merge(empty_pairs, self.position + whole as u64);
+        self.end_before_empty_pair();
         self.segment.unchecked.lock().note(self.position, self.position + whole as u64);
         let Some(error) = damaged else { return Ok(()) };
         let position = self.position + whole as u64;
@@ -177,8 +197,15 @@ impl LogSlice {
         if whole == 0 {
             return Err(LogError::Corrupt { path, position });
         }
-        self.len = whole;
+        self.len = self.len.min(whole);
         Ok(())
+    }
+
+    fn end_before_empty_pair(&mut self) {
+        let pair = self.segment.empty_pairs.lock().first_after(self.position);
+        if let Some(end) = pair.filter(|end| self.is_for_consumer && *end < self.position + self.len as u64) {
+            (self.len, self.has_more) = ((end - self.position) as usize, true);
+        }
     }
 }
 
@@ -217,19 +244,8 @@ impl Log {
         {
             return Err(failure);
         }
-        let found = self.tail.lock().find(from);
-        let (segment, position, first_len, base) = match found {
-            Some(batch) => {
-                let Some(segment) = self.segment_at(batch.segment) else { return Ok(None) };
-                (segment, batch.position, batch.len, batch.base)
-            }
-            None => match self.find(from)? {
-                Some((segment, placed)) => {
-                    (segment, placed.position, placed.header.total_len() as u64, placed.header.base_offset)
-                }
-                None => return Ok(None),
-            },
-        };
+        let Some((segment, first)) = self.locate(from)? else { return Ok(None) };
+        let BatchPlace { base, position, len: first_len, is_sparse: starts_sparse, .. } = first;
         if base >= upto {
             return Ok(None);
         }
@@ -245,13 +261,72 @@ impl Log {
         };
         let file = segment.file().map_err(|error| LogError::io("open", segment.path(), error))?;
         let has_more = position + len < end || next.is_some_and(|next| next < upto);
-        Ok(Some(LogSlice { file, position, len: len as usize, segment, has_more }))
+        Ok(Some(LogSlice {
+            file,
+            position,
+            len: len as usize,
+            segment,
+            has_more,
+            starts_sparse,
+            is_for_consumer: false,
+        }))
     }
 
-    fn segment_at(&self, base: Offset) -> Option<Arc<Segment>> {
+    /// The same for a consumer. Some clients stall on a response without a record from `from` on, so the
+    /// slice starts with the next batch that has one, if there is one before `upto`.
+    ///
+    /// # Errors
+    /// As [`Log::read`].
+    pub fn read_records(
+        &self,
+        from: Offset,
+        upto: Offset,
+        limit: (usize, bool),
+    ) -> Result<Option<LogSlice>, LogError> {
+        let mut found = self.read(from, upto, limit)?;
+        if found.as_ref().is_some_and(|slice| slice.starts_sparse)
+            && let Some(next) = self.next_with_records(from)?.filter(|next| *next < upto)
+        {
+            found = self.read(next, upto, limit)?;
+        }
+        if let Some(slice) = &mut found {
+            slice.is_for_consumer = true;
+            slice.end_before_empty_pair();
+        }
+        Ok(found)
+    }
+
+    /// The first offset from `from` on whose batch has such a record.
+    fn next_with_records(&self, mut from: Offset) -> Result<Option<Offset>, LogError> {
+        let every = self.config().index_interval_bytes;
+        loop {
+            let (segment, next) = {
+                let segments = self.segments.read();
+                let at = segments.partition_point(|segment| segment.base <= from).saturating_sub(1);
+                (segments.get(at).cloned(), segments.get(at + 1).map(|next| next.base))
+            };
+            let Some(segment) = segment else { return Ok(None) };
+            match (segment.find_records(from, every).map_err(|error| walked(&segment, error))?, next) {
+                (Some(placed), _) => return Ok(Some(placed.header.base_offset.max(from))),
+                (None, Some(next)) => from = next,
+                (None, None) => return Ok(None),
+            }
+        }
+    }
+
+    /// The batch with the record at `offset`, or the first one behind it: from the tail, or else through the index.
+    fn locate(&self, offset: Offset) -> Result<Option<(Arc<Segment>, BatchPlace)>, LogError> {
+        // Locked first: compaction replaces a segment and its entries in the tail together.
         let segments = self.segments.read();
-        let at = segments.partition_point(|segment| segment.base <= base).checked_sub(1)?;
-        segments.get(at).cloned()
+        if let Some(batch) = self.tail.lock().find(offset) {
+            let at = segments.binary_search_by_key(&batch.segment, |segment| segment.base);
+            return Ok(at.ok().map(|at| (Arc::clone(&segments[at]), batch)));
+        }
+        drop(segments);
+        Ok(self.find(offset)?.map(|(segment, placed)| {
+            let batch = BatchPlace::new(&placed.header, segment.base, placed.position);
+            (segment, batch)
+        }))
     }
 
     /// The segment and place of the batch with the record at `offset`, or of the first one behind it.

@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use loggos_protocol::ids::{Offset, Timestamp, TopicName};
-use loggos_storage::journal::{Lsn, Replayed};
+use loggos_storage::journal::Replayed;
 
 use super::checkpoint::{Checkpoint, LogRecord};
 use super::commit::Commit;
+use super::compaction::Progress;
 use super::entry::{self, Change, Replica};
 use super::epochs::Epochs;
 use super::folders::{self, DELETED_SUFFIX, ReplicaFile};
@@ -21,7 +22,7 @@ use super::producer_files;
 use super::producers::Producers;
 use super::restore::{Missing, Recovering, open_segments};
 use super::segment::{LOG_SUFFIX, file_name};
-use super::{Log, LogError, LogId};
+use super::{Log, LogError, LogId, replay_fence};
 
 /// The state of the checkpoint file at start.
 pub(super) enum Found {
@@ -114,11 +115,9 @@ impl Recovery {
             }
             Err(error) => return Err(LogError::io("open", &dir, error)),
         };
-        for segment in &segments {
-            let known = record.times.binary_search_by_key(&segment.base, |(base, ..)| *base);
-            let (_, first, max) = known.map_or((segment.base, None, Timestamp::NONE), |at| record.times[at]);
-            let is_timed =
-                record.untimed.as_ref().is_some_and(|untimed| untimed.binary_search(&segment.base).is_err());
+        for (at, segment) in segments.iter().enumerate() {
+            let end = segments.get(at + 1).map_or(Offset::new(i64::MAX), |next| next.base);
+            let (first, max, is_timed) = record.times_of(segment.base..end);
             segment.set_times(first, max, is_timed);
         }
         let held =
@@ -134,6 +133,7 @@ impl Recovery {
             start: record.start,
             end: record.end,
             since: record.since,
+            compaction: record.compaction,
             place: (record.active, record.active_len),
             epochs: Epochs::new(record.epochs),
             producers,
@@ -176,7 +176,10 @@ impl Recovery {
             segments,
             start,
             end: start,
-            since: Lsn::default(),
+            since: replay_fence::read(self.files.disk().as_ref(), folder)
+                .map_err(failed)?
+                .unwrap_or_default(),
+            compaction: Progress::default(),
             place: (start, 0),
             epochs: Epochs::default(),
             producers: Producers::default(),
@@ -276,6 +279,8 @@ impl Recovery {
             folders::clear(disk, &dir, |other| self.logs.contains_key(other))
                 .and_then(|_| folders::make(disk, &self.path, &id).map(|_| ()))
         };
+        // Only where the checkpoint was removed by hand.
+        let since = replay_fence::read(disk, &dir).ok().flatten().unwrap_or_default();
         let failure = made.err().map(|error| LogError::io("make", &dir, error));
         let log = Recovering {
             id,
@@ -283,7 +288,8 @@ impl Recovery {
             segments,
             start: Offset::ZERO,
             end: Offset::ZERO,
-            since: Lsn::default(),
+            since,
+            compaction: Progress::default(),
             place: (Offset::ZERO, 0),
             epochs: Epochs::default(),
             producers: Producers::default(),

@@ -14,6 +14,7 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::journal::Lsn;
 
 use super::commit::Commit;
+use super::compaction::Progress;
 use super::epochs::Epochs;
 use super::open_files::OpenFiles;
 use super::producer_files::ProducerFiles;
@@ -21,7 +22,7 @@ use super::producers::{FileId, Producers};
 use super::reader::walked;
 use super::segment::is_damage;
 use super::segment::{LOG_SUFFIX, Segment, file_name};
-use super::{Log, LogConfig, LogError, LogId};
+use super::{Log, LogConfig, LogError, LogId, swap};
 
 /// A larger batch is not believed while a tail is scanned.
 const BATCH_BYTES_MAX: u64 = 1 << 30;
@@ -36,6 +37,7 @@ pub(super) struct Recovering {
     pub(super) end: Offset,
     /// Journal entries before this position are applied already.
     pub(super) since: Lsn,
+    pub(super) compaction: Progress,
     pub(super) place: (Offset, u64),
     pub(super) epochs: Epochs,
     pub(super) producers: Producers,
@@ -59,7 +61,7 @@ pub(super) struct Missing {
 
 /// The segments in a replica's folder, rising.
 pub(super) fn open_segments(files: &Arc<OpenFiles>, dir: &Path) -> io::Result<Vec<Arc<Segment>>> {
-    let entries = files.disk().list(dir)?;
+    let entries = swap::recover(files.disk().as_ref(), dir)?;
     let mut segments = Vec::new();
     for entry in entries.iter().filter(|entry| !entry.is_dir) {
         let base = entry.name.strip_suffix(LOG_SUFFIX).and_then(|base| base.parse().ok());
@@ -129,6 +131,7 @@ impl Recovering {
 
     pub(super) fn truncate(&mut self, end: Offset, base: Offset, position: u64) -> Result<(), LogError> {
         self.cut_at((base, position)).map_err(self.failed("truncate"))?;
+        self.compaction.truncate(end);
         // The missing bytes were truncated since: that may have reached the disk before the crash.
         self.missing.take_if(|missing| {
             missing.segment > base || (missing.segment == base && missing.from >= position)
@@ -242,6 +245,7 @@ impl Recovering {
         *log.segments.write() = self.segments;
         *log.producers.lock() = self.producers;
         *log.producer_files.lock() = ProducerFiles::new(self.producer_snapshot);
+        log.compaction.restore(self.compaction);
         log.core.start.store(self.start.raw(), Ordering::Release);
         log.core.end.store(self.end.raw(), Ordering::Release);
         log.core.flushed.store(self.end.raw(), Ordering::Release);

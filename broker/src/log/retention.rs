@@ -41,6 +41,7 @@ impl Log {
 
     /// Removes the segments that lie before `offset` as a whole.
     fn drop_before(&self, offset: Offset) -> Result<(), LogError> {
+        let _files = self.lock_segment_files()?;
         let gone: Vec<Arc<Segment>> = {
             let mut segments = self.segments.write();
             let keep = segments.windows(2).take_while(|pair| pair[1].base <= offset).count();
@@ -94,7 +95,7 @@ impl Log {
 
     /// Puts an empty segment behind the active one; gives its base. Does nothing if the log has grown beyond `upto`, which
     /// only the writer's lock can tell for certain.
-    fn close_active(&self, upto: Offset) -> Result<Option<Offset>, LogError> {
+    pub(super) fn close_active(&self, upto: Offset) -> Result<Option<Offset>, LogError> {
         let _writer = self.writer.lock();
         let end = self.log_end();
         if end > upto {

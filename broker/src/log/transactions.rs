@@ -77,7 +77,7 @@ impl Log {
         Ok(found)
     }
 
-    /// As [`Log::read`], with the aborted transactions that overlap the slice. `upto` is the last stable offset.
+    /// As [`Log::read_records`], with the aborted transactions that overlap the slice. `upto` is the last stable offset.
     ///
     /// # Errors
     /// As [`Log::read`] and [`Log::aborted_transactions`].
@@ -92,7 +92,7 @@ impl Log {
                 let producers = self.producers.lock();
                 (producers.aborted_index().start, producers.aborted_index().is_empty())
             };
-            let slice = self.read(from, upto, limit)?;
+            let slice = self.read_records(from, upto, limit)?;
             let Some(read) = slice.as_ref().filter(|_| !is_empty) else { return Ok((slice, Vec::new())) };
             let end = read.end_offset(self.config().index_interval_bytes).map_or(upto, |end| end.min(upto));
             let aborted = self.aborted_transactions(from..end);

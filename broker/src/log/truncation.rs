@@ -27,13 +27,15 @@ impl Log {
         }
         // Flush held appends first: the truncation must not overtake them in the journal.
         self.flush_held(&mut writer);
+        self.cancel_cleaning(&mut writer)?;
         let place = self.place_of_cut(offset.max(self.log_start()))?;
         self.cut_at(&mut writer, place)
     }
 
     /// Cuts a damaged batch, that begins at `offset` or holds it, and everything behind it; more, where its header is
     /// what is damaged. A log that was closed for its damage is open again, and has nothing: what of it is whole isn't
-    /// known. To be asked for only where another replica has all of it. Waits for the disk.
+    /// known. A compacted log is emptied too.
+    /// To be asked for only where another replica has all of it. Waits for the disk.
     ///
     /// # Errors
     /// An error that takes the directory offline.
@@ -48,7 +50,9 @@ impl Log {
             }
             self.flush_held(&mut writer);
         }
-        let offset = if is_closed { start } else { offset.max(start) };
+        self.cancel_cleaning(&mut writer)?;
+        // Other replicas may have removed tombstones and markers that apply to the records before the damage.
+        let offset = if is_closed || self.is_compacted() { start } else { offset.max(start) };
         let every = self.config().index_interval_bytes;
         let segment = self.segments.read().iter().rfind(|segment| segment.base <= offset).cloned();
         let place = match segment {
@@ -71,6 +75,7 @@ impl Log {
         let (end, segment, position) = place;
         assert!(end >= self.log_start(), "{}: a cut at {end} lies before the log start", self.id());
         self.commit.change(entry::change(&self.core.id, &Change::Truncate { end, segment, position }))?;
+        self.compaction.truncated(end);
         self.cut(end, segment, position)?;
         writer.epochs.truncate(end);
         self.producer_files.lock().truncate(end);

@@ -5,6 +5,7 @@
 //! | `mod` | [`Partition`]: append, read, roles |
 //! | `read` | what consumers and followers are given |
 //! | `retention` | records that expire, or are deleted on request |
+//! | `compaction` | how far the log may be cleaned; failures of the cleaner |
 //! | `replication` | what consumers may see (pure) |
 //! | `divergence` | where two replicas' logs part, and what is done about it (pure) |
 //! | `throttle` | how fast replicas catch up (pure) |
@@ -21,6 +22,7 @@
 pub mod admission;
 #[cfg(test)]
 mod admission_tests;
+mod compaction;
 pub mod divergence;
 pub mod follower;
 mod follower_log;
@@ -123,6 +125,7 @@ pub struct Partition {
     refusals: Mutex<Refusals>,
     parked: Mutex<Parked<transactions::Pending>>,
     is_closed: AtomicBool,
+    cleaner: Mutex<compaction::CleanerState>,
 }
 
 /// The state that the log's thread advances.
@@ -212,6 +215,7 @@ impl Partition {
             refusals: Mutex::default(),
             parked: Mutex::new(Parked::new()),
             is_closed: AtomicBool::new(false),
+            cleaner: Mutex::default(),
             log,
         };
         partition.set_config(config);

@@ -120,11 +120,12 @@ impl Partition {
         }
         let read = self.empty_read();
         let limit = (wanted.max_bytes, wanted.at_least_one);
-        let found = if wanted.read_committed && !is_follower {
+        let found = if is_follower {
+            self.log.read(wanted.offset, self.log.log_end(), limit).map(|slice| (slice, Vec::new()))
+        } else if wanted.read_committed {
             self.log.read_committed(wanted.offset, read.last_stable_offset, limit)
         } else {
-            let upto = if is_follower { self.log.log_end() } else { read.high_watermark };
-            self.log.read(wanted.offset, upto, limit).map(|slice| (slice, Vec::new()))
+            self.log.read_records(wanted.offset, read.high_watermark, limit).map(|slice| (slice, Vec::new()))
         };
         let (slice, aborted) = found.map_err(|error| {
             if matches!(error, LogError::Corrupt { .. }) {

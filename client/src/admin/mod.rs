@@ -4,6 +4,7 @@
 //! Called by the tools.
 
 mod acls;
+mod compaction;
 mod coordinator;
 mod quotas;
 mod reassignment;

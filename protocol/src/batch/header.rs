@@ -172,6 +172,12 @@ impl Attributes {
         }
     }
 
+    /// These attributes, with or without a delete horizon.
+    #[must_use]
+    pub const fn with_delete_horizon(self, is_set: bool) -> Self {
+        Self(if is_set { self.0 | DELETE_HORIZON } else { self.0 & !DELETE_HORIZON })
+    }
+
     /// These attributes, marked as part of a transaction.
     #[must_use]
     pub const fn transactional(self) -> Self {
@@ -281,6 +287,16 @@ impl BatchHeader {
             TimestampType::LogAppendTime => true,
             TimestampType::CreateTime => max > 0 && (max >= base || self.attributes.has_delete_horizon()),
         }
+    }
+
+    /// Whether some of its offsets have no record.
+    pub const fn is_sparse(&self) -> bool {
+        self.record_count <= self.last_offset_delta
+    }
+
+    /// When compaction may remove the batch's tombstones or marker, if that is set.
+    pub fn delete_horizon(&self) -> Option<Timestamp> {
+        self.attributes.has_delete_horizon().then_some(self.base_timestamp)
     }
 
     /// The last record's offset. Bytes from anywhere may say anything, hence the wrapping sum.

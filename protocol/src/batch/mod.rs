@@ -7,6 +7,7 @@
 //! | `builder` | records into one batch |
 //! | `records` | one batch into records |
 //! | `marker` | the control batch that ends a transaction |
+//! | `rewrite` | a stored batch with fewer records |
 //! | `codec` | the four compressions |
 //!
 //! The broker's hot path is `validate`, then setting two fields of the header: payloads are slices of what the
@@ -17,6 +18,7 @@ mod codec;
 mod header;
 mod marker;
 mod records;
+mod rewrite;
 mod scan;
 mod validate;
 mod varint;
@@ -30,6 +32,7 @@ pub use header::{
 };
 pub use marker::Marker;
 pub use records::{DEFAULT_RECORDS_LIMIT, Record, RecordHeader, Records, records, records_within};
+pub use rewrite::{Decompressed, RawRecord};
 pub use scan::{BatchView, Scan, Split, scan, split};
 pub use validate::{Limits, validate};
 

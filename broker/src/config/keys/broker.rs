@@ -142,10 +142,29 @@ pub const BROKER_KEYS: &[Key] = &[
         "Bytes per second that this broker sends for throttled replicas.",
     ),
     Key::new(
+        "log.cleaner.backoff.ms",
+        Kind::Long(at_least(0)),
+        "15000",
+        "The pause between the cleaner's rounds.",
+    ),
+    Key::new(
+        "log.cleaner.dedupe.buffer.size",
+        Kind::Long(ANY),
+        "33554432",
+        "The most bytes of the cleaner's offset map; more keys take more passes.",
+    ),
+    Key::new(
         "log.cleaner.delete.retention.ms",
         Kind::Long(at_least(0)),
         "86400000",
         "Default delete.retention.ms of topics.",
+    ),
+    Key::new("log.cleaner.enable", Kind::Boolean, "true", "Whether this broker compacts its logs."),
+    Key::new(
+        "log.cleaner.io.max.bytes.per.second",
+        Kind::Double,
+        "1.7976931348623157E308",
+        "Bytes per second that the cleaner reads.",
     ),
     Key::new(
         "log.cleaner.max.compaction.lag.ms",

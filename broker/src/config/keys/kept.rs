@@ -6,7 +6,7 @@ use super::Key;
 use crate::config::value::{ANY, Kind, at_least};
 
 const THREADS: &str = "Stored only; there are no such thread pools.";
-const COMPACTION: &str = "Stored only until compaction exists.";
+const COMPACTION: &str = "Stored only; the cleaner has one thread and sizes its own buffers.";
 const OFFSETS: &str = "Stored only; committed offsets are in the registry, not in a topic.";
 const TRANSACTIONS: &str =
     "Stored only; transactions are in the registry, always verified, and aborted on time.";
@@ -32,12 +32,8 @@ pub const KEPT_KEYS: &[Key] = &[
     kept("group.coordinator.background.threads", Kind::Int(at_least(1)), THREADS),
     kept("group.coordinator.threads", Kind::Int(at_least(1)), THREADS),
     kept("inter.broker.protocol.version", Kind::Text, VERSIONS),
-    kept("log.cleaner.backoff.ms", Kind::Long(at_least(0)), COMPACTION),
-    kept("log.cleaner.dedupe.buffer.size", Kind::Long(ANY), COMPACTION),
-    kept("log.cleaner.enable", Kind::Boolean, COMPACTION),
     kept("log.cleaner.io.buffer.load.factor", Kind::Double, COMPACTION),
     kept("log.cleaner.io.buffer.size", Kind::Int(at_least(0)), COMPACTION),
-    kept("log.cleaner.io.max.bytes.per.second", Kind::Double, COMPACTION),
     kept("log.cleaner.threads", Kind::Int(at_least(0)), COMPACTION),
     kept("log.flush.offset.checkpoint.interval.ms", Kind::Int(at_least(0)), CHECKPOINTS),
     kept("log.flush.scheduler.interval.ms", Kind::Long(ANY), CHECKPOINTS),

@@ -29,7 +29,7 @@ pub const TOPIC_KEYS: &[Key] = &[
         POLICY,
         "delete",
         &[("log.cleanup.policy", 1)],
-        "Whether old segments are deleted; a compacted topic is kept whole until compaction exists.",
+        "Whether old segments are deleted, compacted to the latest record of each key, or both.",
     ),
     topic(
         "compression.gzip.level",
@@ -141,7 +141,7 @@ pub const TOPIC_KEYS: &[Key] = &[
         Kind::Long(at_least(1)),
         "9223372036854775807",
         &[("log.cleaner.max.compaction.lag.ms", 1)],
-        "Stored only until compaction exists.",
+        "The age at which a record is compacted whatever the dirty ratio.",
     ),
     topic(
         "max.message.bytes",
@@ -176,14 +176,14 @@ pub const TOPIC_KEYS: &[Key] = &[
         Kind::Share,
         "0.5",
         &[("log.cleaner.min.cleanable.ratio", 1)],
-        "Stored only until compaction exists.",
+        "The uncompacted share of a log at which it is compacted.",
     ),
     topic(
         "min.compaction.lag.ms",
         Kind::Long(at_least(0)),
         "0",
         &[("log.cleaner.min.compaction.lag.ms", 1)],
-        "Stored only until compaction exists.",
+        "The age below which a record is not compacted.",
     ),
     topic(
         "min.insync.replicas",

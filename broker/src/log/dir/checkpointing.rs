@@ -68,6 +68,7 @@ impl Inner {
         for (log, now, _) in changed {
             log.core.synced(now.record.end);
             log.release_producer_files();
+            log.compaction.checkpointed(&now);
         }
         Ok(())
     }

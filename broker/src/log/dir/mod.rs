@@ -326,6 +326,8 @@ impl Inner {
     fn delete(&self, log: &Log) -> Result<(), LogError> {
         let _structure = self.structure.lock();
         log.close();
+        // A swap in progress must not continue in the folder of a new topic of this name.
+        drop(log.lock_segment_files()?);
         self.commit.change(entry::change(log.id(), &Change::Delete))?;
         self.logs.write().remove(&log.id().replica());
         self.recorded.lock().remove(&log.id().replica());

@@ -6,9 +6,11 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
+use loggos_protocol::batch::{Batch, BatchHeader, Decompressed, HEADER_LEN};
 use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_storage::disk::DiskFile;
 
 use super::Segment;
 use crate::log::index::{Index, IndexEntry, is_before};
@@ -33,6 +35,8 @@ pub(in crate::log) struct Indexed {
     pub changed: Timestamp,
     /// Counts how often the segment was cut.
     pub cuts: u64,
+    /// Keeps the file open once compaction replaces the segment. Its paths are no longer its own then.
+    pub retired: Option<Arc<dyn DiskFile>>,
 }
 
 /// A batch's place in a segment.
@@ -61,6 +65,7 @@ impl Indexed {
             begun: Timestamp::NONE,
             changed: Timestamp::NONE,
             cuts: 0,
+            retired: None,
         }
     }
 
@@ -93,6 +98,22 @@ impl Segment {
     pub(in crate::log) fn find(&self, offset: Offset, end: u64, every: u64) -> io::Result<Option<Placed>> {
         let from = self.hint(every, self.is_upto(offset))?;
         self.first_where(u64::from(from.position), end, |placed| Ok(placed.header.last_offset() >= offset))
+    }
+
+    /// The same, passing over batches without a record from `offset` on.
+    pub(in crate::log) fn find_records(&self, offset: Offset, every: u64) -> io::Result<Option<Placed>> {
+        let from = self.hint(every, self.is_upto(offset))?;
+        self.first_where(u64::from(from.position), self.len(), |placed| {
+            let header = &placed.header;
+            if header.last_offset() < offset || header.record_count == 0 {
+                return Ok(false);
+            }
+            if header.base_offset >= offset || !header.is_sparse() {
+                return Ok(true);
+            }
+            let Ok(batch) = Decompressed::new(&self.batch_at(placed)?) else { return Ok(true) };
+            Ok(!batch.records().all(|record| record.is_ok_and(|record| record.offset < offset)))
+        })
     }
 
     /// The first batch that ends at or behind byte `end`.
@@ -275,7 +296,7 @@ impl Segment {
 
     /// The greatest time of a batch's records; it is read only where its header leaves that out.
     fn time_of(&self, placed: &Placed) -> io::Result<Timestamp> {
-        if placed.header.has_max_timestamp() {
+        if placed.header.has_max_timestamp() || placed.header.record_count == 0 {
             return Ok(placed.header.max_timestamp);
         }
         // Records that nobody can unpack have no time.
@@ -294,6 +315,9 @@ impl Segment {
         let walked = self.index_from(0, &mut fresh, every)?;
         // Index the batches appended meanwhile.
         let mut known = self.index.lock();
+        if known.retired.is_some() {
+            return Ok(());
+        }
         if known.cuts == cuts {
             self.index_from(walked, &mut fresh, every)?;
         } else {

@@ -4,6 +4,7 @@
 //! Written by the log's writer alone; read by anybody, up to the length that is announced. Finding batches in it is
 //! `lookup`'s. Called by `log`, `reader` and `recovery`.
 
+mod cleaned;
 mod lookup;
 
 use std::fmt;
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 use super::index::Index;
 use super::open_files::{OpenFiles, SegmentFile};
 use super::policy::SegmentFacts;
+pub(super) use cleaned::EmptyPairs;
 use lookup::Indexed;
 pub(super) use lookup::{Placed, is_damage};
 
@@ -45,6 +47,7 @@ pub(super) struct Segment {
     pub(super) index: Mutex<Indexed>,
     /// Bytes before this were there at the start, and are checked at their first read; then up to where they were.
     pub unchecked: Mutex<Unchecked>,
+    pub empty_pairs: Mutex<EmptyPairs>,
 }
 
 /// Which of the bytes from before this start were checked.
@@ -125,7 +128,8 @@ impl Segment {
         segment
     }
 
-    fn bare(files: &Arc<OpenFiles>, dir: &Path, base: Offset, len: u64) -> Self {
+    /// A segment whose files aren't touched yet.
+    pub(super) fn bare(files: &Arc<OpenFiles>, dir: &Path, base: Offset, len: u64) -> Self {
         let index_path = dir.join(file_name(base, INDEX_SUFFIX));
         let path = dir.join(file_name(base, LOG_SUFFIX));
         Self {
@@ -136,6 +140,7 @@ impl Segment {
             index: Mutex::new(Indexed::new(index_path.clone())),
             index_path,
             unchecked: Mutex::new(Unchecked::default()),
+            empty_pairs: Mutex::default(),
         }
     }
 
@@ -173,8 +178,10 @@ impl Segment {
             file.set_len(position)?;
             return Err(error);
         }
+        let placed = Placed { position, header: *piece.header };
+        self.note_if_empty(&placed);
         let mut known = self.index.lock();
-        known.note(self.base, &Placed { position, header: *piece.header }, piece.time, every);
+        known.note(self.base, &placed, piece.time, every);
         known.changed = now;
         if position == 0 {
             known.begun = now;
@@ -325,6 +332,7 @@ impl Segment {
     pub(super) fn shorten(&self, position: u64) -> io::Result<()> {
         self.index.lock().cuts += 1;
         self.file.shorten(position)?;
+        self.empty_pairs.lock().truncate(position);
         self.reserved.store(0, Ordering::Relaxed);
         let mut unchecked = self.unchecked.lock();
         unchecked.end = unchecked.end.min(position);

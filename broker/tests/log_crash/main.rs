@@ -3,6 +3,8 @@
 //! then, at a write or only at a sync, and parts of indexes can't be read. A failing seed is run again with
 //! `LOGGOS_LOG_SEED=n`; `LOGGOS_SIM_SEEDS=n` runs more of them.
 
+mod compaction;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,0 +1,109 @@
+//! The log cleaner: compacts this broker's replicas, the most urgent first, on one thread of low priority.
+//!
+//! Run as a task by `broker`.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use loggos_registry::clock;
+use tokio::sync::oneshot;
+
+use crate::config::BrokerConfigs;
+use crate::features;
+use crate::log::CleanerResources;
+use crate::metadata::{Metadata, View};
+use crate::partition::{Partition, Table};
+
+/// How long a round waits for the checkpoint that its passes need.
+const CHECKPOINT_DEADLINE: Duration = Duration::from_secs(10);
+const CHECKPOINT_POLL: Duration = Duration::from_millis(20);
+/// The shortest pause between rounds, whatever `log.cleaner.backoff.ms` says.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+/// The longest pause after one read, so that a new rate takes effect soon.
+const THROTTLE_MAX: Duration = Duration::from_secs(10);
+/// How much the cleaner's thread yields to the threads that serve clients.
+const NICENESS: i32 = 5;
+
+/// Runs a round every `log.cleaner.backoff.ms`.
+pub async fn run(metadata: Metadata, table: Arc<Table>) {
+    let mut has_backlog = false;
+    loop {
+        if !std::mem::take(&mut has_backlog) {
+            tokio::time::sleep(table.configs().duration("log.cleaner.backoff.ms").max(BACKOFF_MIN)).await;
+        }
+        let mut partitions = table.all();
+        partitions.retain(|partition| partition.config().log.compaction.is_some());
+        if partitions.is_empty() {
+            continue;
+        }
+        let paused = pause_reason(&table.configs(), &metadata.view());
+        let (table, (done, outcome)) = (Arc::clone(&table), oneshot::channel());
+        // Not a pooled thread, because it can't raise its priority again. A shutdown ends it by closing the logs.
+        let spawned = thread::Builder::new().name("log-cleaner".to_owned()).spawn(move || {
+            if cfg!(target_os = "linux") {
+                let _ = rustix::process::nice(NICENESS);
+            }
+            let _ = done.send(round(&table, &partitions, paused));
+        });
+        match spawned {
+            Ok(_) => has_backlog = outcome.await.unwrap_or(false),
+            Err(error) => tracing::error!(%error, "can't start the log cleaner's thread; retrying"),
+        }
+    }
+}
+
+fn pause_reason(configs: &BrokerConfigs, view: &View) -> Option<&'static str> {
+    if !configs.flag("log.cleaner.enable") {
+        return Some("disabled by log.cleaner.enable");
+    }
+    // Version 0.1.0 can't follow a compacted log.
+    let is_supported = view.brokers.values().all(|broker| broker.features.contains(features::COMPACTION));
+    (!is_supported).then_some("waiting until all brokers are updated")
+}
+
+/// Cleans the partitions that are due; returns whether one of them needs another pass at once.
+fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static str>) -> bool {
+    let mut due: Vec<(f64, &Arc<Partition>)> = partitions
+        .iter()
+        .filter_map(|partition| Some((partition.prepare_cleaning(paused)?, partition)))
+        .collect();
+    due.sort_by(|a, b| b.0.total_cmp(&a.0));
+    let deadline = Instant::now() + CHECKPOINT_DEADLINE;
+    let mut has_backlog = false;
+    for (_, partition) in due {
+        while partition.log().awaits_checkpoint() && Instant::now() < deadline {
+            thread::sleep(CHECKPOINT_POLL);
+        }
+        let mut last_read = Instant::now();
+        has_backlog |= partition.clean(CleanerResources {
+            offset_map_bytes: usize::try_from(table.configs().number("log.cleaner.dedupe.buffer.size"))
+                .unwrap_or(0),
+            hash_secret: rand::random(),
+            throttle: &mut |bytes| {
+                metrics::counter!("loggos_compaction_read_bytes_total").increment(bytes as u64);
+                thread::sleep(read_time(&table.configs(), bytes).saturating_sub(last_read.elapsed()));
+                last_read = Instant::now();
+            },
+        });
+    }
+    has_backlog
+}
+
+/// How long a read of `bytes` must take.
+fn read_time(configs: &BrokerConfigs, bytes: usize) -> Duration {
+    let rate = configs.text("log.cleaner.io.max.bytes.per.second").parse().unwrap_or(f64::MAX);
+    Duration::try_from_secs_f64(bytes as f64 / rate).unwrap_or_default().min(THROTTLE_MAX)
+}
+
+/// Sets the compaction gauges.
+pub fn set_gauges(partitions: &[Arc<Partition>]) {
+    let statuses: Vec<_> = partitions.iter().filter_map(|partition| partition.compaction_status()).collect();
+    let dirty_bytes: u64 = statuses.iter().map(|status| status.dirty_bytes).sum();
+    let failed = statuses.iter().filter(|status| status.failure.is_some()).count();
+    let oldest = statuses.iter().filter_map(|status| status.dirty_since).min();
+    let age_ms = oldest.map_or(0, |oldest| clock::now().raw().saturating_sub(oldest.raw()));
+    metrics::gauge!("loggos_compaction_dirty_bytes").set(dirty_bytes as f64);
+    metrics::gauge!("loggos_compaction_failed_partitions").set(failed as f64);
+    metrics::gauge!("loggos_compaction_oldest_dirty_seconds").set(age_ms as f64 / 1000.0);
+}

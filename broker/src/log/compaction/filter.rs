@@ -1,0 +1,134 @@
+//! What remains of each batch in a pass. Pure.
+//!
+//! | Record | Is removed |
+//! |---|---|
+//! | With a later committed record of its key, or aborted | At once |
+//! | Tombstone | After the delete horizon, which its first pass sets |
+//! | Transaction marker | After the delete horizon, which is set once its transaction has no records left |
+//! | Without a key, or undecodable | Never |
+//!
+//! Each known producer keeps the header of its last batch and its last marker, from which a new replica learns its
+//! sequence and epoch.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_protocol::batch::{Batch, BatchHeader, Decompressed, RawRecord};
+use loggos_protocol::ids::{Offset, ProducerId, Timestamp};
+
+use super::offset_map::LatestOffsets;
+
+/// The batches that no `read_committed` consumer sees.
+pub(super) struct Invisible {
+    pub log_start: Offset,
+    /// The marker's offset of each aborted transaction, by producer and first offset.
+    pub aborted: BTreeMap<(ProducerId, Offset), Offset>,
+}
+
+impl Invisible {
+    pub(super) fn contains(&self, header: &BatchHeader) -> bool {
+        let (producer, offset) = (header.producer_id, header.base_offset);
+        let is_aborted = || {
+            let latest = self.aborted.range(..=(producer, offset)).next_back();
+            latest.is_some_and(|((id, _), marker)| *id == producer && offset < *marker)
+        };
+        header.last_offset() < self.log_start || (header.is_transactional() && is_aborted())
+    }
+}
+
+/// When tombstones and markers are removed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Expiry {
+    pub now: Timestamp,
+    pub delete_retention_ms: i64,
+    /// Horizons from this offset on were set by another replica or by an unfinished pass, and are set again.
+    pub first_dirty: Offset,
+    /// Only those before this offset are removed.
+    pub removable_before: Offset,
+    /// The last record that consumers see stays: many read until they have it.
+    pub last_visible: Offset,
+}
+
+/// What becomes of a batch.
+pub(super) enum Verdict {
+    Keep,
+    Replace(Batch),
+    Remove,
+}
+
+/// Judges the batches of one pass, from the log's start and in order.
+pub(super) struct Filter {
+    latest: LatestOffsets,
+    invisible: Invisible,
+    /// The last offsets of each known producer's last batch and last marker.
+    last_batches: BTreeSet<Offset>,
+    expiry: Expiry,
+    /// The producers whose current transaction has records left.
+    with_records: BTreeSet<ProducerId>,
+    /// The earliest horizon among the batches that remain.
+    pub next_horizon: Option<Timestamp>,
+}
+
+impl Filter {
+    pub(super) const fn new(
+        latest: LatestOffsets,
+        invisible: Invisible,
+        last_batches: BTreeSet<Offset>,
+        expiry: Expiry,
+    ) -> Self {
+        Self { latest, invisible, last_batches, expiry, with_records: BTreeSet::new(), next_horizon: None }
+    }
+
+    pub(super) fn judge(&mut self, batch: &Batch) -> Verdict {
+        let header = &batch.header;
+        let is_producers_last = header.has_producer() && self.last_batches.contains(&header.last_offset());
+        if header.is_control() {
+            let is_needed = self.with_records.remove(&header.producer_id) || is_producers_last;
+            return if is_needed { Verdict::Keep } else { self.filter_records(batch) };
+        }
+        let is_obsolete = self.invisible.contains(header) || self.latest.is_batch_superseded(header);
+        match if is_obsolete { Verdict::Remove } else { self.filter_records(batch) } {
+            Verdict::Remove if is_producers_last => Verdict::Replace(Batch::without_records(*header)),
+            Verdict::Remove => Verdict::Remove,
+            retained => {
+                if header.is_transactional() {
+                    self.with_records.insert(header.producer_id);
+                }
+                retained
+            }
+        }
+    }
+
+    /// Filters committed records, or a marker that nothing needs, which expires like a tombstone.
+    fn filter_records(&mut self, batch: &Batch) -> Verdict {
+        let (header, expiry) = (&batch.header, self.expiry);
+        let Ok(decompressed) = Decompressed::new(batch) else { return Verdict::Keep };
+        let Ok(mut records) = decompressed.records().collect::<Result<Vec<_>, _>>() else {
+            return Verdict::Keep;
+        };
+        if !header.is_control() {
+            records.retain(|record| {
+                !record.key.is_some_and(|key| self.latest.is_superseded(key, record.offset))
+            });
+        }
+        let expires = |record: &RawRecord<'_>| {
+            (header.is_control() || (record.is_tombstone && record.key.is_some()))
+                && record.offset != expiry.last_visible
+        };
+        let horizon = header.delete_horizon().filter(|_| header.base_offset < expiry.first_dirty);
+        if horizon.is_some_and(|horizon| horizon <= expiry.now)
+            && header.base_offset < expiry.removable_before
+        {
+            records.retain(|record| !expires(record));
+        }
+        let new_horizon = Timestamp::new(expiry.now.raw().saturating_add(expiry.delete_retention_ms));
+        let horizon = records.iter().any(expires).then(|| horizon.unwrap_or(new_horizon));
+        self.next_horizon = self.next_horizon.into_iter().chain(horizon).min();
+        if records.is_empty() {
+            Verdict::Remove
+        } else if records.len() == header.record_count as usize && horizon == header.delete_horizon() {
+            Verdict::Keep
+        } else {
+            Verdict::Replace(decompressed.rewrite(&records, horizon))
+        }
+    }
+}

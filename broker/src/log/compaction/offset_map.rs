@@ -1,0 +1,124 @@
+//! The offset map: the latest offset of each key in the dirty part of a log.
+//!
+//! Keys are stored as 128-bit SipHash digests under a secret that is drawn for each pass. A collision would remove a
+//! record, so producers must not be able to construct one.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hash, Hasher};
+use std::ops::Range;
+
+use loggos_protocol::batch::{Batch, BatchHeader, Decompressed};
+use loggos_protocol::ids::Offset;
+use siphasher::sip128::SipHasher13;
+
+/// A slot of the table: digest, relative offset and control byte.
+const SLOT_BYTES: usize = 16 + 4 + 1;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Digest([u8; 16]);
+
+impl Hash for Digest {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write(&self.0);
+    }
+}
+
+/// Uses a digest's first bytes as its hash.
+#[derive(Default)]
+struct Prefix(u64);
+
+impl Hasher for Prefix {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = u64::from_ne_bytes(bytes.first_chunk().copied().unwrap_or_default());
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+/// The latest offsets of the keys in a run of batches. It grows on demand.
+pub(super) struct OffsetMap {
+    hasher: SipHasher13,
+    capacity: usize,
+    /// The offsets of the batches that were added.
+    range: Option<Range<Offset>>,
+    /// Offsets relative to the start of `range`.
+    latest: HashMap<Digest, u32, BuildHasherDefault<Prefix>>,
+    /// Whether `range` has records that lack a key or can't be decoded.
+    has_unmapped: bool,
+}
+
+impl OffsetMap {
+    /// A map whose table takes at most `bytes`, unless a single batch needs more.
+    pub(super) fn new(bytes: usize, secret: [u8; 16]) -> Self {
+        // The table has a power of two of slots, and fills seven eighths of them.
+        let capacity = (1 << (bytes / SLOT_BYTES).max(8).ilog2()) / 8 * 7;
+        let hasher = SipHasher13::new_with_key(&secret);
+        Self { hasher, capacity, range: None, latest: HashMap::default(), has_unmapped: false }
+    }
+
+    /// Whether the next batch fits. The first always does, so that every pass makes progress.
+    pub(super) fn has_room_for(&self, header: &BatchHeader) -> bool {
+        self.range.as_ref().is_none_or(|range| {
+            self.latest.len() + header.record_count.unsigned_abs() as usize <= self.capacity
+                && header.last_offset().raw() - range.start.raw() <= i64::from(u32::MAX)
+        })
+    }
+
+    /// Adds the next batch of committed records, for which there must be room.
+    pub(super) fn add(&mut self, batch: &Batch) {
+        let start = self.range.as_ref().map_or(batch.header.base_offset, |range| range.start);
+        self.range = Some(start..batch.header.next_offset());
+        let decompressed = Decompressed::new(batch).ok();
+        let records = decompressed.as_ref().and_then(|all| all.records().collect::<Result<Vec<_>, _>>().ok());
+        self.has_unmapped |= records.is_none();
+        for record in records.unwrap_or_default() {
+            self.has_unmapped |= record.key.is_none();
+            if let Some(key) = record.key {
+                self.latest.insert(self.digest(key), (record.offset.raw() - start.raw()) as u32);
+            }
+        }
+    }
+
+    fn digest(&self, key: &[u8]) -> Digest {
+        Digest(self.hasher.hash(key).as_bytes())
+    }
+
+    /// Ends the additions.
+    pub(super) fn finish(self) -> LatestOffsets {
+        let mut sorted: Vec<u32> = self.latest.values().copied().collect();
+        sorted.sort_unstable();
+        LatestOffsets { range: self.range.clone().unwrap_or_default(), map: self, sorted }
+    }
+}
+
+/// A complete offset map. Within its range it answers by offset, so that no key is hashed twice.
+pub(super) struct LatestOffsets {
+    map: OffsetMap,
+    range: Range<Offset>,
+    sorted: Vec<u32>,
+}
+
+impl LatestOffsets {
+    /// Whether a later record has the key of the committed record at `offset`.
+    pub(super) fn is_superseded(&self, key: &[u8], offset: Offset) -> bool {
+        if self.range.contains(&offset) {
+            return !self.has_latest_in(offset, offset);
+        }
+        offset < self.range.start && self.map.latest.contains_key(&self.map.digest(key))
+    }
+
+    /// Whether all records of a committed batch are known to be superseded, without decompressing it.
+    pub(super) fn is_batch_superseded(&self, header: &BatchHeader) -> bool {
+        !self.map.has_unmapped
+            && self.range.contains(&header.base_offset)
+            && !self.has_latest_in(header.base_offset, header.last_offset())
+    }
+
+    fn has_latest_in(&self, first: Offset, last: Offset) -> bool {
+        let absolute = |relative: &u32| self.range.start.plus(i64::from(*relative));
+        let at = self.sorted.partition_point(|relative| absolute(relative) < first);
+        self.sorted.get(at).is_some_and(|relative| absolute(relative) <= last)
+    }
+}

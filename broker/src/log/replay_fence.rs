@@ -1,0 +1,34 @@
+//! The replay fence of a compacted log: an empty file named `<journal position>.fence`.
+//!
+//! Journal entries name positions in segment files, which compaction changes. The cleaner touches only what a checkpoint
+//! covers, so these entries are normally not replayed. A start that finds the checkpoint corrupt replays the whole
+//! journal, and skips this log's entries before the fence. Called by `compaction` and `recovery`.
+
+use std::io;
+use std::path::Path;
+
+use loggos_storage::disk::{Disk, OpenMode};
+use loggos_storage::journal::Lsn;
+
+const SUFFIX: &str = ".fence";
+
+fn name(position: Lsn) -> String {
+    format!("{:032x}{SUFFIX}", u128::from_be_bytes(position.to_bytes()))
+}
+
+pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Lsn>> {
+    let parse = |name: &str| u128::from_str_radix(name.strip_suffix(SUFFIX)?, 16).ok();
+    let found = disk.list(dir)?.into_iter().find_map(|entry| parse(&entry.name));
+    Ok(found.map(|number| Lsn::from_bytes(number.to_be_bytes())))
+}
+
+/// Moves the fence, durably.
+pub(super) fn write(disk: &dyn Disk, dir: &Path, position: Lsn) -> io::Result<()> {
+    let path = dir.join(name(position));
+    match read(disk, dir)? {
+        Some(old) if old == position => {}
+        Some(old) => disk.rename(&dir.join(name(old)), &path)?,
+        None => drop(disk.open(&path, OpenMode { create: true, ..OpenMode::default() })?),
+    }
+    disk.sync_dir(dir)
+}

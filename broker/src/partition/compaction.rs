@@ -1,0 +1,111 @@
+//! Compacts one replica: how far it may be cleaned, and what follows a failure. Called by `cleaner`.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{Duration, Instant};
+
+use loggos_protocol::kafka::compaction::CompactionStatus;
+use loggos_registry::clock;
+
+use super::Partition;
+use crate::log::{CleanerResources, CleaningBounds, LogError};
+
+/// The pause after a failed pass doubles between these bounds.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(600);
+
+/// What the cleaner is doing with a replica.
+#[derive(Default)]
+pub(super) struct CleanerState {
+    activity: Option<&'static str>,
+    failure: Option<Failure>,
+}
+
+struct Failure {
+    reason: String,
+    at: Instant,
+    pause: Duration,
+}
+
+impl Partition {
+    fn cleaning_bounds(&self) -> CleaningBounds {
+        // The offset is read first: replicas that are in sync afterwards have everything before it.
+        let (stable, role) = (self.last_stable_offset(), self.role());
+        let fully_replicated = role.replicas.iter().all(|replica| role.isr.contains(replica));
+        CleaningBounds { stable, fully_replicated, now: clock::now() }
+    }
+
+    /// How far this replica is compacted; `None` if its policy has no `compact`.
+    pub fn compaction_status(&self) -> Option<CompactionStatus> {
+        let (status, bounds) = (self.log.compaction_status()?, self.cleaning_bounds());
+        let cleaner = self.cleaner.lock();
+        let state = match cleaner.activity {
+            Some(activity) => activity,
+            None if cleaner.failure.is_some() => "failed",
+            None if !bounds.fully_replicated => "keeping tombstones for a replica that is out of sync",
+            None if bounds.stable < self.high_watermark() => "limited by an open transaction",
+            None => "idle",
+        };
+        let failure = cleaner.failure.as_ref().map(|failure| failure.reason.clone());
+        Some(CompactionStatus { state: state.to_owned(), failure, ..status })
+    }
+
+    /// Prepares a pass and returns its urgency, if one is due. `paused` is the reason why none may run. Waits for the disk.
+    pub fn prepare_cleaning(&self, paused: Option<&'static str>) -> Option<f64> {
+        let mut cleaner = self.cleaner.lock();
+        cleaner.activity = paused;
+        if paused.is_some()
+            || cleaner.failure.as_ref().is_some_and(|failure| failure.at.elapsed() < failure.pause)
+        {
+            return None;
+        }
+        drop(cleaner);
+        match self.log.prepare_cleaning(self.cleaning_bounds()) {
+            Ok(Some(urgency)) => return Some(urgency),
+            Ok(None) | Err(LogError::Closed) => self.cleaner.lock().failure = None,
+            Err(error) => self.cleaning_failed(error.to_string()),
+        }
+        None
+    }
+
+    /// Runs the prepared pass; returns whether the next is due at once. Waits for the disk.
+    pub fn clean(&self, resources: CleanerResources<'_>) -> bool {
+        self.cleaner.lock().activity = Some("cleaning");
+        let outcome = catch_unwind(AssertUnwindSafe(|| self.run_pass(resources)));
+        self.cleaner.lock().activity = None;
+        match outcome {
+            Ok(Ok(Some(has_backlog))) => return has_backlog,
+            Ok(Ok(None)) if self.log.awaits_checkpoint() => {
+                self.cleaning_failed("no checkpoint was written; the disk may be full".to_owned());
+            }
+            Ok(Ok(None)) => {}
+            Ok(Err(error)) => {
+                if matches!(error, LogError::Corrupt { .. }) {
+                    self.note_damage(self.log.log_start());
+                }
+                self.cleaning_failed(error.to_string());
+            }
+            Err(_) => self.cleaning_failed("the cleaner panicked".to_owned()),
+        }
+        false
+    }
+
+    fn run_pass(&self, resources: CleanerResources<'_>) -> Result<Option<bool>, LogError> {
+        let began = Instant::now();
+        let Some(cleaned) = self.log.clean(self.cleaning_bounds(), resources)? else { return Ok(None) };
+        self.cleaner.lock().failure = None;
+        let (bytes_before, bytes_after) = (cleaned.bytes_before, cleaned.bytes_after);
+        let (elapsed_ms, offset_map_full) = (began.elapsed().as_millis() as u64, cleaned.has_backlog());
+        tracing::info!(topic = %self.topic, partition = %self.id, bytes_before, bytes_after, elapsed_ms, offset_map_full, "compacted a log");
+        metrics::counter!("loggos_compaction_passes_total").increment(1);
+        metrics::counter!("loggos_compaction_reclaimed_bytes_total")
+            .increment(bytes_before.saturating_sub(bytes_after));
+        Ok(Some(offset_map_full))
+    }
+
+    fn cleaning_failed(&self, reason: String) {
+        let mut cleaner = self.cleaner.lock();
+        let pause = cleaner.failure.as_ref().map_or(RETRY_MIN, |last| (last.pause * 2).min(RETRY_MAX));
+        tracing::error!(topic = %self.topic, partition = %self.id, error = reason, pause_s = pause.as_secs(), "can't compact a log; retrying after a pause");
+        cleaner.failure = Some(Failure { reason, at: Instant::now(), pause });
+    }
+}

@@ -1,0 +1,211 @@
+//! Rewriting a stored batch with fewer records, as compaction does. Offsets, timestamps, the codec and the producer's
+//! fields are preserved, and keys, values and headers are copied without being decoded.
+//!
+//! Called by the broker's cleaner, its followers and its check for keys.
+
+use bytes::Bytes;
+
+use super::codec::{compress, decompress};
+use super::{
+    Batch, BatchBuilder, BatchError, BatchHeader, BatchOptions, Compression, DEFAULT_RECORDS_LIMIT,
+    TimestampType, varint,
+};
+use crate::ids::{LeaderEpoch, Offset, Timestamp};
+
+/// A record of which only the key is decoded.
+#[derive(Clone, Copy, Debug)]
+pub struct RawRecord<'a> {
+    /// Its offset.
+    pub offset: Offset,
+    /// Its key.
+    pub key: Option<&'a [u8]>,
+    /// Whether its value is null.
+    pub is_tombstone: bool,
+    created: Timestamp,
+    /// The encoded key, value and headers.
+    content: &'a [u8],
+}
+
+/// A batch with its records decompressed.
+#[derive(Clone, Debug)]
+pub struct Decompressed {
+    header: BatchHeader,
+    codec: Compression,
+    data: Bytes,
+}
+
+impl Decompressed {
+    /// Decompresses `batch`, without checking its CRC.
+    ///
+    /// # Errors
+    /// `Codec`, `Decompress` and `Bomb`.
+    pub fn new(batch: &Batch) -> Result<Self, BatchError> {
+        let codec = batch.header.compression()?;
+        Ok(Self {
+            header: batch.header,
+            codec,
+            data: decompress(codec, &batch.payload, DEFAULT_RECORDS_LIMIT)?,
+        })
+    }
+
+    /// The records. An error is the last item: a record is malformed, the count is wrong, or offsets don't rise within
+    /// the batch's range.
+    pub fn records(&self) -> impl Iterator<Item = Result<RawRecord<'_>, BatchError>> {
+        let (mut rest, mut index, mut previous) = (Some(&self.data[..]), 0, None);
+        std::iter::from_fn(move || {
+            let mut bytes = rest.take()?;
+            if index >= self.header.record_count {
+                return (!bytes.is_empty()).then_some(Err(BatchError::Record { index }));
+            }
+            let Some(record) = self.take_record(&mut bytes).filter(|record| Some(record.offset) > previous)
+            else {
+                return Some(Err(BatchError::Record { index }));
+            };
+            (rest, index, previous) = (Some(bytes), index + 1, Some(record.offset));
+            Some(Ok(record))
+        })
+    }
+
+    fn take_record<'a>(&self, bytes: &mut &'a [u8]) -> Option<RawRecord<'a>> {
+        let header = &self.header;
+        // The first byte is the record's attributes, which have no meaning yet.
+        let mut fields = take_bytes(bytes)??.get(1..)?;
+        let created = Timestamp::new(header.base_timestamp.raw().wrapping_add(varint::take(&mut fields)?));
+        let delta =
+            varint::take_i32(&mut fields).filter(|delta| (0..=header.last_offset_delta).contains(delta))?;
+        let offset = Offset::new(header.base_offset.raw().wrapping_add(delta.into()));
+        let content = fields;
+        let key = take_bytes(&mut fields)?;
+        let is_tombstone = take_bytes(&mut fields)?.is_none();
+        Some(RawRecord { offset, key, is_tombstone, created, content })
+    }
+
+    /// This batch with only `records`, and with a delete horizon (KIP-534) if one is given.
+    pub fn rewrite(&self, records: &[RawRecord<'_>], delete_horizon: Option<Timestamp>) -> Batch {
+        self.encode(self.header, records, delete_horizon)
+    }
+
+    fn encode(
+        &self,
+        mut header: BatchHeader,
+        records: &[RawRecord<'_>],
+        horizon: Option<Timestamp>,
+    ) -> Batch {
+        let Some(first) = records.first() else { return Batch::without_records(header) };
+        header.attributes = header.attributes.with_delete_horizon(horizon.is_some());
+        header.base_timestamp = horizon.unwrap_or(first.created);
+        header.record_count = records.len() as i32;
+        if header.timestamp_type() == TimestampType::CreateTime {
+            header.max_timestamp = records.iter().map(|record| record.created).fold(first.created, Ord::max);
+        }
+        let mut body = Vec::with_capacity(self.data.len());
+        for record in records {
+            let time = record.created.raw().wrapping_sub(header.base_timestamp.raw());
+            let offset = record.offset.raw().wrapping_sub(header.base_offset.raw());
+            varint::put(
+                &mut body,
+                (1 + varint::len(time) + varint::len(offset) + record.content.len()) as i64,
+            );
+            body.push(0);
+            varint::put(&mut body, time);
+            varint::put(&mut body, offset);
+            body.extend_from_slice(record.content);
+        }
+        let mut batch = Batch { header, payload: compress(self.codec, None, body).into() };
+        batch.seal();
+        batch
+    }
+}
+
+/// Takes a length and so many bytes; `Some(None)` is null.
+fn take_bytes<'a>(from: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+    match usize::try_from(varint::take_i32(from)?) {
+        Ok(length) => from.split_off(..length).map(Some),
+        Err(_) => Some(None),
+    }
+}
+
+impl Batch {
+    /// A batch without records or timestamps that keeps the offsets and the producer of `header`.
+    pub fn without_records(mut header: BatchHeader) -> Self {
+        header.attributes = header.attributes.with_compression(Compression::None).with_delete_horizon(false);
+        (header.base_timestamp, header.max_timestamp) = (Timestamp::NONE, Timestamp::NONE);
+        header.record_count = 0;
+        let mut batch = Self { header, payload: Bytes::new() };
+        batch.seal();
+        batch
+    }
+
+    /// A batch without records or producer that stands for removed offsets.
+    pub fn placeholder(base_offset: Offset, last_offset_delta: i32, leader_epoch: LeaderEpoch) -> Self {
+        let blank = BatchBuilder::new(BatchOptions::default()).build().header;
+        Self::without_records(BatchHeader { base_offset, last_offset_delta, leader_epoch, ..blank })
+    }
+
+    /// The part of this batch from `offset` on; `None` if it doesn't cover `offset` or can't be decoded.
+    pub fn starting_at(&self, offset: Offset) -> Option<Self> {
+        let mut header = self.header;
+        let skipped = i32::try_from(offset.raw().checked_sub(header.base_offset.raw())?).ok();
+        let skipped = skipped.filter(|skipped| (0..=header.last_offset_delta).contains(skipped))?;
+        header.base_offset = offset;
+        header.last_offset_delta -= skipped;
+        if header.base_sequence.raw() >= 0 {
+            header.base_sequence = header.base_sequence.plus(skipped);
+        }
+        let decompressed = Decompressed::new(self).ok()?;
+        let mut records = decompressed.records().collect::<Result<Vec<_>, _>>().ok()?;
+        records.retain(|record| record.offset >= offset);
+        Some(decompressed.encode(header, &records, header.delete_horizon()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::batch::{Record, RecordHeader, RecordView, records};
+
+    fn decoded(batch: &Batch) -> Vec<Record> {
+        batch.check_crc().unwrap();
+        records(batch).unwrap().map(Result::unwrap).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn retained_records_are_unchanged(
+            input in prop::collection::vec(any::<(i64, Option<[u8; 3]>, bool)>(), 1..20),
+            codec in 0..5usize,
+            horizon: Option<i64>,
+        ) {
+            let compression = Compression::ALL[codec];
+            let mut builder = BatchBuilder::new(BatchOptions { compression, ..BatchOptions::default() });
+            let headers = &[RecordHeader { key: "h".into(), value: None }];
+            for (time, value, _) in &input {
+                let value = value.as_ref().map(|value| &value[..]);
+                builder.push(&RecordView { timestamp: Timestamp::new(*time), key: Some(b"k"), value, headers });
+            }
+            let batch = builder.build();
+            let stays = |offset: Offset| input[offset.raw() as usize].2;
+            let all = Decompressed::new(&batch).unwrap();
+            let kept: Vec<_> = all.records().map(Result::unwrap).filter(|record| stays(record.offset)).collect();
+            let rewritten = all.rewrite(&kept, horizon.map(Timestamp::new));
+            let mut expected = decoded(&batch);
+            expected.retain(|record| stays(record.offset));
+            prop_assert_eq!(&decoded(&rewritten), &expected);
+
+            let middle = Offset::new(input.len() as i64 / 2);
+            let rest = rewritten.starting_at(middle).unwrap();
+            expected.retain(|record| record.offset >= middle);
+            prop_assert_eq!(decoded(&rest), expected);
+            prop_assert_eq!(rest.header.next_offset(), batch.header.next_offset());
+        }
+
+        #[test]
+        fn arbitrary_payloads_never_panic(payload in prop::collection::vec(0..20u8, 0..60), count in -1..5) {
+            let mut batch = Batch::placeholder(Offset::ZERO, 9, LeaderEpoch::NONE);
+            (batch.payload, batch.header.record_count) = (payload.into(), count);
+            let _ = batch.starting_at(Offset::new(1));
+        }
+    }
+}
