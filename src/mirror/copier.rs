@@ -5,6 +5,7 @@
 //! mirror, because then somebody else writes there. Called by `source`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use loggos_client::{
@@ -18,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::error::Ended;
 use super::groups::{Committed, Offsets};
-use super::plan::{GAP_HEADER, GAP_LIMIT, Step, step};
+use super::plan::{GAP_HEADER, GAP_LIMIT, Step, step, strides};
 use super::recreated::{TopicIds, choices, is_gone};
 use super::status::Status;
 
@@ -38,8 +39,17 @@ const ONE_RECORD: usize = 1024 * 1024;
 pub struct TargetRules {
     /// Whether it takes a record only at the offset that the producer names.
     pub given_offsets: bool,
+    /// Whether offsets can stay without a record. Otherwise each gets a filler.
+    pub takes_gaps: bool,
     /// Whether it is compacted. Apache Kafka then refuses records without a key.
     pub compacted: bool,
+}
+
+impl TargetRules {
+    /// The most offsets that can stay without a record before the next one.
+    const fn longest_gap(self) -> i64 {
+        if self.takes_gaps { Producer::GAP_MAX } else { 0 }
+    }
 }
 
 /// One partition.
@@ -160,11 +170,12 @@ impl Copier {
         if end > first && end > Offset::ZERO {
             self.compare(&place, &target, end.plus(-1)).await?;
         }
-        if end == Offset::ZERO && first > Offset::ZERO {
+        // A compacted topic may refuse to delete the padding, so its first record follows a gap instead.
+        if end == Offset::ZERO && first > Offset::ZERO && !(rules.takes_gaps && rules.compacted) {
             self.skip(&target, rules, first).await?;
             end = first;
         }
-        if end < first {
+        if end > Offset::ZERO && end < first {
             report_loss(&place, end, first);
         }
         tracing::info!(%place, %target, offset = %end.max(first), "mirroring");
@@ -208,15 +219,15 @@ impl Copier {
 
     /// Has an empty partition begin where the source begins: offsets before it are filled, and deleted at once.
     async fn skip(&self, target: &TopicPartition, rules: TargetRules, first: Offset) -> Result<(), Ended> {
-        if first.raw() > GAP_LIMIT {
+        if first.raw() > GAP_LIMIT && !rules.takes_gaps {
             return Err(Ended::Never(format!(
                 "the source of {target} begins at {first}: offsets can be kept where no more than {GAP_LIMIT} are \
                  missing"
             )));
         }
         let mut last = None;
-        for offset in 0..first.raw() {
-            last = Some(self.queue(target, rules, Offset::new(offset), filler(None, rules)).await?);
+        for gap in strides(Offset::ZERO, first.plus(-1), rules.longest_gap()) {
+            last = Some(self.queue(target, rules, gap, filler(None, rules)).await?);
         }
         if let Some(last) = last {
             let written = last.await.map_err(refused)?;
@@ -235,11 +246,11 @@ impl Copier {
         &self,
         target: &TopicPartition,
         rules: TargetRules,
-        offset: Offset,
+        gap: Range<Offset>,
         message: Message,
     ) -> Result<Delivery, ClientError> {
         if rules.given_offsets {
-            return self.producer.queue_at(target, offset, message).await;
+            return self.producer.queue_after_gap(target, gap, message).await;
         }
         self.producer.queue(&target.topic, Some(target.partition), message).await
     }
@@ -284,23 +295,23 @@ impl Copier {
     async fn write(&mut self, place: &TopicPartition, records: Vec<Record>) -> Result<(), Ended> {
         for record in records {
             let Some(copy) = self.partitions.get_mut(place) else { return Ok(()) };
-            let gap = match step(copy.end, record.offset) {
-                Step::Write => 0,
+            match step(copy.end, record.offset) {
+                Step::Write | Step::Fill(_) => {}
                 Step::Behind => continue,
-                Step::Fill(gap) => gap,
+                Step::TooFar(_) if copy.rules.takes_gaps => {}
                 Step::TooFar(gap) => {
                     return Err(Ended::Never(format!(
                         "{place} has no record at {gap} offsets from {} on: no more than {GAP_LIMIT} can be filled",
                         copy.end
                     )));
                 }
-            };
+            }
             let (target, rules) = (copy.target.clone(), copy.rules);
-            let mut offset = copy.end;
-            copy.end = record.offset.next();
-            for _ in 0..gap {
-                self.send(place, (&target, rules), filler(Some(&record), rules), offset).await?;
-                offset = offset.next();
+            let mut end = std::mem::replace(&mut copy.end, record.offset.next());
+            for gap in strides(end, record.offset, rules.longest_gap()).filter(|gap| gap.end < record.offset)
+            {
+                end = gap.end.next();
+                self.send(place, (&target, rules), filler(Some(&record), rules), gap).await?;
             }
             let message = Message {
                 key: record.key,
@@ -308,7 +319,7 @@ impl Copier {
                 headers: record.headers,
                 timestamp: Some(record.timestamp),
             };
-            self.send(place, (&target, rules), message, offset).await?;
+            self.send(place, (&target, rules), message, end..record.offset).await?;
         }
         Ok(())
     }
@@ -318,14 +329,15 @@ impl Copier {
         place: &TopicPartition,
         (target, rules): (&TopicPartition, TargetRules),
         message: Message,
-        offset: Offset,
+        gap: Range<Offset>,
     ) -> Result<(), Ended> {
         if self.sent.len() >= IN_FLIGHT {
             let sent = self.sent.pop_front().expect("it is full");
             let outcome = sent.delivery.await;
             self.settled(&sent.place, sent.offset, outcome)?;
         }
-        let delivery = self.queue(target, rules, offset, message).await?;
+        let offset = gap.end;
+        let delivery = self.queue(target, rules, gap, message).await?;
         self.sent.push_back(Sent { delivery, place: place.clone(), offset });
         Ok(())
     }

@@ -1,6 +1,8 @@
 //! The mirroring rules (P): which topics, under which name, whose share a partition is, what a gap in the
 //! source asks for, whether a topic has come from where it would go. Called by `source` and `groups`.
 
+use std::ops::Range;
+
 use loggos_protocol::ids::{Offset, PartitionId, TopicName};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
@@ -108,6 +110,13 @@ pub fn step(end: Offset, next: Offset) -> Step {
         gap if gap <= GAP_LIMIT => Step::Fill(gap),
         gap => Step::TooFar(gap),
     }
+}
+
+/// The fewest writes that take a target from its `end` to a record at `last`. Each skips a range of at most `longest`
+/// offsets and puts a record behind it.
+pub fn strides(end: Offset, last: Offset, longest: i64) -> impl Iterator<Item = Range<Offset>> {
+    let starts = (end.raw()..=last.raw()).step_by(longest as usize + 1).map(Offset::new);
+    starts.map(move |start| start..start.plus(longest).min(last))
 }
 
 /// Where a mirrored topic has come from: kept as the metadata of an offset of [`ORIGINS_GROUP`] in the target.

@@ -12,7 +12,7 @@ use loggos_client::{
     Security, SimpleConsumer,
 };
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
-use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::{ApiKey, ErrorCode};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -32,10 +32,14 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// With `--once`, attempts that copy nothing for so long end the run.
 const ONCE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Topic configs that a mirrored topic takes over.
-const CONFIGS: [&str; 5] = [
+const CONFIGS: [&str; 9] = [
     "cleanup.policy",
+    "delete.retention.ms",
+    "max.compaction.lag.ms",
     "max.message.bytes",
     "message.timestamp.after.max.ms",
+    "min.cleanable.dirty.ratio",
+    "min.compaction.lag.ms",
     "retention.bytes",
     "retention.ms",
 ];
@@ -373,8 +377,12 @@ impl Session<'_> {
 async fn target_rules(to: &Admin, target: &TopicName) -> Result<TargetRules, ClientError> {
     let configs = to.describe_configs(&ConfigOwner::Topic(target.clone())).await?;
     let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
+    let given_offsets = value(GIVEN.0) == Some(GIVEN.1);
+    // Loggos 0.1.0 refuses gaps, and is the only version without this API.
+    let is_current = to.cluster().any().await?.version_of(ApiKey::DescribeProducers).is_some();
     Ok(TargetRules {
-        given_offsets: value(GIVEN.0) == Some(GIVEN.1),
+        given_offsets,
+        takes_gaps: given_offsets && is_current,
         compacted: value("cleanup.policy").is_some_and(|policy| policy.contains("compact")),
     })
 }

@@ -25,7 +25,7 @@ use std::time::Duration;
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, Compression, RecordView};
 use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, TopicPartition};
 
-use super::batch_queue::{BatchQueue, Entry};
+use super::batch_queue::{BatchQueue, Entry, GivenOffset};
 use crate::error::ClientError;
 
 pub use super::batch_queue::{Failure, OutgoingBatch};
@@ -141,7 +141,7 @@ impl<W> Accumulator<W> {
     pub fn push(
         &mut self,
         now: Duration,
-        (partition, at): (&TopicPartition, Option<Offset>),
+        (partition, at): (&TopicPartition, Option<GivenOffset>),
         record: &RecordView<'_>,
         waiter: W,
     ) -> Result<Pushed, Rejected<W>> {
@@ -166,11 +166,12 @@ impl<W> Accumulator<W> {
         let mut wake = queue.close_unless_fits(record, at, batch_bytes);
         if queue.open.is_none() {
             self.batches += 1;
-            queue.open = Some(Entry::new(self.batches, empty, now, self.pushed + 1, at));
+            queue.open =
+                Some(Entry::new(self.batches, empty, now, self.pushed + 1, at.map(GivenOffset::start)));
             wake = true;
         }
         let open = queue.open.as_mut().expect("opened just now");
-        self.used += open.push(record, waiter);
+        self.used += open.push(record, at, waiter);
         if open.is_full(batch_bytes) {
             queue.close();
             wake = true;
@@ -286,7 +287,9 @@ impl<W> Accumulator<W> {
         queue.proven = true;
         self.used -= entry.bytes;
         let offset = |place: usize| {
-            if base < Offset::ZERO { base } else { base.plus(i64::try_from(place).unwrap_or(i64::MAX)) }
+            let given =
+                entry.offsets.get(place).zip(entry.base).map(|(offset, start)| offset.raw() - start.raw());
+            if base < Offset::ZERO { base } else { base.plus(given.unwrap_or(place as i64)) }
         };
         entry.waiters.into_iter().enumerate().map(|(place, waiter)| (waiter, offset(place))).collect()
     }

@@ -377,7 +377,8 @@ fn a_batch_says_at_which_offset_it_goes_and_holds_no_gap() {
     let mut accumulator = Accumulator::new(settings(false));
     for offset in [7, 8, 10, 11] {
         let record = RecordView { value: Some(b"x"), ..RecordView::default() };
-        let place = (&at(0), Some(Offset::new(offset)));
+        let place =
+            (&at(0), Some(super::batch_queue::GivenOffset { offset: Offset::new(offset), skipped: 0 }));
         accumulator.push(Duration::ZERO, place, &record, offset.unsigned_abs()).expect("room");
     }
     accumulator.flush();

@@ -60,6 +60,25 @@ impl OutgoingBatch {
     }
 }
 
+/// The offset that a record must get.
+#[derive(Clone, Copy, Debug)]
+pub struct GivenOffset {
+    /// The offset.
+    pub offset: Offset,
+    /// How many offsets before it stay without a record.
+    pub skipped: i32,
+}
+
+impl GivenOffset {
+    /// The most offsets that a batch skips. They use up sequence numbers, of which a broker tells 2^30 apart.
+    pub const SKIPPED_MAX: i32 = 100_000_000;
+
+    /// Where the partition must end before the record.
+    pub fn start(self) -> Offset {
+        self.offset.plus(-i64::from(self.skipped))
+    }
+}
+
 /// How an attempt failed.
 #[derive(Clone, Debug)]
 pub enum Failure {
@@ -82,7 +101,10 @@ pub(super) struct Entry<W> {
     /// Absent in flight.
     body: Option<Body>,
     pub(super) waiters: Vec<W>,
+    /// Its offsets, the skipped ones included.
     count: i32,
+    /// The offset of each record, if they are given.
+    pub(super) offsets: Vec<Offset>,
     pub(super) bytes: usize,
     pub(super) created: Duration,
     pub(super) first_record: u64,
@@ -90,8 +112,8 @@ pub(super) struct Entry<W> {
     /// An attempt may have been carried out.
     ambiguous: bool,
     sequence: Option<Sequence>,
-    /// The offset that the first record must get.
-    base: Option<Offset>,
+    /// The offset at which the batch must begin.
+    pub(super) base: Option<Offset>,
     pub(super) last: Option<ClientError>,
 }
 
@@ -109,6 +131,7 @@ impl<W> Entry<W> {
             body: Some(Body::Open(builder)),
             waiters: Vec::new(),
             count: 0,
+            offsets: Vec::new(),
             created,
             first_record,
             attempts: 0,
@@ -127,12 +150,15 @@ impl<W> Entry<W> {
     }
 
     /// Appends a record to an open batch; the bytes that it took, the header's with the first.
-    pub(super) fn push(&mut self, record: &RecordView<'_>, waiter: W) -> usize {
+    pub(super) fn push(&mut self, record: &RecordView<'_>, at: Option<GivenOffset>, waiter: W) -> usize {
         let before = if self.count == 0 { 0 } else { self.bytes };
         let builder = self.builder().expect("the open batch has its builder");
+        let skipped = at.map_or(0, |at| at.skipped);
+        builder.skip(skipped);
         builder.push(record);
-        let (bytes, count) = (builder.len(), builder.count());
-        (self.bytes, self.count) = (bytes, count);
+        let bytes = builder.len();
+        (self.bytes, self.count) = (bytes, self.count + skipped + 1);
+        self.offsets.extend(at.map(|at| at.offset));
         self.waiters.push(waiter);
         bytes - before
     }
@@ -202,11 +228,12 @@ impl<W> BatchQueue<W> {
     pub(super) fn close_unless_fits(
         &mut self,
         record: &RecordView<'_>,
-        at: Option<Offset>,
+        at: Option<GivenOffset>,
         limit: usize,
     ) -> bool {
         let Some(open) = &mut self.open else { return false };
-        let follows = at == open.base.map(|base| base.plus(i64::from(open.count)));
+        let follows = at.map(GivenOffset::start) == open.base.map(|base| base.plus(i64::from(open.count)))
+            && at.is_none_or(|at| open.count + at.skipped <= GivenOffset::SKIPPED_MAX);
         let Some(builder) = open.builder() else { return false };
         let fits = follows && builder.len() + builder.record_len(record) <= limit;
         if !fits {
@@ -339,21 +366,25 @@ impl<W> BatchQueue<W> {
         if half == 0 || records.len() != entry.waiters.len() {
             return None;
         }
-        let built = |records: &[Record]| {
+        let built = |records: &[Record], mut next: Offset| {
             let mut builder = BatchBuilder::new(options);
-            for Record { timestamp, key, value, headers, .. } in records {
+            for Record { offset, timestamp, key, value, headers } in records {
+                builder.skip((offset.raw() - next.raw()) as i32);
+                next = offset.next();
                 let (key, value) = (key.as_deref(), value.as_deref());
                 builder.push(&RecordView { timestamp: *timestamp, key, value, headers });
             }
             builder
         };
-        let (front, back) = (built(&records[..half]), built(&records[half..]));
+        let (start, middle) = (entry.base.unwrap_or(Offset::ZERO), records[half - 1].offset.next());
+        let (front, back) = (built(&records[..half], start), built(&records[half..], middle));
         let bytes = front.len() + back.len();
         self.batch_bytes = Some(entry.bytes / 2);
-        let count = front.count();
+        let count = (middle.raw() - start.raw()) as i32;
         let base = entry.base.map(|base| base.plus(i64::from(count)));
         let mut rest = Entry::new(second, back, entry.created, entry.first_record, base);
         rest.waiters = entry.waiters.split_off(half);
+        rest.offsets = entry.offsets.split_off(half.min(entry.offsets.len()));
         rest.count = entry.count - count;
         rest.sequence = entry.sequence.map(|sequence| sequence.plus(count));
         rest.ambiguous = entry.ambiguous;

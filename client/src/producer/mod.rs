@@ -33,6 +33,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::accumulator::{Rejected, Settings};
+use self::batch_queue::GivenOffset;
 use self::partitioner::Sticky;
 use self::sender::{Shared, Waiter};
 use crate::cluster::Cluster;
@@ -191,13 +192,33 @@ impl Producer {
         offset: Offset,
         message: impl Borrow<Message>,
     ) -> Result<Delivery, ClientError> {
-        self.queue_if(&partition.topic, (Some(partition.partition), Some(offset)), message.borrow()).await
+        self.queue_after_gap(partition, offset..offset, message).await
+    }
+
+    /// The longest gap that [`queue_after_gap`](Self::queue_after_gap) leaves.
+    pub const GAP_MAX: i64 = GivenOffset::SKIPPED_MAX as i64;
+
+    /// As [`queue_at`](Self::queue_at), for a partition that ends at `gap.start`: the record gets the offset `gap.end`,
+    /// and those before it stay without a record. The record is refused with `INVALID_RECORD` if the gap exceeds
+    /// [`GAP_MAX`](Self::GAP_MAX), and by brokers of version 0.1.0.
+    ///
+    /// # Errors
+    /// Those of [`queue`](Self::queue).
+    pub async fn queue_after_gap(
+        &self,
+        partition: &TopicPartition,
+        gap: std::ops::Range<Offset>,
+        message: impl Borrow<Message>,
+    ) -> Result<Delivery, ClientError> {
+        let skipped = gap.end.raw().saturating_sub(gap.start.raw()).clamp(0, Self::GAP_MAX) as i32;
+        let at = GivenOffset { offset: gap.end, skipped };
+        self.queue_if(&partition.topic, (Some(partition.partition), Some(at)), message.borrow()).await
     }
 
     async fn queue_if(
         &self,
         topic: &TopicName,
-        (partition, at): (Option<PartitionId>, Option<Offset>),
+        (partition, at): (Option<PartitionId>, Option<GivenOffset>),
         message: &Message,
     ) -> Result<Delivery, ClientError> {
         if self.closed.load(Ordering::Acquire) {
@@ -247,7 +268,7 @@ impl Producer {
     /// Queues a record; gives the waiter back when there's no room.
     fn push(
         &self,
-        target: (&TopicPartition, Option<Offset>),
+        target: (&TopicPartition, Option<GivenOffset>),
         message: &Message,
         waiter: Waiter,
     ) -> Result<Option<Waiter>, ClientError> {

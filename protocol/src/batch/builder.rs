@@ -54,6 +54,8 @@ pub struct BatchBuilder {
     options: BatchOptions,
     body: Vec<u8>,
     count: i32,
+    /// The offset delta of the next record.
+    next_delta: i32,
     base_timestamp: Timestamp,
     max_timestamp: Timestamp,
 }
@@ -70,6 +72,7 @@ impl BatchBuilder {
             options,
             body: Vec::with_capacity(bytes),
             count: 0,
+            next_delta: 0,
             base_timestamp: Timestamp::NONE,
             max_timestamp: Timestamp::NONE,
         }
@@ -97,6 +100,11 @@ impl BatchBuilder {
         varint::len(length as i64) + length
     }
 
+    /// Leaves so many offsets without a record before the next one.
+    pub const fn skip(&mut self, offsets: i32) {
+        self.next_delta += offsets;
+    }
+
     /// Appends a record.
     pub fn push(&mut self, record: &RecordView<'_>) {
         if self.count == 0 {
@@ -111,7 +119,7 @@ impl BatchBuilder {
         // The record's own attributes: no bit of them has a meaning yet.
         body.push(0);
         varint::put(body, timestamp_delta);
-        varint::put(body, i64::from(self.count));
+        varint::put(body, i64::from(self.next_delta));
         put_bytes(body, record.key);
         put_bytes(body, record.value);
         varint::put(body, record.headers.len() as i64);
@@ -120,6 +128,7 @@ impl BatchBuilder {
             put_bytes(body, header.value.as_deref());
         }
         self.count += 1;
+        self.next_delta += 1;
     }
 
     /// Compresses the records and closes the batch: base offset 0, no leader epoch, as producers send it.
@@ -144,7 +153,7 @@ impl BatchBuilder {
             leader_epoch: LeaderEpoch::NONE,
             crc: 0,
             attributes,
-            last_offset_delta: self.count - 1,
+            last_offset_delta: self.next_delta - 1,
             base_timestamp: self.base_timestamp,
             max_timestamp: self.max_timestamp,
             producer_id: producer.id,
@@ -171,7 +180,7 @@ impl BatchBuilder {
             .map(|header| bytes_len(Some(&header.key)) + bytes_len(header.value.as_deref()))
             .sum();
         1 + varint::len(self.timestamp_delta(record))
-            + varint::len(i64::from(self.count))
+            + varint::len(i64::from(self.next_delta))
             + bytes_len(record.key)
             + bytes_len(record.value)
             + varint::len(record.headers.len() as i64)

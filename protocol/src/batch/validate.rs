@@ -2,8 +2,8 @@
 //! `LogValidator`, as far as they go without decompression.
 //!
 //! The order is Kafka's, so that the same broken batch gets the same code. Kafka also decompresses each batch and
-//! checks each record: its bytes, its timestamp, that offset deltas run from 0 without gaps, and a key for compacted
-//! topics. These checks are left out: the CRC covers the producer's own bytes, a consumer checks them again, and the
+//! checks each record: its bytes, its timestamp, that offset deltas run from 0 without gaps.
+//! These checks are left out: the CRC covers the producer's own bytes, a consumer checks them again, and the
 //! broker doesn't read payloads (docs/decisions/0003). The one exception are batches whose header leaves out the
 //! greatest timestamp, as some clients do: it is worked out from the records and put into the header, as Kafka does.
 //! Called by the broker's produce handler and followers.
@@ -26,7 +26,7 @@ pub struct Limits {
     /// Whether the sender is a leader whose log we copy: many batches, any base offset, control batches, gaps that
     /// compaction left, and no limit on size or time, for these were checked when the leader took them.
     pub replicated: bool,
-    /// Whether a producer's batch says at which offset it goes; otherwise its base offset is 0.
+    /// Whether a producer's batch says at which offset it goes, and may skip offsets; otherwise its base offset is 0.
     pub offsets_given: bool,
 }
 
@@ -115,7 +115,9 @@ fn produced(batch: &mut Batch, limits: &Limits) -> Result<(), BatchError> {
         return Err(InvalidBatch::Empty.into());
     }
     // The count is one more than the last delta: the subtraction can't overflow, as the count is positive here.
-    if header.record_count - 1 != header.last_offset_delta {
+    let skips_offsets =
+        limits.offsets_given && (header.record_count..i32::MAX).contains(&header.last_offset_delta);
+    if header.record_count - 1 != header.last_offset_delta && !skips_offsets {
         return Err(InvalidBatch::Count.into());
     }
     if header.is_control() {

@@ -161,13 +161,14 @@ fn create_late_topic(from: &str) {
     });
 }
 
-fn mirror_a_compacted_topic_with_a_gap(to: &str) {
+fn mirror_a_compacted_topic_with_a_gap(to: &str, fillers: usize) {
     let here = Server::start(&[]);
     let from = here.bootstrap();
     create_late_topic(&from);
     loggos_ok(&["topic", "alter", "late", "--config", "cleanup.policy=compact", "--bootstrap", &from]);
     loggos_ok(&["mirror", "--once", "--from", &from, "--to", to, "--topics", "late"]);
     let mut copied = dump(to, "late");
+    assert_eq!(copied.len(), 300 + fillers);
     copied.retain(|record| {
         let record: serde_json::Value = serde_json::from_str(record).expect("JSON");
         record["key"] != "loggos.mirror.gap" || !record["value"].is_null()
@@ -176,15 +177,15 @@ fn mirror_a_compacted_topic_with_a_gap(to: &str) {
 }
 
 #[test]
-fn gaps_of_a_compacted_topic_are_filled_with_tombstones() {
-    mirror_a_compacted_topic_with_a_gap(&Server::start(&[]).bootstrap());
+fn gaps_of_a_compacted_topic_stay_gaps() {
+    mirror_a_compacted_topic_with_a_gap(&Server::start(&[]).bootstrap(), 0);
 }
 
 #[test]
 #[ignore = "needs Apache Kafka: make interop"]
 fn apache_kafka_takes_the_gaps_of_a_compacted_topic() {
     let Some(kafka) = Kafka::start() else { return };
-    mirror_a_compacted_topic_with_a_gap(&kafka.address.to_string());
+    mirror_a_compacted_topic_with_a_gap(&kafka.address.to_string(), 700);
 }
 
 #[test]
