@@ -16,8 +16,8 @@ use tokio::task::JoinHandle;
 
 use crate::api::Context;
 use crate::authentication::{Authentication, Settings};
-use crate::cluster_policy;
 use crate::cleaner;
+use crate::cluster_policy;
 use crate::config::BrokerConfigs;
 use crate::controller::{Admin, Controller};
 use crate::dialer::{BrokerCredentials, Dialer};

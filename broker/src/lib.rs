@@ -34,8 +34,8 @@
 pub mod api;
 pub mod authentication;
 pub mod broker;
-mod cluster_policy;
 mod cleaner;
+mod cluster_policy;
 pub mod config;
 pub mod controller;
 mod dialer;

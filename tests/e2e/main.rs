@@ -8,6 +8,7 @@ mod broker;
 mod cell;
 mod chaos;
 mod clients;
+mod compaction;
 mod groups;
 mod partition_transactions;
 mod replication;

@@ -1,0 +1,115 @@
+//! Third-party programs in the background, and the cluster that Streams and Connect run on.
+
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::{NamedTempFile, TempDir};
+
+use super::topic::statuses;
+use crate::support::combined_cluster;
+use crate::support::paths::peers;
+use crate::support::process::Server;
+
+/// JVMs start and rebalance slowly on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(360);
+
+/// A JVM with the jars that `tests/setup --interop` has fetched under this name.
+pub fn java(peer: &str) -> Command {
+    let folder = peers().join(peer);
+    assert!(folder.is_dir(), "no {peer}: tests/setup --interop fetches it");
+    let mut command = Command::new("java");
+    command.args(["-Xmx400m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp"]);
+    command.arg(format!("{0}/build/classes:{0}/lib/*", folder.display()));
+    command
+}
+
+pub fn patiently(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !condition() {
+        assert!(Instant::now() < deadline, "{what}: not within {PATIENCE:?}");
+        std::thread::sleep(Duration::from_secs(1));
+    }
+}
+
+/// A program that is killed when this is dropped. A failing test keeps its output.
+pub struct Program {
+    child: Child,
+    output: NamedTempFile,
+}
+
+impl Program {
+    pub fn start(command: &mut Command) -> Self {
+        let output = NamedTempFile::with_prefix("loggos-peer-").expect("a file");
+        let file = || output.as_file().try_clone().expect("a descriptor");
+        let child =
+            command.stdin(Stdio::piped()).stdout(file()).stderr(file()).spawn().expect("the program starts");
+        Self { child, output }
+    }
+
+    pub fn output(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(self.output.path()).expect("readable")).into_owned()
+    }
+
+    pub fn wait_for(&self, text: &str) {
+        patiently(text, || self.output().contains(text));
+    }
+
+    /// Waits until it prints `text` once more.
+    pub fn wait_for_next(&self, text: &str) {
+        let before = self.output().matches(text).count();
+        patiently(text, || self.output().matches(text).count() > before);
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).expect("a signal to our own child");
+    }
+
+    /// Waits for its end; returns its output.
+    pub fn finish(&mut self) -> String {
+        patiently("the program ends", || self.child.try_wait().expect("our child").is_some());
+        self.output()
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if std::thread::panicking() {
+            self.output.disable_cleanup(true);
+            eprintln!("a program's output is in {}", self.output.path().display());
+        }
+    }
+}
+
+/// Three combined servers that compact every few seconds.
+pub struct Cluster {
+    pub servers: Vec<Server>,
+    pub dir: TempDir,
+}
+
+impl Cluster {
+    pub fn start() -> Self {
+        let dir = TempDir::with_prefix("loggos-").expect("a directory");
+        let options = "--session-timeout-ms 4000 --set log.cleaner.backoff.ms=3000 \
+                       --set log.cleaner.max.compaction.lag.ms=5000 --set log.cleaner.delete.retention.ms=20000";
+        Self { servers: combined_cluster::cluster(&dir, &options.split(' ').collect::<Vec<_>>()), dir }
+    }
+
+    /// Writes a properties file with the cluster's address and the words of `settings`; returns its path.
+    pub fn properties(&self, name: &str, settings: &str) -> String {
+        let bootstrap: Vec<_> = self.servers.iter().map(Server::bootstrap).collect();
+        let path = self.dir.path().join(format!("{name}.properties"));
+        let text = format!("bootstrap.servers={}\n{}\n", bootstrap.join(","), settings.replace(' ', "\n"));
+        std::fs::write(&path, text).expect("writable");
+        path.display().to_string()
+    }
+
+    pub fn wait_until_compacted(&self, topic: &str) {
+        patiently(topic, || {
+            let statuses = statuses(&self.servers[0], topic);
+            !statuses.is_empty() && statuses.iter().all(|status| status["first_dirty"] != 0)
+        });
+    }
+}

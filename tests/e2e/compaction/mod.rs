@@ -1,0 +1,9 @@
+//! Compacted topics: their policies, replicas and readers, and the frameworks that depend on them.
+
+mod connect;
+mod jvm;
+mod policies;
+mod readers;
+mod replicas;
+mod streams;
+mod topic;

@@ -1,0 +1,43 @@
+//! Replicas that are cleaned differently still agree on each key.
+
+use std::os::unix::fs::FileExt;
+
+use super::topic::*;
+use crate::support::broker_cluster::{Cluster, segments};
+use crate::support::process::eventually;
+use crate::support::wire::Client;
+
+#[test]
+fn an_absent_replica_misses_no_tombstone_and_a_corrupt_one_is_repaired() {
+    let mut cluster = Cluster::combined(&EAGER);
+    Client::connect(&cluster.brokers[0]).create(TOPIC, &[11, 12], &COMPACT);
+    write(&cluster.brokers[0], "a=1 deleted=1");
+    cluster.brokers[1].stop();
+    let leader = &cluster.brokers[0];
+    for (words, left) in
+        [("a=2", "1:deleted=1 2:a=2"), ("deleted= a=3", "3:deleted= 4:a=3"), ("a=4", "3:deleted= 5:a=4")]
+    {
+        write(leader, words);
+        wait_for_records(leader, left);
+    }
+    wait_until("describe tells", || cli(leader, "topic describe table").contains("keeping tombstones"));
+
+    // The follower's end lies inside the leader's placeholder for the offsets 0 to 2.
+    cluster.brokers[1].restart();
+    wait_for_records(&cluster.brokers[0], "5:a=4");
+    wait_until(
+        "both replicas have removed the tombstone",
+        || matches!(&statuses(&cluster.brokers[0], TOPIC)[..], [one, other] if one["bytes"] == other["bytes"]),
+    );
+
+    cluster.brokers[1].stop();
+    let (path, bytes) = segments(&cluster.brokers[1], TOPIC).remove(0);
+    let file = std::fs::OpenOptions::new().write(true).open(path).expect("a segment");
+    file.write_all_at(b"?", bytes.len() as u64 - 2).expect("writable");
+    cluster.brokers[1].restart();
+    write(&cluster.brokers[0], "b=1");
+    cluster.brokers[1].logs(&["truncated the log before a corrupt batch"]);
+    eventually("it is in sync again", || cluster.in_sync(TOPIC) == Some(2));
+    cluster.brokers[0].stop();
+    wait_for_records(&cluster.brokers[1], "5:a=4 6:b=1");
+}
