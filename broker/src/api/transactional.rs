@@ -57,7 +57,7 @@ impl ProducerCall {
             ErrorCode::POLICY_VIOLATION => {
                 "too many ids (raise loggos.transaction.ids.max), or too many partitions in one transaction"
             }
-            ErrorCode::INVALID_REQUEST => "use a transactional.id of 1 to 1024 bytes",
+            ErrorCode::INVALID_REQUEST => "use a transactional.id of 1 to 4096 bytes",
             _ => return code,
         };
         self.origin.refused(code, format_args!("transactional id {:?}", id.as_str()), remedy);

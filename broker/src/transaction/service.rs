@@ -30,7 +30,7 @@ const ENLIST_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration:
 /// Commands that wait for the driver.
 pub(super) const QUEUE: usize = 4096;
 /// The longest transactional id, and the longest id of a group in a transaction, in bytes.
-const NAME_BYTES_MAX: usize = 1024;
+const NAME_BYTES_MAX: usize = 4096;
 
 /// A message to the driver.
 pub(crate) enum Command {

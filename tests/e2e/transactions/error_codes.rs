@@ -22,7 +22,7 @@ fn init_producer_id_checks_its_arguments_and_repeats_its_answer() {
     assert_eq!((raw.init(Producer::NONE), raw.producer), (OK, Producer::new(first.id.raw(), 2)));
     for (version, request, code) in [
         (5, init_request("", 1, Producer::NONE), ErrorCode::INVALID_REQUEST),
-        (5, init_request(&"x".repeat(1025), 1, Producer::NONE), ErrorCode::INVALID_REQUEST),
+        (5, init_request(&"x".repeat(4097), 1, Producer::NONE), ErrorCode::INVALID_REQUEST),
         (5, init_request("a", 1, Producer::new(3, -1)), ErrorCode::INVALID_REQUEST),
         (5, init_request("a", 1, Producer::new(-1, 3)), ErrorCode::INVALID_REQUEST),
         (5, init_request("a", 0, Producer::NONE), ErrorCode::INVALID_TRANSACTION_TIMEOUT),
