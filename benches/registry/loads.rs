@@ -13,6 +13,9 @@ use zookeeper_client::Client;
 
 use crate::{Failure, LASTING, Measure, Options, SMALL, connect};
 
+/// Bytes of a transactional id's record.
+const TRANSACTION_BYTES: usize = 300;
+
 /// How long a load runs.
 #[derive(Clone, Copy)]
 pub struct Span {
@@ -42,9 +45,16 @@ enum Work {
     Mixed,
     /// A sync, and the get behind it at once: a round trip for both.
     SyncedGet,
+    /// So many sets in one request; each counts as an operation.
+    Multi(usize),
 }
 
 impl Work {
+    /// The nodes that one request touches.
+    const fn parts(self) -> usize {
+        if let Self::Multi(parts) = self { parts } else { 1 }
+    }
+
     const fn name(self) -> &'static str {
         match self {
             Self::Set => "set",
@@ -52,6 +62,7 @@ impl Work {
             Self::Create => "create",
             Self::Mixed => "90 % get, 10 % set",
             Self::SyncedGet => "sync + get",
+            Self::Multi(_) => "multi",
         }
     }
 }
@@ -66,7 +77,7 @@ pub async fn all(
     // Warm up the JVM's compiler under load: these figures are discarded.
     let long = Span { warm: time.warm, counts: time.warm * 2 };
     for (work, measures) in [
-        (Work::Set, &[Measure::Set, Measure::SetLarge, Measure::Mixed][..]),
+        (Work::Set, &[Measure::Set, Measure::SetLarge, Measure::Mixed, Measure::Multi][..]),
         (Work::Get, &[Measure::Get, Measure::GetLarge, Measure::Mixed, Measure::SyncedGet]),
     ] {
         if measures.iter().any(|measure| options.wants(*measure)) {
@@ -94,6 +105,11 @@ pub async fn all(
                 run(ensemble, load, *place, time, &name, figures).await?;
             }
         }
+    }
+    for parts in [64, 256, 512].into_iter().filter(|_| options.wants(Measure::Multi)) {
+        let load = Load { work: Work::Multi(parts), bytes: TRANSACTION_BYTES, connections: 3, depth: 1 };
+        let name = format!("multi of {parts} sets of {TRANSACTION_BYTES} B, 3 × 1 in flight");
+        run(ensemble, load, 0, time, &name, figures).await?;
     }
     if options.only.is_empty() {
         let memory = ensemble.memory_mib().into_iter().fold(0.0, f64::max);
@@ -138,7 +154,7 @@ async fn run(
     for one in running {
         all.add(&one.await??)?;
     }
-    let count = all.len().max(1) as f64;
+    let count = all.len().max(1) as f64 * load.work.parts() as f64;
     figures.note(format!("{name}: operations/s"), count / time.counts.as_secs_f64());
     for (label, quantile) in [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999)] {
         figures.note(format!("{name}: {label} ms"), all.value_at_quantile(quantile) as f64 / 1e3);
@@ -161,7 +177,7 @@ impl Driver {
         let (client, value) = (connect(address).await?, vec![b'x'; load.bytes]);
         let folder = format!("/load-{}", rand::random::<u64>());
         client.create(&folder, &[], &LASTING).await?;
-        for slot in 0..load.depth {
+        for slot in 0..load.depth * load.work.parts() {
             client.create(&format!("{folder}/{slot}"), &value, &LASTING).await?;
         }
         Ok(Self { client, folder, work: load.work, value, begun: AtomicU64::new(0) })
@@ -182,6 +198,13 @@ impl Driver {
                 let (synced, read) = (self.client.sync(&path), self.client.get_data(&path));
                 synced.await?;
                 drop(read.await?);
+            }
+            Work::Multi(parts) => {
+                let mut writer = self.client.new_multi_writer();
+                for node in slot * parts..(slot + 1) * parts {
+                    writer.add_set_data(&format!("{}/{node}", self.folder), &self.value, None)?;
+                }
+                writer.commit().await?;
             }
             Work::Create => {
                 let path = format!("{}/n{number}", self.folder);

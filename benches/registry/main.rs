@@ -90,6 +90,8 @@ enum Measure {
     Mixed,
     /// Gets that see whatever was written before
     SyncedGet,
+    /// Many sets in one request, as the transaction coordinator writes
+    Multi,
     /// Sessions begun and ended
     Churn,
     /// Many watches of a few nodes
