@@ -46,6 +46,7 @@ dist:
 # ensemble.
 sim:
 	LOGGOS_SIM_SEEDS=$${LOGGOS_SIM_SEEDS:-200} LOGGOS_GROUP_SEEDS=$${LOGGOS_GROUP_SEEDS:-20000} \
+	LOGGOS_TRANSACTION_SEEDS=$${LOGGOS_TRANSACTION_SEEDS:-10000} \
 	LOGGOS_REPLICA_SEEDS=$${LOGGOS_REPLICA_SEEDS:-5000} LOGGOS_PAXOS_SEEDS=$${LOGGOS_PAXOS_SEEDS:-5000} \
 	$(CARGO) test --release -p loggos-storage -p loggos-broker -p loggos-coordinator -- --nocapture
 
@@ -70,6 +71,8 @@ chaos: setup build
 	$(CARGO) test --release -p loggos --test e2e -- --nocapture kill_under_load power_cut disk_full
 	LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-1200} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture --test-threads 1 chaos_of_
+	LOGGOS_CHAOS_SECONDS=$${LOGGOS_TRANSACTION_CHAOS_SECONDS:-600} \
+	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture transactional_copy
 	LOGGOS_GROUP_CHAOS_SECONDS=$${LOGGOS_GROUP_CHAOS_SECONDS:-600} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture --test-threads 1 \
 	  group_faults how_soon_groups

@@ -5,3 +5,4 @@ mod kill_under_load;
 mod power_cut_cluster;
 mod power_cut_single;
 mod random_faults;
+mod transactional_copy;

@@ -27,7 +27,7 @@ use crate::support::process::{
 use crate::support::replica_files::{joined, same};
 
 const TOPIC: &str = "chaos";
-const PARTITIONS: i32 = 6;
+pub(super) const PARTITIONS: i32 = 6;
 /// How long the servers lose each other, unless `LOGGOS_CHAOS_SECONDS` says otherwise.
 const SECONDS: u64 = 60;
 /// Each server's disk: a small ring and the storm's records.
@@ -35,7 +35,7 @@ const IMAGE_MIB: u64 = 1_536;
 /// The first event comes when everybody works.
 const CALM: Duration = Duration::from_secs(3);
 /// Each wait of an event for the cluster; longer than a start on a machine that has other work.
-const PATIENCE: Duration = Duration::from_secs(240);
+pub(super) const PATIENCE: Duration = Duration::from_secs(240);
 
 /// A fault of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ enum Fault {
 
 /// Something that happens: when, for how long, to whom.
 #[derive(Clone, Copy, Debug)]
-struct Event {
+pub(super) struct Event {
     at: Duration,
     lasts: Duration,
     victim: usize,
@@ -134,11 +134,12 @@ fn schedule(seed: u64, length: Duration, servers: usize) -> Vec<Event> {
 }
 
 /// The servers with their hosts and disks.
-struct World {
+pub(super) struct World {
     servers: Vec<Server>,
     network: Network,
     images: Vec<Image>,
-    bootstrap: String,
+    pub(super) bootstrap: String,
+    topics: Vec<&'static str>,
     /// Why a server may end by itself.
     ended: BTreeMap<usize, String>,
     /// The servers whose disks are full.
@@ -149,7 +150,7 @@ struct World {
 }
 
 impl World {
-    fn make(number: u8, count: usize) -> Option<Self> {
+    pub(super) fn make(number: u8, count: usize) -> Option<Self> {
         if !is_root() {
             return None;
         }
@@ -191,7 +192,15 @@ impl World {
         let bootstrap = servers.iter().map(Server::bootstrap).collect::<Vec<_>>().join(",");
         let shelf = TempDir::with_prefix("loggos-chaos-").expect("a temporary directory");
         let (ended, full, twins) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        Some(Self { servers, network, images, bootstrap, ended, full, shelf, twins })
+        Some(Self { servers, network, images, bootstrap, topics: Vec::new(), ended, full, shelf, twins })
+    }
+
+    /// Creates a topic that the faults must not harm.
+    pub(super) fn create(&mut self, topic: &'static str) {
+        let partitions = PARTITIONS.to_string();
+        loggos_ok(&["topic", "create", topic, "--partitions", &partitions, "--bootstrap", &self.bootstrap]);
+        self.topics.push(topic);
+        self.wait_in_sync();
     }
 
     /// Waits until all replicas are in sync, and restarts servers that have exited.
@@ -199,7 +208,11 @@ impl World {
         let deadline = Instant::now() + PATIENCE;
         loop {
             (0..self.servers.len()).for_each(|at| self.look_after(at));
-            if self.servers.iter().all(|server| in_sync_at(server, TOPIC) == Some(3)) {
+            if self
+                .servers
+                .iter()
+                .all(|server| self.topics.iter().all(|topic| in_sync_at(server, topic) == Some(3)))
+            {
                 return;
             }
             assert!(Instant::now() < deadline, "all replicas in sync: not within {PATIENCE:?}");
@@ -364,8 +377,8 @@ impl World {
         }
     }
 
-    /// Lives through all of it.
-    fn run(&mut self, events: &[Event], producers: &Producers) {
+    /// Lives through all of it, and heals. `progress` checks the workload and counts its records.
+    pub(super) fn run(&mut self, events: &[Event], progress: &dyn Fn() -> u64) {
         let mut due: Vec<(Duration, bool, Event)> = events
             .iter()
             .flat_map(|event| [(event.at, true, *event), (event.end(), false, *event)])
@@ -376,7 +389,7 @@ impl World {
         for (at, begins, event) in due {
             std::thread::sleep(at.saturating_sub(over));
             let Event { victim, fault, lasts, .. } = event;
-            let acknowledged = producers.acknowledged();
+            let acknowledged = progress();
             if begins {
                 let millis = lasts.as_millis();
                 eprintln!(
@@ -388,30 +401,36 @@ impl World {
             } else {
                 self.end(&event);
             }
-            producers.assert_unharmed();
             over = at;
         }
+        progress();
+        self.network.mend();
+        self.wait_in_sync();
     }
 }
 
-fn chaos(number: u8, servers: usize) {
+/// The seed and the schedule that the environment asks for.
+pub(super) fn planned_faults(servers: usize) -> (u64, Vec<Event>) {
     let variable = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seed = variable("LOGGOS_CHAOS_SEED").unwrap_or_else(|| rand::random_range(0..1_000_000));
     let seconds = variable("LOGGOS_CHAOS_SECONDS").unwrap_or(SECONDS);
-    let Some(mut world) = World::make(number, servers) else { return };
     eprintln!("chaos of {servers}: LOGGOS_CHAOS_SEED={seed} LOGGOS_CHAOS_SECONDS={seconds}");
-    let events = schedule(seed, Duration::from_secs(seconds), servers);
-    let partitions = PARTITIONS.to_string();
-    loggos_ok(&["topic", "create", TOPIC, "--partitions", &partitions, "--bootstrap", &world.bootstrap]);
-    world.wait_in_sync();
+    (seed, schedule(seed, Duration::from_secs(seconds), servers))
+}
+
+fn chaos(number: u8, servers: usize) {
+    let Some(mut world) = World::make(number, servers) else { return };
+    let (seed, events) = planned_faults(servers);
+    world.create(TOPIC);
     let place = Place { bootstrap: world.bootstrap.clone(), topic: TOPIC.to_owned(), partitions: PARTITIONS };
     let addresses: Vec<SocketAddr> = world.servers.iter().map(|server| server.addresses().kafka).collect();
     let truth = MetadataCheck::watch(&addresses, TOPIC);
     let producers = Producers::start(&place);
     let groups = ["classic", "consumer"].map(|protocol| Group::start(&place, protocol, seed));
-    world.run(&events, &producers);
-    world.network.mend();
-    world.wait_in_sync();
+    world.run(&events, &|| {
+        producers.assert_unharmed();
+        producers.acknowledged()
+    });
     let ends = producers.end();
     for group in groups {
         group.end(&ends);

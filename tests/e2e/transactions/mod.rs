@@ -2,6 +2,7 @@
 
 mod error_codes;
 mod failover;
+pub mod java;
 mod offsets;
 pub mod raw;
 mod tools;

@@ -1,0 +1,158 @@
+//! A client that copies its input exactly once: each transaction writes two records and commits the offset behind them.
+
+use std::cell::Cell;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::future::{Either, select};
+use loggos_broker::transaction::machine::{ConnectionId, Init, Operation, Protocol};
+use loggos_protocol::ids::TransactionalId;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::transaction::{Outcome, Producer};
+
+use crate::history::{Attempt, Record};
+use crate::world::{PARTITIONS, Sim};
+use crate::{broker, group, partition};
+
+pub const TIMEOUT_MS: i32 = 2000;
+const RECORDS: i64 = 2;
+/// Attempts at a request to the coordinator. Writes get fewer, so that some are abandoned.
+const RETRIES: u64 = 50;
+
+/// What a write says about its producer.
+#[derive(Clone, Debug)]
+pub struct Sender {
+    pub id: TransactionalId,
+    pub producer: Producer,
+    pub protocol: Protocol,
+}
+
+/// One process of a job.
+pub struct Instance {
+    sim: Sim,
+    serial: u64,
+    sender: Sender,
+    connection: Cell<Option<ConnectionId>>,
+    sequences: [i32; PARTITIONS],
+    position: i64,
+}
+
+impl Instance {
+    pub async fn start(sim: Sim, id: TransactionalId) -> Result<Self, ErrorCode> {
+        let sender =
+            Sender { id, producer: Producer::NONE, protocol: [Protocol::V1, Protocol::V2][sim.index(2)] };
+        let mut instance = Self {
+            serial: sim.serial(),
+            sim,
+            sender,
+            connection: Cell::new(None),
+            sequences: [0; PARTITIONS],
+            position: 0,
+        };
+        instance.init(None).await?;
+        let Self { sim, sender, .. } = &instance;
+        instance.position =
+            retry(sim, RETRIES, || sim.call(|sim| group::fetch(sim, sender.id.clone()))).await?;
+        Ok(instance)
+    }
+
+    /// Runs one transaction, and returns how it ended. After an error the process must exit.
+    pub async fn transact(&mut self, wanted: Outcome) -> Result<Outcome, ErrorCode> {
+        let attempt = self.begin();
+        // An abort doesn't wait for the writes.
+        let (sim, limit) =
+            (self.sim.clone(), if wanted == Outcome::Abort { self.sim.pick(1..100) } else { 100_000 });
+        let is_written = matches!(
+            select(pin!(self.write(attempt)), pin!(sim.sleep(limit))).await,
+            Either::Left((Ok(()), _))
+        );
+        let outcome = if is_written { wanted } else { Outcome::Abort };
+        self.sim.history.borrow_mut().attempts[attempt].requested = Some(outcome);
+        let Sender { producer, protocol, .. } = self.sender;
+        self.adopt(self.ask(Operation::End(producer, outcome, protocol)).await?);
+        if is_written {
+            self.sim.history.borrow_mut().acknowledged(attempt, outcome);
+        } else if protocol == Protocol::V1 {
+            // An abandoned write may still arrive, so the epoch has to change (KIP-360).
+            self.sim.sleep(self.sim.pick(0..300)).await;
+            self.init(Some(producer)).await?;
+        }
+        self.position += if outcome == Outcome::Commit { RECORDS } else { 0 };
+        Ok(outcome)
+    }
+
+    pub fn begin(&self) -> usize {
+        let attempts = &mut self.sim.history.borrow_mut().attempts;
+        attempts.push(Attempt {
+            id: self.sender.id.clone(),
+            next_offset: self.position + RECORDS,
+            transaction: None,
+            requested: None,
+        });
+        attempts.len() - 1
+    }
+
+    pub async fn write(&mut self, attempt: usize) -> Result<(), ErrorCode> {
+        let (sim, sender, next_offset) = (&self.sim, &self.sender, self.position + RECORDS);
+        for input in self.position..next_offset {
+            let (index, record) = (sim.index(PARTITIONS), Record { attempt, input });
+            if sender.protocol == Protocol::V1 {
+                self.ask(Operation::Add(sender.producer, vec![partition::participant(index)])).await?;
+            }
+            let sequence = self.sequences[index];
+            retry(sim, sim.pick(1..4), || {
+                sim.call(move |sim| partition::produce(sim, index, sender.clone(), sequence, record))
+            })
+            .await?;
+            self.sequences[index] += 1;
+        }
+        if sender.protocol == Protocol::V1 {
+            self.ask(Operation::Add(sender.producer, vec![group::participant()])).await?;
+        }
+        retry(sim, sim.pick(1..4), || sim.call(move |sim| group::commit(sim, sender.clone(), next_offset)))
+            .await
+    }
+
+    async fn init(&mut self, expected: Option<Producer>) -> Result<(), ErrorCode> {
+        self.adopt(
+            self.ask(Operation::Init(Init { timeout_ms: TIMEOUT_MS, expected, may_create: true })).await?,
+        );
+        Ok(())
+    }
+
+    fn adopt(&mut self, producer: Producer) {
+        if producer != self.sender.producer {
+            self.sim.history.borrow_mut().granted(producer, self.serial);
+            (self.sender.producer, self.sequences) = (producer, [0; PARTITIONS]);
+        }
+    }
+
+    /// A request that times out takes its connection with it.
+    async fn ask(&self, operation: Operation) -> Result<Producer, ErrorCode> {
+        let sim = &self.sim;
+        let once = || async {
+            let connect = || ConnectionId(sim.now().instant - Duration::from_nanos(sim.serial()));
+            let connection = self.connection.get().unwrap_or_else(connect);
+            let result = broker::ask(sim, &self.sender.id, operation.clone(), Some(connection)).await;
+            self.connection.set((result != Err(ErrorCode::REQUEST_TIMED_OUT)).then_some(connection));
+            result
+        };
+        retry(sim, RETRIES, once).await
+    }
+}
+
+async fn retry<T, F: Future<Output = Result<T, ErrorCode>>>(
+    sim: &Sim,
+    attempts: u64,
+    call: impl Fn() -> F,
+) -> Result<T, ErrorCode> {
+    for _ in 1..attempts {
+        match call().await {
+            Err(code) if code.retriable() || code == ErrorCode::CONCURRENT_TRANSACTIONS => {
+                sim.sleep(10).await
+            }
+            result => return result,
+        }
+    }
+    call().await
+}

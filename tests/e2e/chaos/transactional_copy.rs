@@ -1,0 +1,225 @@
+//! A group of transactional copiers, librdkafka's (protocol 1) and Java's (protocol 2), under the faults of `random_faults`. A
+//! read_committed consumer of the copy sees every input once, and none before its commit was requested.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance};
+use rdkafka::error::KafkaResult;
+use rdkafka::message::OwnedMessage;
+use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
+use rdkafka::{ClientConfig, ClientContext, Message, Offset, TopicPartitionList};
+
+use super::random_faults::{PARTITIONS, PATIENCE, World, planned_faults};
+use crate::support::process::{eventually, loggos_ok};
+use crate::transactions::java;
+
+const INPUT: &str = "input";
+const OUTPUT: &str = "output";
+const GROUP: &str = "copiers";
+const POLL: Duration = Duration::from_millis(50);
+const CALL: Duration = Duration::from_secs(30);
+/// The value of the records that follow the last copy in each partition.
+const END: &str = "end";
+
+type Sender = ThreadedProducer<DefaultProducerContext>;
+
+/// Input `n` is the value `n`. Its copy has the key `n`, and names its transaction in the value.
+#[derive(Default)]
+struct Workload {
+    bootstrap: String,
+    stop_feeding: AtomicBool,
+    stop_copying: AtomicBool,
+    fed: AtomicU64,
+    /// The transactions whose commit was requested.
+    committing: Mutex<BTreeSet<String>>,
+    /// The transaction of each copy that was seen.
+    seen: Mutex<BTreeMap<String, String>>,
+}
+
+/// Notes rebalances, which void the records polled before.
+#[derive(Default)]
+struct Rebalanced(AtomicBool);
+
+impl ClientContext for Rebalanced {}
+
+impl ConsumerContext for Rebalanced {
+    fn pre_rebalance(&self, _: &BaseConsumer<Self>, _: &Rebalance<'_>) {
+        self.0.store(true, SeqCst);
+    }
+}
+
+impl Workload {
+    fn spawn(self: &Arc<Self>, work: fn(&Self)) -> JoinHandle<()> {
+        let shared = Arc::clone(self);
+        thread::spawn(move || work(&shared))
+    }
+
+    /// Requests time out sooner than most faults end, so that abandoned ones arrive late.
+    fn config(&self) -> ClientConfig {
+        let mut config = ClientConfig::new();
+        config
+            .set("bootstrap.servers", &self.bootstrap)
+            .set("socket.timeout.ms", "2000")
+            .set("reconnect.backoff.max.ms", "500");
+        config
+            .set("topic.metadata.refresh.interval.ms", "2000")
+            .set("socket.connection.setup.timeout.ms", "2000");
+        config
+    }
+
+    fn consumer(&self, group: &str) -> BaseConsumer<Rebalanced> {
+        let mut config = self.config();
+        config
+            .set("group.id", group)
+            .set("isolation.level", "read_committed")
+            .set("enable.auto.commit", "false");
+        config.set("auto.offset.reset", "earliest").set("session.timeout.ms", "10000");
+        config.create_with_context(Rebalanced::default()).expect("a consumer")
+    }
+
+    fn plain_producer(&self) -> Sender {
+        self.config()
+            .set("enable.idempotence", "true")
+            .set("message.timeout.ms", "0")
+            .create()
+            .expect("a producer")
+    }
+
+    fn feed(&self) {
+        let producer = self.plain_producer();
+        while !self.stop_feeding.load(SeqCst) {
+            let number = self.fed.fetch_add(1, SeqCst).to_string();
+            producer.send(BaseRecord::to(INPUT).key(&number).payload(&number)).expect("room in the queue");
+            thread::sleep(Duration::from_millis(10));
+        }
+        producer.flush(PATIENCE).expect("all input is written");
+    }
+
+    fn keep_copying(&self, id: &str) {
+        while !self.stop_copying.load(SeqCst)
+            && let Err(error) = self.copy(id)
+        {
+            eprintln!("copier {id} restarts: {error}");
+        }
+    }
+
+    fn copy(&self, id: &str) -> KafkaResult<()> {
+        let producer: Sender =
+            self.config().set("transactional.id", id).set("transaction.timeout.ms", "15000").create()?;
+        producer.init_transactions(CALL)?;
+        let consumer = self.consumer(GROUP);
+        consumer.subscribe(&[INPUT])?;
+        while !self.stop_copying.load(SeqCst) {
+            let batch = poll_batch(&consumer);
+            if batch.is_empty() {
+                continue;
+            }
+            if rand::random_bool(0.2) {
+                write(&producer, &consumer, &batch)?;
+                producer.abort_transaction(CALL)?;
+            }
+            let transaction = write(&producer, &consumer, &batch)?;
+            self.committing.lock().expect("no panic").insert(transaction);
+            producer.commit_transaction(CALL)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the copy up to the `END` of each partition.
+    fn verify(&self) {
+        let (consumer, mut partitions, mut ended) = (self.consumer("verifier"), TopicPartitionList::new(), 0);
+        partitions.add_partition_range(OUTPUT, 0, PARTITIONS - 1);
+        consumer.assign(&partitions).expect("partitions");
+        while ended < PARTITIONS {
+            let Some(Ok(message)) = consumer.poll(POLL) else { continue };
+            let [input, transaction] = [message.key(), message.payload()]
+                .map(|bytes| String::from_utf8_lossy(bytes.unwrap_or_default()).into_owned());
+            if transaction == END {
+                ended += 1;
+                continue;
+            }
+            let is_committing =
+                transaction == "java" || self.committing.lock().expect("no panic").contains(&transaction);
+            assert!(is_committing, "input {input} of transaction {transaction} was seen without a commit");
+            let before = self.seen.lock().expect("no panic").insert(input.clone(), transaction.clone());
+            assert_eq!(before, None, "input {input} was copied again by {transaction}");
+        }
+    }
+}
+
+fn poll_batch(consumer: &BaseConsumer<Rebalanced>) -> Vec<OwnedMessage> {
+    let (mut batch, until) = (Vec::new(), Instant::now() + POLL);
+    while Instant::now() < until {
+        let polled = consumer.poll(POLL);
+        if consumer.context().0.swap(false, SeqCst) {
+            batch.clear();
+        }
+        batch.extend(polled.and_then(Result::ok).map(|message| message.detach()));
+    }
+    batch
+}
+
+/// Begins a transaction with the batch's copies and offsets, and returns its name.
+fn write(
+    producer: &Sender,
+    consumer: &BaseConsumer<Rebalanced>,
+    batch: &[OwnedMessage],
+) -> KafkaResult<String> {
+    let (transaction, mut offsets) = (rand::random::<u64>().to_string(), std::collections::HashMap::new());
+    producer.begin_transaction()?;
+    for message in batch {
+        let copy = BaseRecord::to(OUTPUT).key(message.payload().unwrap_or_default()).payload(&transaction);
+        producer.send(copy).map_err(|(error, _)| error)?;
+        offsets.insert((INPUT.to_owned(), message.partition()), Offset::Offset(message.offset() + 1));
+    }
+    let member = consumer.group_metadata().expect("a member of a group");
+    producer.send_offsets_to_transaction(&TopicPartitionList::from_topic_map(&offsets)?, &member, CALL)?;
+    producer.flush(CALL)?;
+    Ok(transaction)
+}
+
+#[test]
+#[ignore = "minutes of faults: make chaos"]
+fn a_transactional_copy_is_exact_under_faults() {
+    let Some(mut world) = World::make(5, 3) else { return };
+    world.create(INPUT);
+    world.create(OUTPUT);
+    let bootstrap = world.bootstrap.clone();
+    let work = Arc::new(Workload { bootstrap: bootstrap.clone(), ..Workload::default() });
+    let java = java::start("java", &[&bootstrap, "copy", INPUT, OUTPUT, GROUP]);
+    let (feeder, verifier) = (work.spawn(Workload::feed), work.spawn(Workload::verify));
+    let copiers =
+        [work.spawn(|work| work.keep_copying("first")), work.spawn(|work| work.keep_copying("second"))];
+    let copied = || {
+        assert!(!verifier.is_finished(), "the verifier has found a fault");
+        work.seen.lock().unwrap().len() as u64
+    };
+    let by_java = || work.seen.lock().unwrap().values().filter(|transaction| *transaction == "java").count();
+    eventually("the copiers work", || copied() > 0 && (java.is_none() || by_java() > 0));
+    // Every other fault is left out, so that the rest meet transactions in full flow.
+    let faults: Vec<_> = planned_faults(3).1.into_iter().step_by(2).collect();
+    world.run(&faults, &copied);
+
+    work.stop_feeding.store(true, SeqCst);
+    feeder.join().unwrap();
+    let (fed, deadline) = (work.fed.load(SeqCst), Instant::now() + PATIENCE);
+    while copied() < fed {
+        assert!(Instant::now() < deadline, "only {} of {fed} inputs were copied", copied());
+        thread::sleep(POLL);
+    }
+    work.stop_copying.store(true, SeqCst);
+    copiers.into_iter().for_each(|copier| copier.join().unwrap());
+    assert!(java.is_none_or(|mut child| child.wait().unwrap().success()));
+    let producer = work.plain_producer();
+    (0..PARTITIONS).for_each(|index| {
+        producer.send(BaseRecord::to(OUTPUT).partition(index).key("").payload(END)).unwrap()
+    });
+    eventually("no transaction holds the verifier back", || verifier.is_finished());
+    verifier.join().unwrap();
+    assert_eq!(loggos_ok(&["transaction", "find-hanging", "--json", "--bootstrap", &bootstrap]).trim(), "[]");
+    eprintln!("{fed} inputs were copied exactly once, {} of them by Java", by_java());
+}
