@@ -27,6 +27,9 @@ fn parse(pieces: &[String]) -> Result<Settings, String> {
                 *value = format!("{value};{piece}");
             }
             (Some((key, value)), _) if !key.is_empty() => pairs.push((key, value.to_owned())),
+            _ if is_sensitive(piece) => {
+                return Err("--set: a TLS or SASL setting is not KEY=VALUE".to_owned());
+            }
             _ => return Err(format!("--set: '{piece}' is not KEY=VALUE, as in --set num.partitions=12")),
         }
     }
@@ -119,6 +122,8 @@ mod tests {
             assert!(resolved(&given).unwrap().into_values().eq(["pw", "@pw"]));
         }
         assert_eq!(redacted(&given).unwrap()["b.password"], HIDDEN);
-        assert!(!resolved(&split("a.password=@hunter2")).unwrap_err().contains("hunter2"));
+        for mistake in ["a.password=@hunter2", "a.password:hunter2"] {
+            assert!(!resolved(&split(mistake)).unwrap_err().contains("hunter2"));
+        }
     }
 }

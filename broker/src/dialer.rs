@@ -47,7 +47,7 @@ impl BrokerCredentials {
             Security::from_properties(&pairs.chain([("security.protocol", "SSL")]).collect::<Vec<_>>())
         });
         let own_tls = own_tls.transpose().map_err(|error| format!("the inter-broker listener: {error}"))?;
-        // Not from the TLS library, whose generator takes milliseconds to seed at a start.
+
         Ok(Self { token: BASE64_STANDARD.encode(rand::random::<[u8; 24]>()).into(), own_tls })
     }
 
@@ -91,13 +91,17 @@ impl Dialer {
     pub async fn connect(&self, broker: BrokerId, deadline: Instant) -> Result<Connection, ClientError> {
         let absent = || ClientError::Unreachable { last: format!("broker {broker} is not registered") };
         let peer = self.metadata.view().brokers.get(&broker).cloned().ok_or_else(absent)?;
-        Connection::open_with_security(
-            &peer.replication,
-            &self.client_id(),
-            &self.security_for(&[&peer]),
-            deadline,
-        )
-        .await
+        let client_id = self.client_id();
+        if let Some(security) = self.by_certificate(&[&peer]) {
+            let opened =
+                Connection::open_with_security(&peer.replication, &client_id, &security, deadline).await;
+            // In an open cluster, the peer may have a keystore instead of the secret.
+            if opened.is_ok() || self.trust.mode() == Mode::Required {
+                return opened;
+            }
+        }
+        Connection::open_with_security(&peer.replication, &client_id, &self.by_token(&[&peer]), deadline)
+            .await
     }
 
     /// The client id that [`security`](Self::security) needs.
@@ -107,22 +111,19 @@ impl Dialer {
 
     /// The settings that suit all live brokers in the current mode.
     pub fn security(&self) -> Security {
-        self.security_for(&self.metadata.view().brokers.values().collect::<Vec<_>>())
+        let view = self.metadata.view();
+        let peers: Vec<_> = view.brokers.values().collect();
+        self.by_certificate(&peers).unwrap_or_else(|| self.by_token(&peers))
     }
 
-    fn security_for(&self, peers: &[&BrokerView]) -> Security {
-        let has_tls = peers
-            .iter()
-            .filter_map(|peer| Protocol::from_name(&peer.endpoints.for_brokers()?.protocol))
-            .any(Protocol::has_tls);
-        // Older brokers, and Kafka's, know neither tokens nor the cluster's authority.
-        let is_understood = peers.iter().all(|peer| peer.endpoints.token_digest.is_some());
-        let needs_certificate = self.trust.mode() == Mode::Required || has_tls;
-        if let Some(credentials) = self.trust.credentials().filter(|_| is_understood && needs_certificate) {
-            return Security::tls(credentials.client_config());
-        }
-        let transport = self.credentials.own_tls.clone().filter(|_| has_tls).unwrap_or_default();
-        match is_understood {
+    fn by_certificate(&self, peers: &[&BrokerView]) -> Option<Security> {
+        let applies = know_tokens(peers) && (self.trust.mode() == Mode::Required || expect_tls(peers));
+        Some(Security::tls(self.trust.credentials().filter(|_| applies)?.client_config()))
+    }
+
+    fn by_token(&self, peers: &[&BrokerView]) -> Security {
+        let transport = self.credentials.own_tls.clone().filter(|_| expect_tls(peers)).unwrap_or_default();
+        match know_tokens(peers) {
             true => transport.with_sasl(Sasl::plain(TOKEN_USER, self.credentials.token.expose())),
             false => transport,
         }
@@ -135,4 +136,15 @@ impl Dialer {
             |view: &View| view.brokers.values().any(|broker| broker.endpoints.token_digest == digest);
         self.metadata.wait_for(REGISTRATION_DEADLINE, has_it).await.is_some()
     }
+}
+
+/// Older brokers, and Kafka's, know neither tokens nor the cluster's authority.
+fn know_tokens(peers: &[&BrokerView]) -> bool {
+    peers.iter().all(|peer| peer.endpoints.token_digest.is_some())
+}
+
+fn expect_tls(peers: &[&BrokerView]) -> bool {
+    let mut protocols =
+        peers.iter().filter_map(|peer| Protocol::from_name(&peer.endpoints.for_brokers()?.protocol));
+    protocols.any(Protocol::has_tls)
 }

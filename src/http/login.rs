@@ -66,6 +66,8 @@ impl Peer {
 enum Route {
     /// Answered for anybody, also without TLS.
     Probe,
+    /// What a browser asks for first; a login is enough.
+    Entrance,
     /// The console, which acts as the caller.
     Console,
     Metrics,
@@ -77,6 +79,7 @@ impl Route {
         let path = request.uri().path();
         match (path, path.split('/').nth(1)) {
             ("/healthz" | "/readyz", _) => Self::Probe,
+            ("/" | "/favicon.ico", _) => Self::Entrance,
             (_, Some("ui" | "api")) => Self::Console,
             _ if !request.method().is_safe() => Self::Cluster(Operation::Alter),
             ("/metrics", _) => Self::Metrics,
@@ -231,7 +234,7 @@ impl Broker {
             _ => peer.calls_as(Principal::Guest, "none"),
         };
         let operation = match route {
-            Route::Probe | Route::Console => return Ok(caller),
+            Route::Probe | Route::Entrance | Route::Console => return Ok(caller),
             Route::Metrics => Operation::Describe,
             Route::Cluster(operation) => operation,
         };

@@ -244,7 +244,7 @@ fn check_replica(
         return Ok(());
     }
     let (code, remedy) =
-        (ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "only brokers may; a consumer's replica id is -1");
+        (ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "only live brokers may; a consumer's replica id is -1");
     let reason =
         Reason::new(Kind::Answer(code.raw()), format_args!("{code} for a fetch as replica {id}"), remedy);
     refusal_log::tell(sessions.peer(), header.client_id.as_deref(), &reason);

@@ -107,7 +107,7 @@ impl Settings {
     }
 
     /// Whether its configs let clients in that neither log in nor have a certificate.
-    pub(super) fn admits_anonymous(&self) -> bool {
+    pub fn admits_anonymous(&self) -> bool {
         match self.protocol {
             None | Some(Protocol::Plaintext) => true,
             Some(protocol) => {

@@ -339,5 +339,6 @@ mod tests {
         let refused = |pair| BrokerConfigs::from_start(configs(&[pair])).expect_err("refused");
         assert!(refused(("num.partitions", "many")).contains("num.partitions"));
         assert!(refused(("nonsense", "1")).contains("nonsense"));
+        assert!(!refused(("ssl.key.pasword", "hunter2")).contains("hunter2"));
     }
 }

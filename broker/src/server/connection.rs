@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use loggos_trust::Mode;
 use loggos_trust::stream::{Stream, starts_with_tls};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -22,7 +23,7 @@ use crate::security::Principal;
 
 /// Silence after which the kernel asks whether the peer is still there.
 const KEEPALIVE: Duration = Duration::from_secs(60);
-/// How long a client may wait for its TLS handshake, and then take to log in.
+/// How long a client that must log in may take for each step: its first byte, the wait for its handshake, its login.
 const LOGIN_DEADLINE: Duration = Duration::from_secs(30);
 /// The same for a connection over a limit, which stays only if it is a server's.
 const PROBATION_DEADLINE: Duration = Duration::from_secs(2);
@@ -79,11 +80,14 @@ impl Port {
         slot: &Slot,
     ) -> Option<(Stream, Option<Grant>)> {
         let idle = self.context.table.configs().duration("connections.max.idle.ms");
+        let is_open =
+            self.context.trust.mode() != Mode::Required && self.authenticator.settings.admits_anonymous();
+        let silence = if is_open { idle } else { idle.min(LOGIN_DEADLINE) };
         let opening = async {
             if !slot.delay.is_zero() {
                 sleep(slot.delay).await;
             }
-            if !timeout(idle, starts_with_tls(&tcp)).await.ok()?.ok()? {
+            if !timeout(silence, starts_with_tls(&tcp)).await.ok()?.ok()? {
                 return Some((tcp.into(), None));
             }
             let Ok(_turn) = timeout(LOGIN_DEADLINE, slot.turn()).await else {

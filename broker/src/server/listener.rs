@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use loggos_trust::Mode;
 use parking_lot::Mutex;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
@@ -50,10 +51,11 @@ impl Listeners {
         authentication: &Authentication,
         stop: &watch::Receiver<bool>,
     ) -> Result<JoinHandle<()>, BrokerError> {
+        warn_of_gaps(&context, authentication);
         let (limits, broker_rate, mut accepting) = (Limits::new(), Arc::default(), Vec::new());
         for (index, socket) in self.0.into_iter().enumerate() {
             let spec = &context.listeners[index];
-            warn_if_unprotected(spec, &context);
+
             let socket = socket.listen(BACKLOG).and_then(|()| TcpListener::from_std(socket.into()));
             let authenticator = Arc::clone(&authentication.listeners()[index]);
             let acceptor = Acceptor {
@@ -102,13 +104,16 @@ fn failed(spec: &ListenerSpec, source: std::io::Error) -> BrokerError {
     }
 }
 
-fn warn_if_unprotected(spec: &ListenerSpec, context: &Context) {
-    if context.trust.mode() == loggos_trust::Mode::Required
-        && spec.protocol.is_some_and(|protocol| !protocol.has_tls())
-    {
+/// Warns where the configs and the cluster's mode protect less together than either suggests.
+fn warn_of_gaps(context: &Context, authentication: &Authentication) {
+    if context.trust.mode() == Mode::Required {
+        for spec in context.listeners.iter().filter(|spec| spec.protocol.is_some_and(|one| !one.has_tls())) {
+            tracing::warn!(listener = spec.name, "this listener has no TLS, as configured; ACLs still apply");
+        }
+    } else if context.security.is_enforcing() || !authentication.admits_anonymous() {
         tracing::warn!(
-            listener = spec.name,
-            "this listener has no TLS, as --set listeners asks; ACLs still apply"
+            "logins and ACLs protect only Kafka's listeners here: the coordinator's port and /commands take \
+             anybody; keep them private, or run `loggos security required`"
         );
     }
 }

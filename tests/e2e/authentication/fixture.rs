@@ -22,6 +22,11 @@ pub fn set<'a>(configs: &[&'a str]) -> Vec<&'a str> {
     configs.iter().flat_map(|config| ["--set", config]).chain(STEADY).collect()
 }
 
+/// Starts a combined server as broker 1.
+pub fn first_broker(extra: &[&str]) -> Server {
+    Server::start(&[&["--broker-id", "1"], extra].concat())
+}
+
 /// Starts broker 2 of this server's cluster.
 pub fn second_broker(first: &Server, extra: &[&str]) -> Server {
     let coordinator = first.addresses().coordinator.expect("a combined server").to_string();

@@ -8,7 +8,7 @@ use crate::support::wire::Client;
 #[test]
 fn a_full_broker_refuses_clients_but_not_its_followers() {
     let first =
-        Server::start(&set(&["max.connections.per.ip=0", "max.connections.per.ip.overrides=127.0.0.1:1"]));
+        first_broker(&set(&["max.connections.per.ip=0", "max.connections.per.ip.overrides=127.0.0.1:1"]));
     let mut only = Client::connect(&first);
     assert!(is_served(&mut only) && !is_served(&mut Client::connect(&first)));
     first.logs(&["1 connections are open", "max.connections.per.ip"]);

@@ -6,7 +6,7 @@ use loggos_protocol::kafka::messages::*;
 use loggos_trust::client::Sasl;
 
 use super::fixture::*;
-use crate::support::process::{Server, eventually};
+use crate::support::process::eventually;
 use crate::support::wire::{Client, batch};
 
 /// Has a record acknowledged by brokers 1 and 2.
@@ -19,7 +19,7 @@ pub fn replicate(client: &mut Client) {
 fn metadata_names_the_listener_on_which_it_was_asked() {
     let map = "listener.security.protocol.map=IN:PLAINTEXT,OUT:PLAINTEXT";
     let both = "listeners=IN://127.0.0.1:0,OUT://127.0.0.1:0";
-    let first = Server::start(&set(&[both, map, "advertised.listeners=OUT://outside.invalid:19092"]));
+    let first = first_broker(&set(&[both, map, "advertised.listeners=OUT://outside.invalid:19092"]));
     let second = second_broker(&first, &set(&["listeners=IN://127.0.0.1:0", map]));
     connect(&first, "IN").create("far", &[2], &[]);
     let told = |name| {
@@ -41,7 +41,7 @@ fn brokers_need_no_user_on_a_listener_with_logins_and_a_made_up_token_fails() {
         let listeners = format!("listeners=PLAINTEXT://127.0.0.1:0,{protocol}://127.0.0.1:0");
         let inter_broker = format!("security.inter.broker.protocol={protocol}");
         let options = set(&[&listeners, &inter_broker, "sasl.enabled.mechanisms=SCRAM-SHA-512"]);
-        let first = Server::start(&options);
+        let first = first_broker(&options);
         let _second = second_broker(&first, &[&options[..], &["--secret", &first.secret_file()]].concat());
         replicate(&mut Client::connect(&first));
         let made_up = Security::plaintext().with_sasl(Sasl::plain("loggos:broker", "guess"));

@@ -40,7 +40,7 @@ fn a_password_works_at_once_on_another_broker_and_its_connections_end_with_it() 
 #[test]
 fn a_session_ends_unless_it_is_renewed_in_either_version_of_the_handshake() {
     let users = r#"listener.name.sasl_plaintext.plain.sasl.jaas.config=PlainLoginModule required user_ann="s3;cret";"#;
-    let server = Server::start(&set(&[WITH_SASL, users, "connections.max.reauth.ms=2000"]));
+    let server = first_broker(&set(&[WITH_SASL, users, "connections.max.reauth.ms=2000"]));
     let [mut renewing, mut old] = [(); 2].map(|()| connect(&server, "SASL_PLAINTEXT"));
     assert!(!is_served(&mut renewing));
     assert!((1..=2000).contains(&log_in(&mut renewing, "PLAIN", "ann", "s3;cret").session_lifetime_ms));

@@ -120,5 +120,8 @@ pub fn is_sensitive(name: &str) -> bool {
         "certificate.chain",
         "truststore.certificates",
     ];
-    parts.iter().any(|part| name.contains(part))
+    let is_misspelled = !name.contains(".max.connection")
+        && (name.contains("ssl.") || name.contains("sasl."))
+        && !LISTENER_KEYS.iter().any(|key| name.ends_with(key.name));
+    is_misspelled || parts.iter().any(|part| name.contains(part))
 }
