@@ -312,6 +312,7 @@ async_write!(WriteHalf, 0);
 #[cfg(test)]
 mod tests {
     use rustls::RootCertStore;
+    use rustls::crypto::aws_lc_rs::default_provider;
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
 
@@ -328,9 +329,16 @@ mod tests {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(is_trusted.then(|| issued.cert.der().clone()));
         let key = issued.signing_key.serialize_der().try_into().unwrap();
-        let server = ServerConfig::builder().with_no_client_auth();
+        let server = ServerConfig::builder_with_provider(default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
         let server = server.with_single_cert(vec![issued.cert.der().clone()], key).unwrap();
-        let client = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let client = ClientConfig::builder_with_provider(default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         let (near, far) = sockets().await;
         let accepting = async {
             assert!(starts_with_tls(&far).await.unwrap());
