@@ -109,8 +109,7 @@ impl Authenticator {
     ) -> Result<Option<Grant>, Failure> {
         let principal = match (self.identify(&chain), chain.first()) {
             (Some(Subject::Server), _) => Principal::Server,
-            // The console acts for a user in this way, on the brokers' listener.
-            (Some(Subject::User { name, issued_at }), _) if !is_internal || self.settings.is_inter_broker => {
+            (Some(Subject::User { name, issued_at }), _) if !is_internal => {
                 self.shared.revocations.loaded().await;
                 if !self.shared.revocations.allows(&name, issued_at) {
                     let remedy = "issue another with loggos user create --certificate";

@@ -89,11 +89,17 @@ pub(super) fn frame_before_login(error: &FrameError) -> Reason {
 }
 
 /// The answer to a first request without TLS, after which clients report a failed authentication instead of
-/// reconnecting in silence: the code and an empty list. Clients read a failed ApiVersions as version 0.
+/// reconnecting in silence: the code and an empty list. Some read a failed ApiVersions as version 0 and some in
+/// the version that they asked for, and the zeros suit both.
 pub(super) fn tls_required(header: &RequestHeader) -> Option<Bytes> {
     let mut answer = BytesMut::new();
+    let zeros = match (header.key(), header.version) {
+        (ApiKey::ApiVersions, 1..=2) => 8,
+        (ApiKey::ApiVersions, 3..) => 6,
+        _ => 4,
+    };
     let code = ErrorCode::SASL_AUTHENTICATION_FAILED.raw().to_be_bytes();
-    put_frame(&mut answer, &[&header.correlation_id.to_be_bytes()[..], &code, &[0; 4]].concat());
+    put_frame(&mut answer, &[&header.correlation_id.to_be_bytes()[..], &code, &[0; 8][..zeros]].concat());
     matches!(header.key(), ApiKey::ApiVersions | ApiKey::SaslHandshake).then(|| answer.freeze())
 }
 

@@ -4,7 +4,7 @@
 //! from, and costs no more than the queue.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use loggos_protocol::error::WireError;
@@ -29,6 +29,8 @@ const UNDER_WAY_KIB: u32 = 8 << 10;
 const READ_BYTES: usize = 64 << 10;
 /// Room that an idle connection keeps.
 const IDLE_BYTES: usize = 1 << 10;
+/// How long a refused client has to close first. kafka-python drops an answer that arrives together with the close.
+const LINGER: Duration = Duration::from_millis(500);
 
 /// A request that was begun.
 struct Begun {
@@ -69,7 +71,9 @@ pub(super) async fn run(
     tokio::select! {
         reason = reader.read(stream) => {
             sessions.hang_up();
-            reason.and(writing.await)
+            reason.and(writing.await)?;
+            let _ = tokio::time::timeout(LINGER, fill(stream, &mut BytesMut::new(), 0)).await;
+            Ok(())
         }
         reason = &mut writing => reason,
     }
