@@ -34,7 +34,8 @@ use crate::options::BrokerOptions;
 use crate::partition::{Table, follower, isr};
 use crate::registration::Presence;
 use crate::repair;
-use crate::security::Security;
+use crate::security::audit::TopicWriter;
+use crate::security::{Security, SecurityConfig};
 use crate::server::Listeners;
 use crate::transaction::{Peers, Transactions};
 
@@ -110,6 +111,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let settings =
         Settings::read_all(&configs.start, &listeners, expects_secret).map_err(BrokerError::Config)?;
     let credentials = BrokerCredentials::new(&configs.start, &listeners).map_err(BrokerError::Config)?;
+    let security = SecurityConfig::read(&configs, &listeners, &trust).map_err(BrokerError::Config)?;
     let sockets = Listeners::bind(&mut listeners)?;
     let address = listeners[0].listen;
     let configs = configs.at(address, &options.coordinator, options.session_timeout);
@@ -130,7 +132,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let id = identity.broker_id;
     let cluster_id = metadata.view().cluster_id.clone();
     let (security, securing) =
-        Security::start(id, registry.clone(), cluster_id, &configs, trust.clone()).await?;
+        Security::start(id, registry.clone(), cluster_id, security, trust.clone()).await?;
     let start = configs.start.clone();
     let table = Arc::new(Table::new(id, Arc::clone(&dir), configs, epoch));
     let admin = Admin::new(id, registry.clone(), metadata.clone());
@@ -187,6 +189,8 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     tasks.push(tokio::spawn(transactions.run(queue, crate::api::local_markers(Arc::clone(&context)))));
     let (stop, stopping) = watch::channel(false);
     let serving = sockets.serve(context, &authentication, &stopping)?;
+    let auditing = TopicWriter::new(metadata.clone(), admin.clone(), dialer.clone());
+    tasks.push(tokio::spawn(auditing.run(Arc::clone(&security))));
     tasks.push(tokio::spawn(gauges(Arc::clone(&table))));
     tasks.push(tokio::spawn(health::keep(id, metadata.clone(), Arc::clone(&table))));
     tracing::info!(broker = %id, %address, "broker started");
@@ -253,6 +257,7 @@ impl BrokerHandle {
     }
 
     async fn end(self) {
+        self.security.audit.flush().await;
         // The next controller can take over at once.
         self.controlling.abort();
         let handed_over = tokio::time::timeout(HAND_OVER_DEADLINE, self.hand_over()).await;

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 /// The entity type of users.
 pub const USER: &str = "user";
 /// The entity type of client ids.
@@ -129,5 +131,37 @@ impl fmt::Display for ClientEntity {
             .into_iter()
             .map(|(entity_type, name)| format!("{entity_type} {}", name.unwrap_or(DEFAULT)));
         f.write_str(&parts.collect::<Vec<_>>().join(", "))
+    }
+}
+
+/// Clients that have exceeded the quota that they share.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Throttled {
+    /// The user, the client id, or both.
+    pub client: String,
+    /// The quota's config name.
+    pub quota: String,
+    /// Its value.
+    pub limit: f64,
+    /// The entity that it is set for.
+    pub set_for: String,
+    /// The sum of the throttle times.
+    pub throttle_ms: u64,
+    /// When last.
+    pub last_seen_ms: i64,
+}
+
+impl Throttled {
+    /// A tagged field of our own in DescribeClientQuotas. If the request has it, the response has a list of these in it.
+    pub const TAG: i32 = 10_048;
+
+    /// The field's bytes: JSON.
+    pub fn encode(list: &[Self]) -> Vec<u8> {
+        serde_json::to_vec(list).unwrap_or_default()
+    }
+
+    /// Reads the field.
+    pub fn decode(bytes: &[u8]) -> Option<Vec<Self>> {
+        serde_json::from_slice(bytes).ok()
     }
 }

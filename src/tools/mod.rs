@@ -11,6 +11,7 @@
 //! | `consume`, `consume_group`, `output` | `loggos consume`: records to lines; as a member of a group; the printing |
 //! | `user` | `loggos user create, renew, list, describe, delete` |
 //! | `credentials`, `http` | who a tool is; requests to the HTTP port |
+//! | `acl`, `why`, `quota`, `audit` | `loggos acl`, `loggos why`, `loggos quota`, `loggos audit verify` |
 //! | `perf` | `loggos perf produce, consume` |
 //! | `registry` | `loggos registry ls, get, set, watch`: the tree as files |
 //! | `registry_user`, `registry_access` | `loggos registry user`; sessions with TLS and a login |
@@ -23,6 +24,8 @@
 //! All but `dump-log` and `cell` are clients like any other: they see Kafka's wire, or ZooKeeper's, and nothing else.
 //! Called by `main`.
 
+mod acl;
+mod audit;
 mod broker;
 pub mod cell;
 mod compaction;
@@ -41,6 +44,7 @@ mod output;
 mod perf;
 mod placement;
 mod produce;
+mod quota;
 mod reassign;
 mod registry;
 mod registry_access;
@@ -50,6 +54,7 @@ mod table;
 mod topic;
 mod transaction;
 mod user;
+mod why;
 
 use clap::Subcommand;
 
@@ -77,6 +82,17 @@ pub enum Tool {
     /// List, describe and abort transactions
     #[command(subcommand)]
     Transaction(transaction::Command),
+    /// Allow and deny operations, and list and delete ACLs
+    #[command(subcommand)]
+    Acl(acl::Command),
+    /// Explain whether a user may do something: why shop write payments
+    Why(json::Shown<why::Options>),
+    /// Set, list and delete client quotas, and see who is throttled
+    #[command(subcommand)]
+    Quota(quota::Command),
+    /// Verify the audit log
+    #[command(subcommand)]
+    Audit(audit::Command),
     /// Measure throughput and latency
     #[command(subcommand)]
     Perf(perf::Command),
@@ -105,6 +121,10 @@ pub async fn run(tool: Tool) -> Result<(), Failure> {
         Tool::Group(command) => group::run(command).await,
         Tool::User(command) => user::run(command).await,
         Tool::Transaction(command) => transaction::run(command).await,
+        Tool::Acl(command) => acl::run(command).await,
+        Tool::Why(options) => why::run(options).await,
+        Tool::Quota(command) => quota::run(command).await,
+        Tool::Audit(command) => audit::run(command).await,
         Tool::Perf(command) => perf::run(command).await,
         Tool::Registry(command) => registry::run(command).await,
         Tool::Security(options) => security::run(options).await,

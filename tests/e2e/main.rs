@@ -4,6 +4,7 @@
 #![expect(clippy::print_stderr, reason = "what a test skips, and what a server said, is for whoever runs it")]
 
 mod authentication;
+mod authorization;
 mod broker;
 mod cell;
 mod chaos;

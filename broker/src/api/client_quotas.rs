@@ -12,7 +12,7 @@ use loggos_protocol::kafka::messages::{
     DescribeClientQuotasResponse, alter_client_quotas_response as altered,
     describe_client_quotas_response as described,
 };
-use loggos_protocol::quota::{CLIENT_ID, ClientEntity, EntityName, IP, QuotaType, USER};
+use loggos_protocol::quota::{CLIENT_ID, ClientEntity, EntityName, IP, QuotaType, Throttled, USER};
 
 use super::{Context, invalid_request, names, told};
 use crate::config::Configs;
@@ -30,11 +30,15 @@ pub(super) async fn describe(
     request: DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
     let (code, message) = told(validate_filter(&request.components));
-    let response = DescribeClientQuotasResponse::default()
+    let mut response = DescribeClientQuotasResponse::default()
         .with_error_code(code.raw())
         .with_error_message(names::optional(message));
     if !code.is_none() {
         return response.with_entries(None);
+    }
+    if request.unknown_tagged_fields.contains_key(&Throttled::TAG) {
+        let list = Throttled::encode(&context.security.quotas.throttled());
+        response.unknown_tagged_fields.insert(Throttled::TAG, list.into());
     }
     context.security.store.catch_up().await;
     let state = context.security.store.state();

@@ -12,7 +12,7 @@ use loggos_protocol::kafka::messages::{DescribeTopicPartitionsRequest, DescribeT
 
 use super::{Context, metadata, names, operations};
 use crate::metadata::{PartitionView, View};
-use crate::security::Access;
+use crate::security::{Access, audit};
 
 /// Partitions in one answer at most: Kafka's default for `max.request.partition.size.limit`.
 const PAGE_MAX: i32 = 2000;
@@ -72,6 +72,7 @@ fn entry(name: &TopicName, code: ErrorCode) -> DescribeTopicPartitionsResponseTo
     DescribeTopicPartitionsResponseTopic::default()
         .with_name(Some(names::wire_topic(name)))
         .with_error_code(code.raw())
+        .with_is_internal(name.as_str() == audit::TOPIC)
         .with_topic_authorized_operations(operations::TOPIC)
 }
 

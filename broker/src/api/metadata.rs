@@ -15,7 +15,7 @@ use super::{Context, Origin, Reached, names, operations};
 use crate::config::Configs;
 use crate::controller::{Placement, TopicSpec};
 use crate::metadata::{PartitionView, TopicView, View};
-use crate::security::audit::{Event, EventKind};
+use crate::security::audit::{self, Event, EventKind};
 
 /// How long a request waits for a topic that it has made.
 const CREATION_DEADLINE: Duration = Duration::from_secs(5);
@@ -155,6 +155,7 @@ fn described(topic: &TopicView, view: &View) -> MetadataResponseTopic {
     MetadataResponseTopic::default()
         .with_name(Some(names::wire_topic(&topic.name)))
         .with_topic_id(topic.id.raw())
+        .with_is_internal(topic.name.as_str() == audit::TOPIC)
         .with_partitions(partitions.collect())
 }
 

@@ -335,7 +335,7 @@ pub async fn begin(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Re
     // Clients that are about to log in send ApiVersions too.
     let mut throttle = Throttle::default();
     if header.key() != ApiKey::ApiVersions {
-        access.report_guest();
+        access.report_if_insecure();
         throttle = security.quotas.throttle(&sessions.throttle, access.principal(), access.client_id());
         throttling::admit(&throttle, header, request.body.len()).await;
     }

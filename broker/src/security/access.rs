@@ -224,17 +224,22 @@ impl Access {
         }
     }
 
-    /// In open mode, notes a request of a client that has no login.
-    pub(crate) fn report_guest(&self) {
-        if *self.principal() == Principal::Guest && self.security.trust.mode() == Mode::Open {
-            let reason =
-                if self.identity.is_encrypted { "has no login" } else { "has neither TLS nor a login" };
-            self.would_refuse(reason, LOGIN_REMEDY);
+    /// In open mode, notes a request on a connection that lacks TLS or a login.
+    pub(crate) fn report_if_insecure(&self) {
+        if self.security.trust.mode() != Mode::Open {
+            return;
         }
+        let reason = match (self.principal(), self.identity.is_encrypted) {
+            (Principal::Guest, true) => "has no login",
+            (Principal::Guest, false) => "has neither TLS nor a login",
+            (Principal::User(_), false) if self.security.has_default_listener => "logs in without TLS",
+            _ => return,
+        };
+        self.would_refuse(reason, LOGIN_REMEDY);
     }
 
     /// Notes that the client would be refused if security were required.
-    pub(crate) fn would_refuse(&self, reason: &str, remedy: &str) {
+    fn would_refuse(&self, reason: &str, remedy: &str) {
         let key = (self.principal(), self.peer.ip(), self.client_id(), reason);
         self.security.refusals.count(key, || Refusal {
             principal: printable(&self.principal().to_string()),

@@ -2,17 +2,19 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `config` | the broker configs that are read at startup |
 //! | `identity` | principals |
 //! | [`authorizer`] | decisions by ACLs |
 //! | `store` | the watched copy of ACLs, users and quotas |
 //! | `access` | one client's rights in the cluster's mode, and the reporting of denials |
 //! | `quotas`, `token_bucket` | client quotas |
-//! | `report` | who is throttled, and who would be refused if security were required |
+//! | `report` | who would be refused if security were required |
 //! | [`audit`] | the audit log |
 
 mod access;
 pub mod audit;
 pub mod authorizer;
+mod config;
 mod identity;
 mod quotas;
 mod report;
@@ -21,7 +23,6 @@ mod token_bucket;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use loggos_protocol::acl::{Operation, Resource};
@@ -29,22 +30,17 @@ use loggos_protocol::ids::BrokerId;
 use loggos_registry::Registry;
 use loggos_trust::{Mode, Trust};
 
-use crate::config::BrokerConfigs;
 use crate::error::BrokerError;
 pub(crate) use access::{Access, Enforcement, Ruling};
 use audit::Audit;
-use authorizer::Policy;
+pub(crate) use config::SecurityConfig;
+pub use config::{AUTHORIZER_CONFIG, STANDARD_AUTHORIZER};
 pub use identity::{Identity, Principal};
 use quotas::Quotas;
 pub(crate) use quotas::Throttle;
 use report::Refusals;
 pub use store::{AclChange, ConfigChange, State, Store};
 pub use token_bucket::TokenBucket;
-
-/// The config that, as in Kafka, has ACLs enforced whatever the mode.
-pub const AUTHORIZER_CONFIG: &str = "authorizer.class.name";
-/// Its usual value.
-pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 
 /// A broker's authorizer, quotas and audit log.
 pub struct Security {
@@ -56,6 +52,7 @@ pub struct Security {
     refusals: Refusals,
     trust: Trust,
     has_authorizer: bool,
+    has_default_listener: bool,
 }
 
 impl Security {
@@ -64,25 +61,24 @@ impl Security {
         me: BrokerId,
         registry: Registry,
         cluster_id: String,
-        configs: &BrokerConfigs,
+        SecurityConfig { policy, has_authorizer, quota_window, audit_level, has_default_listener }: SecurityConfig,
         trust: Trust,
     ) -> Result<(Arc<Self>, BoxFuture<'static, ()>), BrokerError> {
-        let (store, watching) = Store::load(registry.clone(), cluster_id, policy(configs, &trust)?).await?;
-        let has_authorizer = !configs.text(AUTHORIZER_CONFIG).is_empty();
-        let seconds = configs.number("quota.window.num") * configs.number("quota.window.size.seconds");
-        let level = audit::Level::new(&configs.text("loggos.audit"), has_authorizer);
+        let (store, watching) = Store::load(registry.clone(), cluster_id, policy).await?;
+
         let security = Arc::new(Self {
-            audit: Audit::new(me, level, trust.clone()),
-            quotas: Quotas::new(store.clone(), Duration::from_secs(seconds.unsigned_abs())),
+            audit: Audit::new(me, audit_level, trust.clone()),
+            quotas: Quotas::new(store.clone(), quota_window),
             refusals: Refusals::default(),
             store,
             trust,
             has_authorizer,
+            has_default_listener,
         });
         let own = Arc::clone(&security);
         let work = async move {
-            let reporting = report::publish(me, registry, &own.refusals, &own.quotas);
-            tokio::join!(watching, reporting, own.audit.merge_repeats());
+            let reporting = report::publish(me, registry, &own.refusals);
+            tokio::join!(watching, reporting, own.quotas.expire(), own.audit.merge_repeats());
         };
         Ok((security, Box::pin(work)))
     }
@@ -120,15 +116,4 @@ impl Security {
         access.report("HTTP", &ruling);
         ruling.is_allowed || access.enforcement() != Enforcement::On
     }
-}
-
-fn policy(configs: &BrokerConfigs, trust: &Trust) -> Result<Policy, BrokerError> {
-    let policy = Policy::new(&configs.text("super.users"), configs.flag("allow.everyone.if.no.acl.found"))
-        .map_err(BrokerError::Config)?;
-    if trust.mode() != Mode::Local && policy.is_super_user(Principal::Guest.name()) {
-        let message = "super.users has User:ANONYMOUS, which gives everything to every client without a login: \
-                       remove it, brokers don't need it";
-        return Err(BrokerError::Config(message.to_owned()));
-    }
-    Ok(policy)
 }

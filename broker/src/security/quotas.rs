@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use loggos_protocol::quota::{ClientEntity, EntityName, QuotaType};
-use loggos_protocol::registry::access::{ClientReport, Throttled};
+use loggos_protocol::quota::{ClientEntity, EntityName, QuotaType, Throttled};
 use loggos_registry::clock;
 use parking_lot::Mutex;
 
@@ -25,6 +24,10 @@ const REQUEST_THROTTLE_MAX: Duration = Duration::from_secs(1);
 const METERS_MAX: usize = 100_000;
 /// Throttled clients that are reported.
 const REPORTED_MAX: usize = 100;
+/// For how long after their last throttle time.
+const REPORTED_FOR_MS: i64 = 5 * 60 * 1000;
+/// How often idle buckets are forgotten.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The entities whose quotas can apply to a client, in Kafka's order of precedence.
 fn precedence(user: &EntityName, client: &EntityName) -> Vec<ClientEntity> {
@@ -138,26 +141,35 @@ impl Quotas {
         }
     }
 
-    /// Forgets idle buckets, and lists the clients that were throttled lately, the worst first.
-    pub(super) fn sweep(&self) -> Vec<Throttled> {
-        let (now, since) = (Instant::now(), clock::now().raw() - ClientReport::THROTTLED_KEPT_MS);
+    /// Forgets idle buckets, until it is aborted.
+    pub(super) async fn expire(&self) {
+        loop {
+            tokio::time::sleep(EXPIRY_INTERVAL).await;
+            let (now, since) = (Instant::now(), clock::now().raw() - REPORTED_FOR_MS);
+            self.meters.lock().retain(|_, shared| {
+                let mut meter = shared.lock();
+                if meter.last_throttled_ms <= since {
+                    meter.throttled = Duration::ZERO;
+                }
+                Arc::strong_count(shared) > 1 || !meter.throttled.is_zero() || !meter.bucket.is_full(now)
+            });
+        }
+    }
+
+    /// The clients that were throttled lately, the worst first.
+    pub(crate) fn throttled(&self) -> Vec<Throttled> {
         let mut throttled = Vec::new();
-        self.meters.lock().retain(|(quota, sharers), shared| {
-            let mut meter = shared.lock();
-            if meter.last_throttled_ms <= since {
-                meter.throttled = Duration::ZERO;
-                return Arc::strong_count(shared) > 1 || !meter.bucket.is_full(now);
-            }
-            throttled.push(Throttled {
+        for ((quota, sharers), shared) in self.meters.lock().iter() {
+            let meter = shared.lock();
+            throttled.extend((!meter.throttled.is_zero()).then(|| Throttled {
                 client: sharers.to_string(),
                 quota: quota.key().to_owned(),
                 limit: meter.limit,
                 set_for: meter.set_for.to_string(),
                 throttle_ms: meter.throttled.as_millis() as u64,
                 last_seen_ms: meter.last_throttled_ms,
-            });
-            true
-        });
+            }));
+        }
         throttled.sort_by_key(|one| std::cmp::Reverse(one.throttle_ms));
         throttled.truncate(REPORTED_MAX);
         throttled

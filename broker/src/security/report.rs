@@ -1,5 +1,5 @@
-//! Publishes in the registry who is throttled and who would be refused, for `loggos quota top` and
-//! `loggos security required`. A broker with nothing to report writes nothing.
+//! Publishes in the registry who would be refused, for `loggos security required`.
+//! A broker with nothing to report writes nothing.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash};
@@ -11,12 +11,10 @@ use loggos_protocol::registry::record::Record;
 use loggos_registry::{Registry, clock};
 use parking_lot::Mutex;
 
-use super::quotas::Quotas;
-
 /// How soon a new client is reported.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How soon new counts of known clients are.
-const COUNTS_INTERVAL: Duration = Duration::from_secs(15);
+const COUNTS_INTERVAL: Duration = Duration::from_secs(60);
 /// Refusals that are kept.
 const REFUSALS_MAX: usize = 500;
 /// The largest report.
@@ -58,18 +56,18 @@ impl Refusals {
             .increment(std::mem::take(&mut tally.uncounted));
         tally.refusals.retain(|_, refusal| refusal.last_seen_ms > since);
         let refusals = tally.refusals.values().cloned().collect();
-        ClientReport { refusals, is_truncated: tally.overflow_ms > since, throttled: Vec::new() }
+        ClientReport { refusals, is_truncated: tally.overflow_ms > since }
     }
 }
 
 /// Keeps this broker's report current.
-pub(super) async fn publish(me: BrokerId, registry: Registry, refusals: &Refusals, quotas: &Quotas) {
+pub(super) async fn publish(me: BrokerId, registry: Registry, refusals: &Refusals) {
     let (mut published, mut published_at) = (ClientReport::default(), Instant::now());
-    let clients = |report: &ClientReport| (report.refusals.len(), report.throttled.len());
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let report = ClientReport { throttled: quotas.sweep(), ..refusals.sweep() };
-        let is_due = clients(&report) != clients(&published) || published_at.elapsed() >= COUNTS_INTERVAL;
+        let report = refusals.sweep();
+        let is_due =
+            report.refusals.len() != published.refusals.len() || published_at.elapsed() >= COUNTS_INTERVAL;
         if is_due && report != published {
             match registry.set_client_report(me, &bounded(report.clone())).await {
                 Ok(()) => (published, published_at) = (report, Instant::now()),
@@ -83,7 +81,6 @@ fn bounded(mut report: ClientReport) -> ClientReport {
     while report.to_bytes().len() > REPORT_BYTES_MAX {
         report.is_truncated = true;
         report.refusals.truncate(report.refusals.len() / 2);
-        report.throttled.truncate(report.throttled.len() / 2);
     }
     report
 }

@@ -141,7 +141,6 @@ impl Registry {
             let found = self.record::<ClientReport>(&format!("{CLIENT_REPORTS}/{name}")).await?;
             let (Ok(id), Some((mut report, _))) = (name.parse(), found) else { continue };
             report.refusals.retain(|one| one.last_seen_ms > now - ClientReport::REFUSALS_KEPT_MS);
-            report.throttled.retain(|one| one.last_seen_ms > now - ClientReport::THROTTLED_KEPT_MS);
             report.is_truncated &= !report.refusals.is_empty();
             reports.insert(BrokerId::new(id), report);
         }

@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 
 use loggos_protocol::error::WireError;
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use loggos_protocol::kafka::messages::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, DescribeClientQuotasRequest,
     DescribeClientQuotasResponse,
 };
-use loggos_protocol::quota::{ClientEntity, QuotaType};
+use loggos_protocol::quota::{ClientEntity, QuotaType, Throttled};
 
 use super::{Admin, first};
-use crate::cluster::wire_text;
+use crate::cluster::{Lane, wire_text};
 use crate::error::ClientError;
 
 impl Admin {
@@ -39,6 +41,28 @@ impl Admin {
             quotas.insert(entity, values.collect());
         }
         Ok(quotas)
+    }
+
+    /// The clients that a broker has throttled in the last five minutes.
+    ///
+    /// # Errors
+    /// `Refused`; `Unsupported` if the broker is not Loggos.
+    pub async fn throttled_clients(&self, broker: BrokerId) -> Result<Vec<Throttled>, ClientError> {
+        // A strict filter without components selects no quota.
+        let request = DescribeClientQuotasRequest::default()
+            .with_strict(true)
+            .with_unknown_tagged_field(Throttled::TAG, Default::default());
+        let connection = self.cluster.connection(broker, Lane::Control).await?;
+        let response = connection.call(&request, self.cluster.config().request_timeout).await?;
+        ErrorCode::new(response.error_code)
+            .ok()
+            .map_err(|code| ClientError::refused("listing throttled clients".to_owned(), code))?;
+        let list =
+            response.unknown_tagged_fields.get(&Throttled::TAG).and_then(|bytes| Throttled::decode(bytes));
+        list.ok_or_else(|| ClientError::Unsupported {
+            address: connection.address().to_owned(),
+            api: "the list of throttled clients",
+        })
     }
 
     /// Sets quotas of an entity, or removes those whose value is `None`.

@@ -6,7 +6,7 @@
 //! /kafka-acl{,-extended}-changes/acl_changes_<n>  notifications for Kafka's brokers
 //! /config/users/<user>[/clients/<client>]         SCRAM credentials and quotas
 //! /config/{clients,ips}/<name>                    quotas
-//! /cluster/client_reports/<broker>                who is throttled, or would be refused (ours)
+//! /cluster/client_reports/<broker>                who would be refused (ours)
 //! ```
 
 use std::fmt;
@@ -138,15 +138,11 @@ pub struct ClientReport {
     pub refusals: Vec<Refusal>,
     /// Whether there were more of them than it keeps.
     pub is_truncated: bool,
-    /// The clients that it throttles.
-    pub throttled: Vec<Throttled>,
 }
 
 impl ClientReport {
     /// How long a refusal is reported after it was last seen.
     pub const REFUSALS_KEPT_MS: i64 = 60 * 60 * 1000;
-    /// How long a throttled client is.
-    pub const THROTTLED_KEPT_MS: i64 = 5 * 60 * 1000;
 }
 
 impl Record for ClientReport {
@@ -177,23 +173,6 @@ impl fmt::Display for Refusal {
         let Self { principal, host, client_id, reason, remedy, .. } = self;
         write!(f, "{principal} at {host} (client {client_id}) {reason}: {remedy}")
     }
-}
-
-/// Clients that have exceeded the quota that they share.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Throttled {
-    /// The user, the client id, or both.
-    pub client: String,
-    /// The quota's config name.
-    pub quota: String,
-    /// Its value.
-    pub limit: f64,
-    /// The entity that it is set for.
-    pub set_for: String,
-    /// The sum of the throttle times.
-    pub throttle_ms: u64,
-    /// When last.
-    pub last_seen_ms: i64,
 }
 
 #[cfg(test)]

@@ -11,7 +11,11 @@ const NAME_MAX: usize = 400;
 
 /// A text that a client chose, bounded and on one line.
 pub(crate) fn printable(text: &str) -> String {
-    text.chars().take(NAME_MAX).map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
+    one_line(text, NAME_MAX)
+}
+
+pub(super) fn one_line(text: &str, length: usize) -> String {
+    text.chars().take(length).map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
 }
 
 /// What happened.

@@ -3,6 +3,7 @@
 
 mod chain;
 mod event;
+mod topic;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -20,6 +21,7 @@ use super::identity::{Identity, Principal};
 use chain::Link;
 pub use chain::{Chain, Verifier};
 pub(crate) use event::{Event, EventKind, printable};
+pub(crate) use topic::TopicWriter;
 
 /// The topic of audit entries. It has one partition.
 pub const TOPIC: &str = "__loggos_audit";
@@ -31,10 +33,14 @@ pub const TOPIC_RULE: &str =
 const MERGE_INTERVAL: Duration = Duration::from_secs(60);
 /// Distinct events of one kind that are recorded in that time. Changes have no limit.
 const DISTINCT_MAX: usize = 1000;
+/// How long a shutdown waits for the topic.
+const FLUSH_DEADLINE: Duration = Duration::from_secs(2);
 /// Bytes of entries that wait for the topic.
 const QUEUE_BYTES: usize = 8 << 20;
 /// Actions, reasons and errors in one entry. A larger change has several entries.
-const ITEMS_MAX: usize = 100;
+const ITEMS_MAX: usize = 25;
+/// Characters of each. Together these keep an entry below the largest batch of the topic.
+const ITEM_LENGTH_MAX: usize = 2000;
 
 /// Whether the action is denied because it is on the audit topic, whatever that topic's ACLs say.
 pub fn protects(authorizer: &Authorizer, action: Action<'_>, resource: Resource<'_>) -> bool {
@@ -141,8 +147,9 @@ impl Audit {
         let mut lists = [&mut event.actions, &mut event.reasons, &mut event.errors]
             .map(|list| std::mem::take(list).into_iter());
         while lists.iter().any(|list| !list.as_slice().is_empty()) {
-            [event.actions, event.reasons, event.errors] =
-                lists.each_mut().map(|list| list.take(ITEMS_MAX).map(|item| printable(&item)).collect());
+            [event.actions, event.reasons, event.errors] = lists.each_mut().map(|list| {
+                list.take(ITEMS_MAX).map(|item| event::one_line(&item, ITEM_LENGTH_MAX)).collect()
+            });
             self.append(&event, 1);
         }
     }
@@ -166,6 +173,18 @@ impl Audit {
         loop {
             tokio::time::sleep(MERGE_INTERVAL).await;
             self.append_repeats();
+        }
+    }
+
+    /// Before a shutdown: writes the pending repeats, and gives the topic a moment to take everything.
+    pub(crate) async fn flush(&self) {
+        self.append_repeats();
+        let mut queue = self.queue.subscribe();
+        if tokio::time::timeout(FLUSH_DEADLINE, queue.wait_for(|queue| queue.entries.is_empty()))
+            .await
+            .is_err()
+        {
+            tracing::warn!(topic = TOPIC, "the last audit entries are only in this log");
         }
     }
 

@@ -1,0 +1,51 @@
+//! The broker configs of authorization, quotas and auditing, checked before the broker joins its cluster.
+
+use std::time::Duration;
+
+use loggos_trust::{Mode, Trust};
+
+use super::audit::Level;
+use super::authorizer::Policy;
+use super::identity::Principal;
+use crate::config::BrokerConfigs;
+use crate::listeners::ListenerSpec;
+
+/// The config that, as in Kafka, has ACLs enforced whatever the mode.
+pub const AUTHORIZER_CONFIG: &str = "authorizer.class.name";
+/// Its usual value.
+pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+
+/// What `Security` starts with.
+pub(crate) struct SecurityConfig {
+    pub(super) policy: Policy,
+    pub(super) has_authorizer: bool,
+    pub(super) quota_window: Duration,
+    pub(super) audit_level: Level,
+    /// Whether clients use the listener that follows the mode, and so will need TLS once security is required.
+    pub(super) has_default_listener: bool,
+}
+
+impl SecurityConfig {
+    pub(crate) fn read(
+        configs: &BrokerConfigs,
+        listeners: &[ListenerSpec],
+        trust: &Trust,
+    ) -> Result<Self, String> {
+        let policy =
+            Policy::new(&configs.text("super.users"), configs.flag("allow.everyone.if.no.acl.found"))?;
+        if trust.mode() != Mode::Local && policy.is_super_user(Principal::Guest.name()) {
+            let message = "super.users has User:ANONYMOUS, which gives everything to every client without a login: \
+                           remove it, brokers don't need it";
+            return Err(message.to_owned());
+        }
+        let has_authorizer = !configs.text(AUTHORIZER_CONFIG).is_empty();
+        let seconds = configs.number("quota.window.num") * configs.number("quota.window.size.seconds");
+        Ok(Self {
+            policy,
+            has_authorizer,
+            quota_window: Duration::from_secs(seconds.unsigned_abs()),
+            audit_level: Level::new(&configs.text("loggos.audit"), has_authorizer),
+            has_default_listener: listeners.iter().any(|listener| listener.protocol.is_none()),
+        })
+    }
+}

@@ -1,0 +1,10 @@
+//! ACLs, quotas and the audit log.
+
+mod acls;
+mod apache_kafka;
+mod audit;
+mod differential;
+mod every_key;
+mod fixture;
+mod quotas;
+mod requests;
