@@ -128,8 +128,9 @@ async fn handle(
     if let Err(outcome) = check(&session, &mut found).await {
         return outcome;
     }
-    let bytes: usize = found.values().filter_map(|one| one.records.as_ref()).map(LogSlice::len).sum();
-    throttle.charge(QuotaType::Fetch, bytes as f64);
+    if throttle.limit(QuotaType::Fetch).is_some() {
+        throttle.charge(QuotaType::Fetch, keep_whole_batches(&session, &mut found) as f64);
+    }
     let leaders = found.values().filter_map(|one| Some(one.leader?.0));
     let endpoints = leader_hints::endpoints(context, sessions.reached(), leaders, |told| {
         NodeEndpoint::default()
@@ -437,6 +438,19 @@ fn read(
         }
     }
     found
+}
+
+/// Drops the cut batches, which a client would discard and pay for again. Returns the bytes that are left.
+fn keep_whole_batches(session: &Session, found: &mut BTreeMap<MemberKey, Found>) -> usize {
+    let mut bytes = 0;
+    for (key, one) in found {
+        let Some(slice) = &mut one.records else { continue };
+        if let Some(partition) = session.members.get(key).and_then(|member| member.partition.as_ref()) {
+            partition.log().drop_partial_batch(slice);
+        }
+        bytes += slice.len();
+    }
+    bytes
 }
 
 /// Authorizes one read, so that a revoked ACL also stops a session or a fetch that is waiting.

@@ -221,6 +221,18 @@ pub struct ReadLimit {
 }
 
 impl Log {
+    /// Ends a slice before its last batch if that is cut. Costs an index lookup, so ordinary reads leave it to the client.
+    pub fn drop_partial_batch(&self, slice: &mut LogSlice) {
+        let end = slice.position + slice.len as u64;
+        if slice.has_more
+            && let Ok(Some(last)) = slice.segment.find_ending_at(end, self.config().index_interval_bytes)
+            && last.end() > end
+            && last.position > slice.position
+        {
+            slice.len = (last.position - slice.position) as usize;
+        }
+    }
+
     /// The bytes from the batch with the record at `from` on; `None` when there are none within the limit.
     ///
     /// # Errors

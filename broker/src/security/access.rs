@@ -176,6 +176,7 @@ impl Access {
         let state = self.security.store.state();
         let ground = self.ground(&state.authorizer, operation, resource);
         let resource = Resource { name: &printable(resource.name), ..resource };
+        let command = allow_command(&printable(self.principal().name()), operation, resource);
         let remedy = match ground {
             Ground::NoLogin => LOGIN_REMEDY.to_owned(),
             Ground::AuditTopic => "use another topic".to_owned(),
@@ -183,7 +184,11 @@ impl Access {
                 "to allow it, remove that ACL with `loggos acl delete`".to_owned()
             }
             _ if operation == Operation::IdempotentWrite => "allow it to write a topic".to_owned(),
-            _ => allow_command(&printable(self.principal().name()), operation, resource),
+            // Producers and consumers describe first, and then need more.
+            _ if operation == Operation::Describe && resource != Resource::CLUSTER => {
+                format!("{command} (or read for a consumer, write for a producer)")
+            }
+            _ => command,
         };
         let code = Ruling::code_for(resource);
         let action = format!("{} {resource}", operation.word());

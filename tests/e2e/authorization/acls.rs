@@ -2,15 +2,15 @@
 
 use futures::future::join_all;
 use loggos_client::admin::Admin;
-use loggos_client::{Cluster, ClusterConfig};
+use loggos_client::{Cluster, ClusterConfig, Sasl, Security};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
 use super::fixture::{Fixture, acls, call, connect};
 use super::requests::{commit, fetch, metadata};
-use crate::support::process::{DEADLINE, STEADY, Server, eventually, http_get, loggos_ok};
+use crate::support::process::{DEADLINE, STEADY, Server, eventually, http_get, loggos, loggos_ok};
 use crate::support::requests::{code, write, written};
-use crate::support::wire::{Client, text};
+use crate::support::wire::{Client, set_password, text};
 
 pub const AUTHORIZER: &str = "authorizer.class.name=kafka.security.authorizer.AclAuthorizer";
 
@@ -167,6 +167,7 @@ async fn an_acl_works_on_another_broker_at_once_and_concurrent_ones_are_all_kept
     let fixture = Fixture::new(Server::secured(&[]));
     let second = fixture.add_broker();
     let shop = connect(&second, &fixture.security(Some("shop"))).await;
+    assert_eq!(call(&shop, 12, &metadata("t0")).await.topics[0].error_code, 29);
     for round in 0..10 {
         // The broker finds the request and the news of the ACL at the same time.
         second.pause();
@@ -229,26 +230,22 @@ async fn open_mode_serves_everybody_and_reports_who_would_be_refused() {
         assert_eq!(code(&call(&fixture.login(user).await, 9, &write("t", -1)).await), ErrorCode::NONE);
     }
     written(&mut Client::connect(&fixture.server), "t", -1);
-    let coordinator = fixture.server.addresses().coordinator.expect("a combined server").to_string();
-    let registry = loggos_registry::Registry::connect(&coordinator, DEADLINE).await.expect("an open tree");
-    let reported = async {
-        loop {
-            let reports = registry.client_reports().await.expect("reports").into_values();
-            let lines: std::collections::BTreeSet<String> =
-                reports.flat_map(|report| report.refusals).map(|one| one.to_string()).collect();
-            if lines.len() >= 2 {
-                return Vec::from_iter(lines);
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-        }
+    let scram = Security::plaintext().with_sasl(Sasl::scram_sha_512("good", "password"));
+    Client::connect(&fixture.server).call(0, &set_password("good", "password"));
+    call(&connect(&fixture.server, &scram).await, 9, &write("t", -1)).await;
+    let data_dir = fixture.server.data_dir().display().to_string();
+    let preview = || {
+        String::from_utf8_lossy(&loggos(&["security", "required", "--data-dir", &data_dir]).stdout)
+            .into_owned()
     };
-    let lines = tokio::time::timeout(DEADLINE, reported).await.expect("a report");
+    eventually("the last client is reported", || preview().contains("logs in without TLS"));
+    let listed = preview();
     assert!(
-        lines.len() == 2
-            && lines[0].contains("neither TLS nor a login")
-            && lines[1].ends_with("loggos acl allow lacking write topic t"),
-        "{lines:?}"
+        listed.contains("neither TLS nor a login")
+            && listed.contains("loggos acl allow lacking write topic t"),
+        "{listed}"
     );
+    assert!(!listed.contains("allow good"), "{listed}");
     assert!(
         http_get(fixture.server.addresses().http, "/metrics")
             .1

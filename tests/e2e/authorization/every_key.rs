@@ -311,11 +311,10 @@ fn cases() -> impl Iterator<Item = (ApiKey, i16)> {
 }
 
 fn is_denial(response: &str) -> bool {
+    let response = response.replace("topic_config_error_code", "");
     // The first versions of DescribeLogDirs have no error code.
-    [29, 30, 31, 53].iter().any(|code| {
-        response.contains(&format!(" error_code: {code},"))
-            || response.contains(&format!("partition_error_code: {code},"))
-    }) || response.starts_with("DescribeLogDirs") && response.contains("results: []")
+    [29, 30, 31, 53].iter().any(|code| response.contains(&format!("error_code: {code}")))
+        || response.starts_with("DescribeLogDirs") && response.contains("results: []")
 }
 
 /// A server with a topic, a group and a user named `real`.
@@ -358,7 +357,7 @@ async fn gets_nothing(user: Option<&str>) {
             None => real == CLOSED,
         };
         assert!(is_denial(&real) || is_harmless, "{key:?} {version}: {real}");
-        assert!(user.is_some() || !real.contains("127.0.0.1"), "{real}");
+        assert!(user.is_some() || !real.contains("cluster_id: Some"), "{real}");
     }))
     .await;
     assert_eq!(state(&fixture), before);

@@ -77,6 +77,11 @@ async fn a_consumer_gets_a_batch_above_its_quota_and_then_answers_without_record
     assert_eq!(call(&client, 12, &metadata("t")).await.throttle_time_ms, 0);
     fixture.output("quota set --client-id app --consume none");
     assert_eq!(fetched(12).await, (true, false));
+
+    fixture.output("quota set a --consume 80KB/s");
+    call(&client, 9, &write_50_kb()).await;
+    let records = call(&client, 12, &fetch("t")).await.responses.remove(0).partitions.remove(0).records;
+    assert_eq!(records.map(|records| records.len() / 1000), Some(50), "no quota is spent on a cut batch");
 }
 
 #[tokio::test]

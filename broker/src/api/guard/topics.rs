@@ -21,7 +21,7 @@ pub(super) fn metadata(request: &mut MetadataRequest, check: &mut Check<'_>) -> 
         None => Vec::new(),
     };
     if check.access.lacks_login() {
-        return Verdict::Refuse(MetadataResponse::default().with_topics(denied));
+        return before_login(request, names::broker(check.context.me), denied);
     }
     // In version 0, the handler takes an emptied list for "all topics".
     let is_emptied = !denied.is_empty() && request.topics.as_ref().is_some_and(Vec::is_empty);
@@ -33,6 +33,25 @@ pub(super) fn metadata(request: &mut MetadataRequest, check: &mut Check<'_>) -> 
         });
         response.topics.extend(denied);
         restrict(&mut response.cluster_authorized_operations, access, Resource::CLUSTER);
+    })
+}
+
+/// Only the denials and this broker: Java's and Python's clients ignore a response without brokers.
+fn before_login(
+    request: &mut MetadataRequest,
+    me: BrokerId,
+    denied: Vec<MetadataResponseTopic>,
+) -> Verdict<MetadataResponse> {
+    // A topic without a name or id costs the handler nothing, in any version.
+    request.topics = Some(vec![metadata_request::MetadataRequestTopic::default().with_name(None)]);
+    Verdict::amend(move |response: &mut MetadataResponse, _| {
+        let brokers = response
+            .brokers
+            .drain(..)
+            .filter(|broker| broker.node_id == me)
+            .map(|broker| broker.with_rack(None))
+            .collect();
+        *response = MetadataResponse::default().with_brokers(brokers).with_topics(denied);
     })
 }
 
