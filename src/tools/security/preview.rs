@@ -12,8 +12,11 @@ use crate::exit::Failure;
 /// Prints who would be refused, and who would keep access.
 pub async fn print(cluster: &SecuredCluster, servers: &[Server]) -> Result<(), Failure> {
     let (registry, mut refused) = (&cluster.registry, BTreeSet::new());
+    // Before their update, brokers replicated without a login.
+    let is_broker = |client_id: &str| servers.iter().any(|server| server.name.replace(' ', "-") == client_id);
     for (broker, report) in registry.client_reports().await.map_err(failed)? {
-        refused.extend(report.refusals.iter().map(ToString::to_string));
+        let clients = report.refusals.iter().filter(|refusal| !is_broker(&refusal.client_id));
+        refused.extend(clients.map(ToString::to_string));
         refused
             .extend(report.is_truncated.then(|| format!("more clients than broker {broker} keeps track of")));
     }

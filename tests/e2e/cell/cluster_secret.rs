@@ -86,7 +86,7 @@ fn a_secured_cell_forms_rotates_its_secret_and_admits_only_holders_of_it() {
         says(&start(2, flags), complaint);
         assert!(ClusterSecret::read(&scratch.path("2/secret")).ok().is_none_or(|own| own == old));
     }
-    std::fs::remove_dir_all(scratch.path("2")).unwrap();
+    // On the directory that was given the wrong secret.
     says(&start(2, "--secret 1/secret"), "clients need TLS and a login");
 }
 

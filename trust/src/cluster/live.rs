@@ -53,6 +53,8 @@ pub struct TrustOptions {
     pub secret_file: Option<PathBuf>,
     /// The client properties for an external ZooKeeper.
     pub coordinator_config: Option<PathBuf>,
+    /// Whether no server has ever come up on this directory, so that a wrong supplied secret can be corrected.
+    pub is_unused: bool,
     /// Whether a new cluster is to require TLS and logins.
     pub secure: bool,
     /// Whether other machines can connect.
@@ -105,6 +107,10 @@ impl Trust {
         {
             stored.mode = Mode::Open;
         }
+        let is_replaceable =
+            options.is_unused && stored.epoch == 0 && stored.origin == SecretOrigin::Supplied;
+        let own =
+            own.filter(|own| !is_replaceable || supplied.as_ref().is_none_or(|supplied| supplied == own));
         if let (Some(own), Some(supplied)) = (&own, &supplied)
             && own.ids()[0] != supplied.ids()[0]
         {
