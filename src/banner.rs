@@ -135,7 +135,7 @@ pub fn announce(dir: &Path, addresses: &Addresses, told: Option<&str>, trust: &T
         (None, Some(peer)) => println!("  witness      {peer}   (for the other servers alone)"),
         (None, None) => {}
     }
-    println!("  http         {}   (/metrics /healthz /readyz)", addresses.http);
+    println!("  http         {}   (the console, /metrics /healthz /readyz)", addresses.http);
     println!("  data         {}", dir.display());
     let data_dir = if dir == Path::new("./loggos-data") {
         String::new()

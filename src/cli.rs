@@ -7,7 +7,7 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::config::{self, CoordinatorRoleOptions, RoleOptions, ServeOptions};
 use crate::tools::Tool;
-use crate::{agent, load, mirror};
+use crate::{agent, console, load, mirror};
 
 /// A partitioned log broker that speaks Kafka's protocol, kept in order by a Paxos ensemble that speaks
 /// ZooKeeper's. Without a command it serves on its defaults.
@@ -34,6 +34,8 @@ enum Asked {
     /// Run a coordination server alone, or show and change the membership of its cell
     #[command(after_help = COORDINATOR_EXAMPLES)]
     Coordinator(CoordinatorAsked),
+    /// Serve the web console for a Loggos or Apache Kafka cluster
+    Console(Box<console::standalone::Options>),
     /// Ship log files, syslog, the journal and this machine's metrics to a topic
     Agent(Box<agent::Options>),
     /// Copy topics of another cluster, record by record at the same offsets
@@ -82,6 +84,8 @@ pub enum Command {
     Serve(Box<ServeOptions>),
     /// Run a coordinator alone.
     Coordinator(Box<CoordinatorRoleOptions>),
+    /// Serve the console alone.
+    Console(Box<console::standalone::Options>),
     /// Ship what this machine writes.
     Agent(Box<agent::Options>),
     /// Copy another cluster's topics.
@@ -120,6 +124,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
             settle(role, role_matches, |options| Command::Coordinator(Box::new(options)))
         }
         Some(Asked::Mirror(options)) => Ok(Command::Mirror(options)),
+        Some(Asked::Console(options)) => Ok(Command::Console(options)),
         Some(Asked::Load(options)) => Ok(Command::Load(options)),
         Some(Asked::Agent(options)) => Ok(Command::Agent(options)),
         Some(Asked::Tool(tool)) => Ok(Command::Tool(tool)),

@@ -101,6 +101,10 @@ pub struct ServeOptions {
     )]
     #[serde(default)]
     pub set: Vec<String>,
+
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub console: crate::console::Options,
 }
 
 /// Options of `loggos coordinator`.

@@ -7,13 +7,17 @@ mod cli;
 mod client_config;
 mod config;
 mod config_file;
+mod console;
 mod endpoints;
 mod exit;
 mod host_address;
 mod http;
+mod inspect;
 mod json_log;
 mod load;
 mod mirror;
+mod monitor;
+mod records;
 mod roles;
 mod security_options;
 mod settings;
@@ -42,6 +46,10 @@ fn main() -> ExitCode {
         cli::Command::Mirror(options) => mirror::run(&options),
         cli::Command::Load(options) => load::run(&options),
         cli::Command::Agent(options) => agent::run(&options),
+        cli::Command::Console(options) => Ok(exit::run(
+            &mut tokio::runtime::Builder::new_multi_thread(),
+            console::standalone::run(*options),
+        )),
         cli::Command::DumpConfig(text) => {
             print(&text);
             Ok(ExitCode::SUCCESS)

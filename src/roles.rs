@@ -17,6 +17,7 @@ use tokio::runtime::Runtime;
 
 use crate::banner::{self, Addresses};
 use crate::config::{CellOptions, CommonOptions, CoordinatorRoleOptions, ServeOptions};
+use crate::console::embedded::{Cell, Embedded};
 use crate::http::{Names, Port, coordinator_routes};
 use crate::security_options::{self, Reach};
 use crate::signals::Shutdown;
@@ -60,6 +61,7 @@ struct Up {
     coordinator: Option<CoordinatorHandle>,
     /// The broker and its options.
     broker: Option<(BrokerHandle, BrokerOptions)>,
+    console: Option<Embedded>,
 }
 
 /// Starts everything and keeps it up until a signal ends it, which may come before all is there.
@@ -96,6 +98,7 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
     )?;
     let advertised: Vec<_> = endpoints::advertised_hosts(&broker_options.listeners()?).collect();
     let port = open_http(&options.common, &options.cell, advertised, &trust).await?;
+    let policy = options.console.policy()?;
     let coordinator = if external {
         tracing::info!(
             ensemble = options.coordinator,
@@ -139,7 +142,13 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
             .filter(|one| one.is_inter_broker)
             .for_each(|one| warn_of_itself(&given, one));
     }
-    Ok(Up { trust, port, coordinator, broker: Some((broker, given)) })
+    let cell = Cell {
+        operator: coordinator.as_ref().map(CoordinatorHandle::operator),
+        ensemble: Some(given.coordinator.clone()),
+        trust: trust.clone(),
+    };
+    let console = Some(Embedded::start(&broker, &port, policy, &options.common.data_dir, cell));
+    Ok(Up { trust, port, coordinator, broker: Some((broker, given)), console })
 }
 
 /// Runs `loggos coordinator` until a signal ends it.
@@ -154,7 +163,7 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, String> {
         port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cell yet");
         let coordinator =
             start_coordinator(&options.common.data_dir, &options.cell, options.witness, &trust).await?;
-        Ok(Up { trust, port, coordinator: Some(coordinator), broker: None })
+        Ok(Up { trust, port, coordinator: Some(coordinator), broker: None, console: None })
     };
     // All decisions are one task's: a second thread mostly hands it to and fro.
     live(common.threads.max(1), common, started, starting)
@@ -203,7 +212,7 @@ async fn open_http(
 /// After start-up: prints the banner, waits for a signal, and stops in reverse order.
 async fn run(
     common: CommonOptions,
-    Up { trust, port, coordinator, broker }: Up,
+    Up { trust, port, coordinator, broker, console }: Up,
     mut shutdown: Shutdown,
     started: Instant,
 ) -> Result<ExitCode, String> {
@@ -251,6 +260,9 @@ async fn run(
     port.readiness().wait("stopping");
     port.guard().stopping();
     let stopping = async {
+        if let Some(console) = console {
+            console.stop().await;
+        }
         if let Some((broker, _)) = broker {
             broker.shutdown().await;
         }

@@ -22,11 +22,11 @@ use crate::config::BrokerConfigs;
 use crate::controller::{Admin, Controller};
 use crate::dialer::{BrokerCredentials, Dialer};
 use crate::error::BrokerError;
+use crate::facts::Collector;
 use crate::group::ownership::table::Groups;
 use crate::health;
 use crate::identity::{Identity, IdentityFiles};
 use crate::joining::{self, Joined, Start};
-use crate::lag;
 use crate::listeners::ListenerSpec;
 use crate::log::{JournalMode, LogDir, LogDirOptions, LogError};
 use crate::metadata::{Metadata, PartitionView, View};
@@ -75,6 +75,7 @@ pub struct BrokerHandle {
     security: Arc<Security>,
     table: Arc<Table>,
     dir: Arc<LogDir>,
+    facts: Arc<Collector>,
     stop: watch::Sender<bool>,
     serving: JoinHandle<()>,
     controlling: JoinHandle<()>,
@@ -163,13 +164,13 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let holds = Box::new(move || lease.holds(clock::moment()));
     let groups = Arc::new(Groups::new(id, registry.clone(), metadata.clone(), configs, holds));
     tasks.push(tokio::spawn(Arc::clone(&groups).run()));
-    tasks.push(tokio::spawn(lag::keep(Arc::clone(&groups), Arc::clone(&table))));
     let (transactions, queue) = Transactions::new(
         id,
         admin.clone(),
         Arc::clone(&groups),
         Peers::new(dialer.clone(), metadata.clone()),
     );
+    let facts = Arc::new(Collector::new(metadata.clone(), Arc::clone(&table), Arc::clone(&groups)));
     transactions.try_enable().await;
     let context = Arc::new(Context {
         me: id,
@@ -179,6 +180,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         admin: admin.clone(),
         security: Arc::clone(&security),
         table: Arc::clone(&table),
+        facts: Arc::clone(&facts),
         backpressure: dir.backpressure(),
         groups,
         transactions: Arc::clone(&transactions),
@@ -207,6 +209,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         security,
         table,
         dir,
+        facts,
         stop,
         serving,
         controlling,
@@ -245,6 +248,11 @@ impl BrokerHandle {
         Arc::clone(&self.security)
     }
 
+    /// Its facts. Drop them before the shutdown: they hold the session.
+    pub fn facts(&self) -> Arc<Collector> {
+        Arc::clone(&self.facts)
+    }
+
     /// How many partitions it keeps.
     pub fn partitions(&self) -> usize {
         self.table.all().len()
@@ -278,7 +286,7 @@ impl BrokerHandle {
             tracing::debug!(%error, "the registration is left to expire");
         }
         drop((self.authentication, self.dialer));
-        drop((self.metadata, self.admin, self.security, self.table));
+        drop((self.facts, self.metadata, self.admin, self.security, self.table));
         self.registry.end(GOODBYE_DEADLINE).await;
         let (dir, identity) = (self.dir, self.identity);
         let closed = tokio::task::spawn_blocking(move || close(&dir, &identity)).await;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::ids::{BrokerId, Offset, TopicId, TopicName, TopicPartition};
+use loggos_protocol::ids::{BrokerId, TopicPartition};
 use parking_lot::Mutex;
 
 use crate::config::topic_key;
@@ -18,10 +18,6 @@ const EVERY: Duration = Duration::from_secs(5);
 const CALM: Duration = Duration::from_millis(500);
 /// Partitions that a sentence names.
 const NAMED_MAX: usize = 5;
-/// Topics with numbers of their own; the others share one.
-const TOPICS_MAX: usize = 1000;
-/// The name under which they do.
-const OTHERS: &str = "(others)";
 
 /// The cluster's problems, in sentences. Of the broker that was started last in this process.
 static TROUBLES: Mutex<Vec<String>> = Mutex::new(Vec::new());
@@ -109,43 +105,9 @@ fn shared_address(view: &View, me: BrokerId) -> Option<String> {
     ))
 }
 
-/// Where each log led here ended when it was looked at last.
-#[derive(Default)]
-struct Appended(BTreeMap<(TopicId, TopicPartition), Offset>);
-
-impl Appended {
-    /// How many records came since, by topic.
-    fn since(&mut self, now: BTreeMap<(TopicId, TopicPartition), Offset>) -> BTreeMap<TopicName, u64> {
-        let mut came = BTreeMap::new();
-        for (place, end) in &now {
-            // Earlier leaders have counted the records from before this broker led.
-            let Some(before) = self.0.get(place) else { continue };
-            let more = u64::try_from(end.raw() - before.raw()).unwrap_or(0);
-            *came.entry(place.1.topic.clone()).or_default() += more;
-        }
-        self.0 = now;
-        came
-    }
-}
-
-/// Names of topics that have series; a topic that is gone is set to nothing.
-#[derive(Default)]
-struct Series(BTreeSet<TopicName>);
-
-impl Series {
-    fn label(&mut self, topic: &TopicName) -> String {
-        if !self.0.contains(topic) && self.0.len() >= TOPICS_MAX {
-            return OTHERS.to_owned();
-        }
-        self.0.insert(topic.clone());
-        topic.to_string()
-    }
-}
-
 /// Sets the numbers, and tells of partitions without a leader, until the broker stops.
 pub async fn keep(me: BrokerId, metadata: Metadata, table: Arc<Table>) {
     let mut views = metadata.changes();
-    let (mut appended, mut series) = (Appended::default(), Series::default());
     let (mut told, mut before): (Option<String>, Option<String>) = (None, None);
     loop {
         let view = Arc::clone(&views.borrow_and_update());
@@ -160,7 +122,7 @@ pub async fn keep(me: BrokerId, metadata: Metadata, table: Arc<Table>) {
         };
         let states = states(&view, me, min_isr);
         show_states(&states);
-        show_topics(&table, &mut appended, &mut series);
+
         let wrong = sentence(&states.no_leader);
         let offline = table.dir().failure().map(|why| format!("the log directory is offline: {why}"));
         let shared = shared_address(&view, me);
@@ -204,27 +166,10 @@ fn show_states(states: &States) {
     }
 }
 
-fn show_topics(table: &Table, appended: &mut Appended, series: &mut Series) {
-    let mut sizes: BTreeMap<String, u64> = series.0.iter().map(|topic| (topic.to_string(), 0)).collect();
-    let mut ends = BTreeMap::new();
-    for partition in table.all() {
-        *sizes.entry(series.label(partition.topic())).or_default() += partition.log().size();
-        if partition.leads() {
-            let place = TopicPartition { topic: partition.topic().clone(), partition: partition.id() };
-            ends.insert((partition.topic_id(), place), partition.log().log_end());
-        }
-    }
-    for (topic, bytes) in sizes {
-        metrics::gauge!("loggos_log_bytes", "topic" => topic).set(bytes as f64);
-    }
-    for (topic, records) in appended.since(ends) {
-        metrics::counter!("loggos_records_in_total", "topic" => series.label(&topic)).increment(records);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use loggos_protocol::ids::{BrokerEpoch, PartitionId};
+    use loggos_protocol::ids::{TopicId, TopicName};
 
     use super::*;
     use crate::config::Configs;
@@ -292,16 +237,5 @@ mod tests {
             "2 partitions have no leader (pay-0, pay-3): start broker 2 again, on the data directory that has their records"
         );
         assert_eq!(sentence(&BTreeMap::new()), None);
-    }
-
-    #[test]
-    fn records_are_counted_once_by_whoever_leads() {
-        let place = |id| (TopicId::NONE, TopicPartition::new(TopicName::new("t"), PartitionId::new(id)));
-        let mut appended = Appended::default();
-        let at =
-            |pairs: &[(i32, i64)]| pairs.iter().map(|(id, end)| (place(*id), Offset::new(*end))).collect();
-        assert!(appended.since(at(&[(0, 100)])).is_empty(), "a start finds what others counted");
-        assert_eq!(appended.since(at(&[(0, 110), (1, 7)]))[&TopicName::new("t")], 10);
-        assert_eq!(appended.since(at(&[(0, 105), (1, 9)]))[&TopicName::new("t")], 2, "one was cut");
     }
 }

@@ -12,6 +12,7 @@
 //! | `server` | sockets, frames in, answers out in order |
 //! | [`security`] | ACLs, quotas, the audit log |
 //! | [`listeners`], [`authentication`] | where clients connect; who they are |
+//! | [`delegation`] | requests that a broker sends for a user of its console |
 //! | `dialer` | connections to other brokers |
 //! | [`config`] | Kafka's configs, as far as they are known |
 //! | `cleaner` | schedules log compaction |
@@ -26,7 +27,7 @@
 //! | `registration` | presence in the ensemble, and the lease that it gives |
 //! | `features` | what this broker supports and older ones lack |
 //! | `health` | partition health: metrics and messages |
-//! | `lag` | consumer lag metrics |
+//! | [`facts`] | traffic, clients and history, for the console and the metrics |
 //! | `refusal_log` | rate-limited logging of refused clients |
 //! | `options` | what a broker is started with |
 //! | [`broker`] | the wiring: [`Broker::start`] |
@@ -38,15 +39,16 @@ mod cleaner;
 mod cluster_policy;
 pub mod config;
 pub mod controller;
+pub mod delegation;
 mod dialer;
 mod duplicate_id;
 pub mod error;
+pub mod facts;
 mod features;
 pub mod group;
 mod health;
 mod identity;
 mod joining;
-mod lag;
 mod last_life;
 pub mod listeners;
 pub mod lives;

@@ -4,7 +4,7 @@
 //! none follows another sooner than the back-off. Called by the producer, the consumers and the admin client.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -63,6 +63,25 @@ struct Inner {
     /// The address of the broker that was the first to answer what any can answer: it is asked first again.
     answered: Mutex<Option<String>>,
     slots: Mutex<BTreeMap<(String, Lane), Arc<Slot>>>,
+    redirect: OnceLock<Redirect>,
+}
+
+/// See [`Cluster::redirect`].
+struct Redirect(Box<dyn Fn(BrokerId) -> Option<String> + Send + Sync>);
+
+impl Redirect {
+    fn apply(&self, node: &mut Node) -> Option<()> {
+        let address = (self.0)(node.id)?;
+        let (host, port) = address.rsplit_once(':')?;
+        (node.port, node.host) = (port.parse().ok()?, host.trim_matches(['[', ']']).to_owned());
+        Some(())
+    }
+}
+
+impl std::fmt::Debug for Redirect {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Redirect")
+    }
 }
 
 /// The place of one connection, and of the attempts to make it.
@@ -96,6 +115,7 @@ impl Cluster {
             refreshing: Semaphore::new(1),
             answered: Mutex::default(),
             slots: Mutex::default(),
+            redirect: OnceLock::new(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -108,6 +128,12 @@ impl Cluster {
     /// How its connections are secured.
     pub fn security(&self) -> &Security {
         &self.inner.security
+    }
+
+    /// Dials each broker at the `host:port` that `address` returns, if any, instead of its advertised one. Call it once,
+    /// before the first request.
+    pub fn redirect(&self, address: impl Fn(BrokerId) -> Option<String> + Send + Sync + 'static) {
+        self.inner.redirect.get_or_init(|| Redirect(Box::new(address)));
     }
 
     /// The cached metadata.
@@ -276,7 +302,13 @@ impl Cluster {
             .ok()
             .map_err(|code| ClientError::refused("asking for metadata", code))?;
         let mut current = self.inner.metadata.lock();
-        *current = Arc::new(current.updated(&response, topics));
+        let mut updated = current.updated(&response, topics);
+        if let Some(redirect) = self.inner.redirect.get() {
+            for node in updated.brokers.values_mut() {
+                redirect.apply(node);
+            }
+        }
+        *current = Arc::new(updated);
         Ok(Arc::clone(&current))
     }
 

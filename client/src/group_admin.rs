@@ -218,7 +218,8 @@ impl Admin {
     }
 }
 
-fn of_consumer(group: &GroupId, broker: BrokerId, told: DescribedConsumerGroup) -> GroupDescription {
+/// A group in `broker`'s response to ConsumerGroupDescribe.
+pub fn of_consumer(group: &GroupId, broker: BrokerId, told: DescribedConsumerGroup) -> GroupDescription {
     let members = told.members.into_iter().map(|member| {
         let held = member.assignment.topic_partitions.iter().flat_map(|topic| {
             let name = TopicName::new(topic.topic_name.0.as_str());
@@ -243,7 +244,8 @@ fn of_consumer(group: &GroupId, broker: BrokerId, told: DescribedConsumerGroup) 
     }
 }
 
-fn of_classic(group: &GroupId, broker: BrokerId, told: DescribedGroup) -> GroupDescription {
+/// A group in `broker`'s response to DescribeGroups.
+pub fn of_classic(group: &GroupId, broker: BrokerId, told: DescribedGroup) -> GroupDescription {
     let members = told.members.into_iter().map(|member| {
         let held = consumer_protocol::assignment(&member.member_assignment).unwrap_or_default();
         let each = held.into_iter().flat_map(|(topic, partitions)| {

@@ -7,6 +7,7 @@
 //! | [`batch`] | Kafka's v2 record batch: view, scan and validate, build, read |
 //! | [`kafka`] | Kafka's messages, the table of API keys and versions, error codes |
 //! | [`acl`], [`quota`] | Kafka's ACLs and client quotas |
+//! | [`facts`] | what brokers tell the console beyond Kafka's messages |
 //! | [`zookeeper`] | ZooKeeper's records |
 //! | [`registry`] | paths and values of the nodes in which brokers and consumers keep what they share |
 //!
@@ -15,6 +16,7 @@
 pub mod acl;
 pub mod batch;
 pub mod error;
+pub mod facts;
 pub mod frame;
 pub mod ids;
 pub mod kafka;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 /// Names and sentences.
-const MEANINGS: &[(&str, &str)] = &[
+pub const MEANINGS: &[(&str, &str)] = &[
     ("loggos_agent_brokers_away", "1 while brokers take nothing"),
     ("loggos_agent_bytes_read", "Bytes of the records that inputs gave"),
     ("loggos_agent_files_lost", "Files whose rest was nowhere to be found"),
@@ -42,18 +42,23 @@ const MEANINGS: &[(&str, &str)] = &[
     ("loggos_compaction_passes_total", "Completed compaction passes"),
     ("loggos_compaction_read_bytes_total", "Bytes that the cleaner has read"),
     ("loggos_compaction_reclaimed_bytes_total", "Bytes that compaction has freed"),
+    ("loggos_bytes_in_total", "Bytes of the batches that producers wrote to a topic"),
+    ("loggos_bytes_out_total", "Bytes of the batches that consumers fetched from a topic"),
+    ("loggos_clients", "Connections by the client library that they name"),
     ("loggos_connections", "Connected Kafka clients"),
     ("loggos_connections_refused_total", "Kafka clients that were refused, by reason; the log names them"),
     ("loggos_disk_bytes", "The file system of the data directory: its size (total), and what is free of it"),
     ("loggos_group_commit_rounds_total", "Writes that kept committed offsets"),
     ("loggos_group_commits_refused_total", "Commits of offsets that were refused"),
-    (
-        "loggos_group_lag_records",
-        "Records that a group hasn't committed yet, of topics of which its broker keeps all partitions",
-    ),
+    ("loggos_group_lag_records", "Offsets between a group's commits and the ends of a topic's partitions"),
+    ("loggos_group_lag_records_max", "The lag of the partition in which a group lags most"),
+    ("loggos_group_lag_seconds", "The age of the oldest record at which a group stands in a topic"),
+    ("loggos_group_members", "Members of a group"),
     ("loggos_group_offsets", "Committed offsets of the groups that this broker runs"),
     ("loggos_group_offsets_expired_total", "Offsets that were forgotten because nobody used their group"),
     ("loggos_group_offsets_written_total", "Committed offsets that were written"),
+    ("loggos_group_rebalances_total", "Rebalances of a group since this broker became its coordinator"),
+    ("loggos_group_stuck", "1 while a group is stuck for this reason; `loggos group describe` explains it"),
     ("loggos_groups", "Consumer groups that this broker runs"),
     ("loggos_log_bytes", "Bytes of a topic's logs that this broker keeps"),
     ("loggos_logins_total", "Kafka clients that authenticated, by listener and mechanism"),
@@ -66,6 +71,7 @@ const MEANINGS: &[(&str, &str)] = &[
     ),
     ("loggos_quota_throttles_total", "Requests after which a client was over its quota"),
     ("loggos_records_in_total", "Records that were appended to partitions led here"),
+    ("loggos_replication_bytes_out_total", "Bytes of the batches that followers fetched"),
     ("loggos_request_bytes_total", "Bytes of requests of Kafka clients and other brokers"),
     (
         "loggos_request_seconds",

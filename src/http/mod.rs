@@ -11,10 +11,10 @@ pub mod coordinator_routes;
 mod listener;
 mod login;
 mod metrics;
-mod metrics_help;
+pub mod metrics_help;
 mod origin_check;
 mod routes;
 
 pub use login::Caller;
 pub use origin_check::Names;
-pub use routes::{Port, bind, serve_status};
+pub use routes::{ConsoleRoutes, Port, bind, serve_console, serve_status};

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::from_fn_with_state;
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
 use loggos_trust::Trust;
@@ -62,12 +62,25 @@ struct Role {
     troubles: fn() -> Vec<String>,
 }
 
+/// The routes of a console.
+pub struct ConsoleRoutes {
+    /// `/ui/` and `/api/`, unless they are turned off.
+    pub pages: Option<Router>,
+    /// `/metrics/kafka`.
+    pub exporter: Router,
+}
+
+/// Renders metrics that the recorder doesn't hold.
+type MetricsText = Box<dyn Fn() -> String + Send + Sync>;
+
 #[derive(Clone)]
 struct Shared {
     metrics: PrometheusHandle,
     ready: Readiness,
     guard: Arc<Guard>,
     role: Arc<OnceLock<Role>>,
+    console: Arc<OnceLock<ConsoleRoutes>>,
+    more_metrics: Arc<OnceLock<MetricsText>>,
     data_dir: Option<PathBuf>,
 }
 
@@ -78,11 +91,23 @@ impl Shared {
             ready: Readiness::default(),
             guard: Arc::default(),
             role: Arc::default(),
+            console: Arc::default(),
+            more_metrics: Arc::default(),
             data_dir,
         })
     }
 
-    fn start(&self, role: Role) {
+    fn add_console(&self, routes: ConsoleRoutes, names: Arc<Names>) {
+        // Prometheus scrapes under any name, so only the pages are behind the origin check.
+        let pages =
+            routes.pages.map(|pages| pages.route_layer(from_fn_with_state(names, origin_check::guard)));
+        self.console.get_or_init(|| ConsoleRoutes { pages, exporter: routes.exporter });
+    }
+
+    fn start(&self, mut role: Role) {
+        if let Some(ConsoleRoutes { pages, exporter }) = self.console.get() {
+            role.routes = role.routes.merge(exporter.clone()).merge(pages.clone().unwrap_or_default());
+        }
         self.role.get_or_init(|| role);
         self.ready.wait("");
     }
@@ -129,6 +154,16 @@ impl Port {
     /// The state behind `/readyz`.
     pub fn readiness(&self) -> Readiness {
         self.shared.ready.clone()
+    }
+
+    /// Serves a console from [`start`](Self::start) on.
+    pub fn add_console(&self, routes: ConsoleRoutes) {
+        self.shared.add_console(routes, Arc::clone(&self.names));
+    }
+
+    /// Appends `render`'s text to `/metrics`.
+    pub fn add_metrics(&self, render: MetricsText) {
+        self.shared.more_metrics.get_or_init(|| render);
     }
 
     /// After start-up: the process is ready, and `commands` are served behind the origin check.
@@ -197,6 +232,14 @@ pub fn serve_status(
     Ok(tokio::spawn(answer(listener, shared, stop)))
 }
 
+/// Serves a console that has no server beside it; the error is a sentence.
+pub async fn serve_console(listener: TcpListener, routes: ConsoleRoutes, names: Names) -> Result<(), String> {
+    let shared = Shared::new(None)?;
+    shared.add_console(routes, Arc::new(names));
+    shared.start(Role { routes: Router::new(), pages: &[], troubles: Vec::new });
+    answer(listener, shared, std::future::pending()).await.map_err(|error| error.to_string())
+}
+
 /// Binds the HTTP port; the error is a sentence that names the option.
 pub async fn bind(address: SocketAddr) -> Result<TcpListener, String> {
     TcpListener::bind(address).await.map_err(|error| match error.kind() {
@@ -217,14 +260,33 @@ fn not_ready(why: &str) -> (StatusCode, String) {
     (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n"))
 }
 
-async fn index(State(shared): State<Shared>) -> String {
-    let pages = shared.role.get().map_or(&[][..], |role| role.pages);
-    let lines = PAGES.iter().chain(pages).map(|(path, meaning)| format!("{path:<20}{meaning}\n"));
-    format!("Loggos {}\n\n{}", env!("CARGO_PKG_VERSION"), lines.collect::<String>())
+/// Sends browsers to the console, and lists the routes for everybody else.
+async fn index(State(shared): State<Shared>, headers: HeaderMap) -> Response {
+    let vary = [(header::VARY, "Accept")];
+    let mut pages = [&PAGES[..], shared.role.get().map_or(&[][..], |role| role.pages)].concat();
+    pages.extend(
+        shared
+            .console
+            .get()
+            .map(|_| ("/metrics/kafka", "the cluster's numbers under kafka_exporter's names")),
+    );
+    if shared.console.get().is_some_and(|console| console.pages.is_some()) {
+        let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+        if accepted.is_some_and(|types| types.contains("text/html")) {
+            return (vary, Redirect::temporary("ui/")).into_response();
+        }
+        pages.extend([
+            ("/ui/", "the console"),
+            ("/api/now", "its pages as JSON; also topics, groups, brokers"),
+        ]);
+    }
+    let lines: String = pages.iter().map(|(path, meaning)| format!("{path:<20}{meaning}\n")).collect();
+    (vary, format!("Loggos {}\n\n{lines}", env!("CARGO_PKG_VERSION"))).into_response()
 }
 
 async fn render_metrics(State(shared): State<Shared>) -> ([(&'static str, &'static str); 1], String) {
-    let text = metrics::render(&shared.metrics, shared.data_dir.as_deref());
+    let mut text = metrics::render(&shared.metrics, shared.data_dir.as_deref());
+    text.extend(shared.more_metrics.get().map(|render| render()));
     ([("content-type", "text/plain; version=0.0.4; charset=utf-8")], text)
 }
 

@@ -8,7 +8,7 @@ use loggos_client::admin::{Admin, ConfigOwner, Election};
 use loggos_client::metadata::TopicMetadata;
 use loggos_protocol::ids::{BrokerId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Failure;
 use super::json::{self, Shown};
@@ -16,6 +16,8 @@ use super::options::Bootstrap;
 use super::placement::{self, Racks};
 use super::reassign::{refuse_failures, wait};
 use super::table;
+use crate::inspect::Inspector;
+use crate::inspect::model::broker::summaries;
 
 /// The subcommands of `loggos broker`.
 #[derive(Subcommand)]
@@ -70,57 +72,22 @@ pub async fn run(command: Command) -> Result<(), Failure> {
     }
 }
 
-/// A broker's share of all topics.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Share {
-    leads: usize,
-    keeps: usize,
-    out_of_sync: usize,
-}
-
-fn shares(topics: &BTreeMap<TopicName, TopicMetadata>) -> BTreeMap<BrokerId, Share> {
-    let mut shares: BTreeMap<BrokerId, Share> = BTreeMap::new();
-    for partition in topics.values().flat_map(|topic| topic.partitions.values()) {
-        for broker in &partition.replicas {
-            let share = shares.entry(*broker).or_default();
-            share.keeps += 1;
-            share.out_of_sync += usize::from(!partition.isr.contains(broker));
-            share.leads += usize::from(partition.leader == Some(*broker));
-        }
-    }
-    shares
-}
-
 async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
-    let admin = Admin::new(options.bootstrap.cluster().await?);
-    let cluster = admin.describe_cluster().await?;
-    let shares = shares(&admin.list_topics().await?);
-    let dead = shares.iter().filter(|(id, _)| cluster.brokers.iter().all(|node| node.id != **id));
+    let cluster = options.bootstrap.cluster().await?;
     if json {
-        let live = cluster.brokers.iter().map(|node| (node.id, Some(node)));
-        let brokers = live.chain(dead.map(|(id, _)| (*id, None))).map(|(id, node)| {
-            let share = shares.get(&id).copied().unwrap_or_default();
-            json!({
-                "broker": id, "address": node.map(|node| node.address()), "rack": node.map(|node| &node.rack),
-                "leads": share.leads, "keeps": share.keeps, "out_of_sync": share.out_of_sync,
-                "controller": id == cluster.controller,
-            })
-        });
-        return json::print(&brokers.collect());
+        let brokers = Inspector::settled(&cluster, async |inspector| Ok(inspector.brokers().await)).await?;
+        return json::print(&json!(brokers));
     }
     let mut rows =
         vec![["broker", "address", "rack", "leads", "keeps", "out-of-sync", ""].map(str::to_owned)];
-    let row = |id: BrokerId, address: String, rack: &str, share: Share, mark: &str| {
-        let counts = [share.leads, share.keeps, share.out_of_sync].map(|count| count.to_string());
-        let [leads, keeps, out_of_sync] = counts;
-        [id.to_string(), address, rack.to_owned(), leads, keeps, out_of_sync, mark.to_owned()]
-    };
-    for node in &cluster.brokers {
-        let share = shares.get(&node.id).copied().unwrap_or_default();
-        let mark = if node.id == cluster.controller { "controller" } else { "" };
-        rows.push(row(node.id, node.address(), node.rack.as_deref().unwrap_or("-"), share, mark));
+    for one in summaries(&*cluster.refresh_all().await?) {
+        let [leads, keeps, out_of_sync] =
+            [one.leads, one.keeps, one.out_of_sync].map(|count| count.to_string());
+        let mark = if one.controller && one.address.is_some() { "controller" } else { "" };
+        let (address, rack) =
+            (one.address.unwrap_or("not there".to_owned()), one.rack.unwrap_or("-".to_owned()));
+        rows.push([one.broker.to_string(), address, rack, leads, keeps, out_of_sync, mark.to_owned()]);
     }
-    rows.extend(dead.map(|(id, share)| row(*id, "not there".to_owned(), "-", *share, "")));
     let mut out = io::stdout().lock();
     table::print(&mut out, &rows)?;
     Ok(out.flush()?)
@@ -133,6 +100,11 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     let Some(node) = cluster.brokers.iter().find(|node| node.id == id) else {
         return Err(Failure::Failed(format!("broker {id} is not there")));
     };
+    if json {
+        let broker =
+            Inspector::settled(admin.cluster(), async |inspector| inspector.broker(id).await).await?;
+        return json::print(&json!(broker));
+    }
     let topics = admin.list_topics().await?;
     let configs = admin.describe_configs(&ConfigOwner::Broker(id)).await?;
     let configs = configs.into_iter().filter(|config| !config.is_default);
@@ -140,16 +112,6 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
         let kept = topic.partitions.iter().filter(|(_, known)| known.replicas.contains(&id));
         kept.map(move |(number, known)| (name, number, known.leader == Some(id), known.isr.contains(&id)))
     });
-    if json {
-        let replicas = replicas.map(|(name, number, leads, in_sync)| {
-            json!({ "topic": name, "partition": number, "leads": leads, "in_sync": in_sync })
-        });
-        return json::print(&json!({
-            "broker": id, "address": node.address(), "rack": node.rack, "controller": cluster.controller == id,
-            "replicas": Value::from_iter(replicas),
-            "configs": Value::from_iter(configs.map(|config| (config.name, config.value))),
-        }));
-    }
     let mut out = io::stdout().lock();
     writeln!(out, "broker {id}\naddress {}", node.address())?;
     writeln!(out, "rack {}", node.rack.as_deref().unwrap_or("-"))?;
@@ -168,50 +130,71 @@ type Moves = BTreeMap<TopicPartition, Option<Vec<BrokerId>>>;
 
 async fn drain(options: Drain) -> Result<(), Failure> {
     let admin = Admin::new(options.named.bootstrap.cluster().await?);
-    let id = BrokerId::new(options.named.broker);
-    // Before the topics: a move that ends in between then does no harm.
-    let moving = admin.reassignments().await?;
-    let mut topics = admin.list_topics().await?;
-    placement::complete_moves(&mut topics, &moving);
-    let nodes = admin.describe_cluster().await?.brokers;
-    let others = placement::racks(nodes.iter().filter(|node| node.id != id));
-    let moves = if options.replicas { moves_away(&topics, id, &others) } else { demotions(&topics, id) };
-    let moves = moves.map_err(Failure::Refused)?;
-    let led: Vec<TopicPartition> = partitions(&topics)
-        .filter(|(_, topic, number)| {
-            let partition = &topic.partitions[number];
-            partition.leader == Some(id) && partition.isr.iter().any(|other| *other != id)
-        })
-        .map(|(name, _, number)| TopicPartition { topic: name.clone(), partition: number })
-        .collect();
-    {
-        let mut out = io::stdout().lock();
-        for (partition, replicas) in &moves {
-            let shown: Vec<String> = replicas.iter().flatten().map(ToString::to_string).collect();
-            writeln!(out, "{partition}: -> {}", shown.join(","))?;
+    let plan = DrainPlan::new(&admin, BrokerId::new(options.named.broker), options.replicas).await?;
+    for (partition, replicas) in &plan.moves {
+        let shown: Vec<String> = replicas.iter().flatten().map(ToString::to_string).collect();
+        writeln!(io::stdout(), "{partition}: -> {}", shown.join(","))?;
+    }
+    writeln!(io::stdout(), "{} partitions get another leader", plan.led.len())?;
+    if options.dry_run { Ok(()) } else { plan.run(&admin).await }
+}
+
+/// What it takes to drain a broker.
+pub struct DrainPlan {
+    /// The new replica lists.
+    pub moves: Moves,
+    /// The partitions that get another leader.
+    pub led: Vec<TopicPartition>,
+    /// The moves that have to end, including earlier ones.
+    awaited: Vec<TopicPartition>,
+    with_replicas: bool,
+}
+
+impl DrainPlan {
+    /// Plans to move a broker's leadership away, and its replicas too if `with_replicas`.
+    pub async fn new(admin: &Admin, id: BrokerId, with_replicas: bool) -> Result<Self, Failure> {
+        // Before the topics: a move that ends in between then does no harm.
+        let moving = admin.reassignments().await?;
+        let mut topics = admin.list_topics().await?;
+        placement::complete_moves(&mut topics, &moving);
+        let nodes = admin.describe_cluster().await?.brokers;
+        let others = placement::racks(nodes.iter().filter(|node| node.id != id));
+        let moves = if with_replicas { moves_away(&topics, id, &others) } else { demotions(&topics, id) };
+        let moves = moves.map_err(Failure::Refused)?;
+        let led: Vec<TopicPartition> = partitions(&topics)
+            .filter(|(_, topic, number)| {
+                let partition = &topic.partitions[number];
+                partition.leader == Some(id) && partition.isr.iter().any(|other| *other != id)
+            })
+            .map(|(name, _, number)| TopicPartition { topic: name.clone(), partition: number })
+            .collect();
+        // Earlier moves away may be unfinished, and a replica that is still catching up can't take the lead.
+        let pending = moving.iter().filter(|(partition, reassignment)| {
+            led.contains(partition) || (with_replicas && reassignment.removing.contains(&id))
+        });
+        let awaited = moves.keys().chain(pending.map(|(partition, _)| partition)).cloned().collect();
+        Ok(Self { moves, led, awaited, with_replicas })
+    }
+
+    /// Carries it out, to its end.
+    pub async fn run(&self, admin: &Admin) -> Result<(), Failure> {
+        if !self.moves.is_empty() {
+            refuse_failures(&admin.reassign(&self.moves).await?)?;
         }
-        writeln!(out, "{} partitions get another leader", led.len())?;
-        out.flush()?;
+        wait(admin, self.awaited.iter()).await?;
+        // A move away has its leader elected in the end; the others are asked for.
+        if !self.with_replicas && !self.led.is_empty() {
+            elect(admin, &self.led, Election::Preferred).await?;
+        }
+        Ok(())
     }
-    if options.dry_run {
-        return Ok(());
-    }
-    if !moves.is_empty() {
-        refuse_failures(&admin.reassign(&moves).await?)?;
-    }
-    // Earlier moves away may be unfinished, and a replica that is still catching up can't take the lead.
-    let pending = moving.iter().filter(|(partition, reassignment)| {
-        led.contains(partition) || (options.replicas && reassignment.removing.contains(&id))
-    });
-    wait(&admin, moves.keys().chain(pending.map(|(partition, _)| partition))).await?;
-    // A move away has its leader elected in the end; the others are asked for.
-    if !options.replicas && !led.is_empty() {
-        let outcomes = admin.elect_leaders(&led, Election::Preferred).await?;
-        let failed: Vec<_> =
-            outcomes.into_iter().filter(|outcome| outcome.code != ErrorCode::ELECTION_NOT_NEEDED).collect();
-        refuse_failures(&failed)?;
-    }
-    Ok(())
+}
+
+/// Holds elections. One that isn't needed any more is no failure.
+pub async fn elect(admin: &Admin, partitions: &[TopicPartition], election: Election) -> Result<(), Failure> {
+    let mut outcomes = admin.elect_leaders(partitions, election).await?;
+    outcomes.retain(|outcome| outcome.code != ErrorCode::ELECTION_NOT_NEEDED);
+    refuse_failures(&outcomes)
 }
 
 fn partitions(
@@ -243,9 +226,9 @@ fn moves_away(
     broker: BrokerId,
     others: &Racks,
 ) -> Result<Moves, String> {
-    let shares = shares(topics);
-    let mut kept: BTreeMap<BrokerId, usize> =
-        others.keys().map(|other| (*other, shares.get(other).map_or(0, |share| share.keeps))).collect();
+    let all = topics.values().flat_map(|topic| topic.partitions.values());
+    let keeps = |other: &BrokerId| all.clone().filter(|partition| partition.replicas.contains(other)).count();
+    let mut kept: BTreeMap<BrokerId, usize> = others.keys().map(|other| (*other, keeps(other))).collect();
     let mut moves = Moves::new();
     for (name, topic, number) in partitions(topics) {
         let mut replicas = topic.partitions[&number].replicas.clone();

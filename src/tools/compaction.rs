@@ -6,21 +6,11 @@ use std::io::{self, Write};
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::kafka::compaction::CompactionStatus;
 use loggos_registry::clock;
-use serde_json::{Value, json};
 
 use super::table;
 
 /// The status of each replica.
 pub type Statuses = BTreeMap<(PartitionId, BrokerId), CompactionStatus>;
-
-/// One object per replica.
-pub fn to_json(statuses: &Statuses) -> Value {
-    Value::from_iter(statuses.iter().map(|((partition, broker), status)| {
-        let mut row = json!(status);
-        (row["partition"], row["broker"]) = (json!(partition), json!(broker));
-        row
-    }))
-}
 
 /// Prints the table, unless it is empty.
 pub fn print(out: &mut impl Write, statuses: &Statuses) -> io::Result<()> {

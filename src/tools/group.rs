@@ -6,23 +6,25 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use loggos_client::admin::Admin;
-use loggos_client::group_admin::GroupMember;
+
 use loggos_client::{ConsumerConfig, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{GroupId, Offset, Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::instant::place;
+use super::instant::{duration, place};
 use super::json::{self, Shown};
 use super::options::{Bootstrap, topic_name};
 use super::{Failure, ends};
+use crate::inspect::model::group::{Group, Member};
+use crate::inspect::{Inspector, Scope};
 
 /// The subcommands of `loggos group`.
 #[derive(Subcommand)]
 pub enum Command {
     /// Print the groups: name, protocol, state
     List(Shown<List>),
-    /// Print a group's members, their partitions, and the lag
+    /// Print a group's members, their partitions, the lag, and why it is stuck
     Describe(Shown<Named>),
     /// Show new committed offsets for a group without members, and set them with --execute
     ResetOffsets(Box<Reset>),
@@ -102,20 +104,6 @@ fn time(text: &str) -> Result<Timestamp, String> {
     }
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
-    let refused = || "it must be a number and s, m, h or d, for instance 90s or 2d".to_owned();
-    let unit = text.chars().last().ok_or_else(refused)?;
-    let seconds = match unit {
-        's' => 1,
-        'm' => 60,
-        'h' => 3_600,
-        'd' => 86_400,
-        _ => return Err(refused()),
-    };
-    let count: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| refused())?;
-    count.checked_mul(seconds).map(Duration::from_secs).ok_or_else(refused)
-}
-
 /// Runs the command.
 pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
@@ -128,13 +116,13 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 
 async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
     let admin = Admin::new(options.bootstrap.cluster().await?);
-    let groups = admin.list_groups().await?;
     if json {
-        let groups = groups
-            .iter()
-            .map(|group| json!({ "group": group.id, "protocol": group.kind, "state": group.state }));
-        return json::print(&groups.collect());
+        let groups =
+            Inspector::settled(admin.cluster(), async |inspector| Ok(inspector.groups(Scope::All).await))
+                .await?;
+        return json::print(&groups.iter().map(|group| json!(group.summary)).collect());
     }
+    let groups = admin.list_groups().await?;
     let mut rows = vec![["group", "protocol", "state"].map(str::to_owned)];
     rows.extend(groups.into_iter().map(|group| [group.id.to_string(), group.kind, group.state]));
     print(&rows)
@@ -147,80 +135,55 @@ fn consumer(admin: &Admin) -> SimpleConsumer {
 
 async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Failure> {
     let admin = Admin::new(named.bootstrap.cluster().await?);
-    let group = admin.describe_group(&named.group).await?;
-    let offsets = admin.group_offsets(&named.group).await?;
-    let mut holders: BTreeMap<TopicPartition, &GroupMember> = BTreeMap::new();
-    for member in &group.members {
-        holders.extend(member.partitions.iter().map(|place| (place.clone(), member)));
-    }
-    let places: BTreeSet<TopicPartition> = holders.keys().chain(offsets.keys()).cloned().collect();
-    let reader = consumer(&admin);
-    // Without a committed offset, the whole partition counts as lag.
-    let fresh: Vec<TopicPartition> =
-        places.iter().filter(|place| !offsets.contains_key(*place)).cloned().collect();
-    let (starts, ends) = tokio::join!(
-        ends::offsets(&reader, fresh, OffsetSpec::Earliest),
-        ends::offsets(&reader, places.iter().cloned(), OffsetSpec::Latest)
-    );
-    let lag = |place: &TopicPartition| {
-        let from = offsets.get(place).or_else(|| starts.known.get(place))?;
-        Some((ends.known.get(place)?.raw() - from.raw()).max(0))
-    };
+    // This waits for a group that is moving to another coordinator.
+    admin.describe_group(&named.group).await?;
+    let group =
+        Inspector::settled(admin.cluster(), async |inspector| inspector.group(&named.group).await).await?;
     if json {
-        let members = group
-            .members
-            .iter()
-            .map(|member| json!({ "member": member.id, "instance": member.instance, "host": member.host }));
-        let partitions = places.iter().map(|place| {
-            json!({
-                "topic": place.topic, "partition": place.partition, "committed": offsets.get(place),
-                "end": ends.known.get(place), "lag": lag(place), "member": holders.get(place).map(|member| &member.id),
-            })
-        });
-        return json::print(&json!({
-            "group": group.id, "state": group.state, "protocol": group.kind, "assignor": group.assignor,
-            "broker": group.broker, "members": Value::from_iter(members), "partitions": Value::from_iter(partitions),
-        }));
+        return json::print(&json!(group));
     }
+    let (summary, mut out) = (&group.summary, io::stdout().lock());
+    let idle = group.members.iter().filter(|member| member.partitions == 0).count();
+    let without = if idle == 0 { String::new() } else { format!(", {idle} without partitions") };
+    let assignor = if group.assignor.is_empty() { String::new() } else { format!(", {}", group.assignor) };
+    writeln!(out, "group {}\nstate {}", summary.group, summary.state)?;
+    writeln!(out, "protocol {}{assignor}\nbroker {}", summary.protocol, summary.broker)?;
+    writeln!(out, "members {}{without}", group.members.len())?;
+    for finding in &summary.findings {
+        // Clients choose their names, which must not control the terminal.
+        let sentence = finding.sentence.replace(char::is_control, " ");
+        writeln!(out, "{}: {sentence}\n  {}", finding.reason, finding.remedy)?;
+    }
+    print(&partition_rows(&group))
+}
+
+/// A row for each partition, and for each member that has none.
+fn partition_rows(group: &Group) -> Vec<[String; 7]> {
+    let members: BTreeMap<&String, &Member> = group.members.iter().map(|one| (&one.member, one)).collect();
+    let named_at =
+        |member: &Member| [member.instance.as_ref().unwrap_or(&member.member).clone(), member.host.clone()];
     let mut rows =
         vec![["topic", "partition", "committed", "end", "lag", "member", "host"].map(str::to_owned)];
-    for place in places {
-        let [member, host] =
-            holders.get(&place).map_or_else(|| ["-", "-"].map(str::to_owned), |member| named_at(member));
+    for row in &group.partitions {
+        let holder = row.member.as_ref().and_then(|id| members.get(id).copied());
+        let [member, host] = holder.map_or_else(|| ["-"; 2].map(str::to_owned), named_at);
+        let [end, lag] = [row.end.map(Offset::raw), row.lag]
+            .map(|value| value.map_or("?".to_owned(), |value| value.to_string()));
         rows.push([
-            place.topic.to_string(),
-            place.partition.to_string(),
-            shown(offsets.get(&place)),
-            ends.shown(&place),
-            lag(&place).map_or_else(|| "?".to_owned(), |lag| lag.to_string()),
+            row.id.topic.to_string(),
+            row.id.partition.to_string(),
+            shown(row.committed.as_ref()),
+            end,
+            lag,
             member,
             host,
         ]);
     }
-    // Members without partitions are listed too.
-    for member in group.members.iter().filter(|member| member.partitions.is_empty()) {
-        let [member, host] = named_at(member);
+    for [member, host] in group.members.iter().filter(|member| member.partitions == 0).map(named_at) {
         let [topic, partition, committed, end, lag] = ["-"; 5].map(str::to_owned);
         rows.push([topic, partition, committed, end, lag, member, host]);
     }
-    {
-        let idle = group.members.iter().filter(|member| member.partitions.is_empty()).count();
-        let mut out = io::stdout().lock();
-        writeln!(out, "group {}", group.id)?;
-        writeln!(out, "state {}", group.state)?;
-        let assignor =
-            if group.assignor.is_empty() { String::new() } else { format!(", {}", group.assignor) };
-        writeln!(out, "protocol {}{assignor}", group.kind)?;
-        writeln!(out, "broker {}", group.broker)?;
-        let without = if idle == 0 { String::new() } else { format!(", {idle} without partitions") };
-        writeln!(out, "members {}{without}", group.members.len())?;
-    }
-    print(&rows)
-}
-
-/// A member's name and where it is.
-fn named_at(member: &GroupMember) -> [String; 2] {
-    [member.instance.as_ref().unwrap_or(&member.id).to_string(), member.host.clone()]
+    rows
 }
 
 fn shown(offset: Option<&Offset>) -> String {

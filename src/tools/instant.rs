@@ -1,5 +1,7 @@
 //! Points in time as people type them, and places in a topic by such a point (P). Called by `consume`.
 
+use std::time::Duration;
+
 use loggos_client::OffsetSpec;
 use loggos_protocol::ids::{Offset, Timestamp};
 
@@ -80,6 +82,21 @@ const fn days_in(year: i64, month: i64) -> i64 {
         4 | 6 | 9 | 11 => 30,
         _ => 31,
     }
+}
+
+/// Parses `90s`, `15m`, `6h` or `2d`.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let refused = || "it must be a number and s, m, h or d, for instance 90s or 2d".to_owned();
+    let unit = text.chars().last().ok_or_else(refused)?;
+    let seconds = match unit {
+        's' => 1,
+        'm' => 60,
+        'h' => 3_600,
+        'd' => 86_400,
+        _ => return Err(refused()),
+    };
+    let count: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| refused())?;
+    count.checked_mul(seconds).map(Duration::from_secs).ok_or_else(refused)
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@
 
 mod acl;
 mod audit;
-mod broker;
+pub mod broker;
 pub mod cell;
 mod compaction;
 mod consume;
@@ -39,13 +39,13 @@ mod http;
 mod input_lines;
 pub mod instant;
 mod json;
-mod options;
+pub mod options;
 mod output;
 mod perf;
 mod placement;
 mod produce;
 mod quota;
-mod reassign;
+pub mod reassign;
 mod registry;
 mod registry_access;
 mod registry_user;

@@ -52,30 +52,66 @@ pub struct Options {
     bootstrap: Bootstrap,
 }
 
+/// Where a topic's replicas are, and where they go.
+pub struct ReassignPlan {
+    /// The replica lists that change.
+    pub moves: BTreeMap<TopicPartition, Option<Vec<BrokerId>>>,
+    now: Placed,
+    wanted: Placed,
+    moving: BTreeMap<TopicPartition, Reassignment>,
+    live: Vec<BrokerId>,
+}
+
+impl ReassignPlan {
+    /// Plans to spread a topic over `brokers`, or over all if none is named.
+    pub async fn new(
+        admin: &Admin,
+        name: &TopicName,
+        brokers: &[i32],
+        factor: Option<usize>,
+    ) -> Result<Self, Failure> {
+        // Before the topic: a move that ends in between then does no harm.
+        let moving = moves_of(admin, name).await?;
+        let mut topic = admin.describe_topic(name).await?;
+        placement::complete_moves([(name, &mut topic)], &moving);
+        let now: Placed = topic.partitions.into_iter().map(|(id, known)| (id, known.replicas)).collect();
+        let nodes = admin.describe_cluster().await?.brokers;
+        let live: Vec<BrokerId> = nodes.iter().map(|node| node.id).collect();
+        let asked: Vec<BrokerId> = brokers.iter().copied().map(BrokerId::new).collect();
+        if let Some(dead) = asked.iter().find(|broker| !live.contains(broker)) {
+            return Err(Failure::Refused(format!("--brokers: broker {dead} is not there")));
+        }
+        let targets =
+            placement::racks(nodes.iter().filter(|node| asked.is_empty() || asked.contains(&node.id)));
+        let wanted = placement::plan(&now, &targets, factor).ok_or_else(|| {
+            Failure::Refused(format!("{} brokers can't hold so many copies of each partition", targets.len()))
+        })?;
+        let moves = changes(name, &now, &wanted);
+        Ok(Self { moves, now, wanted, moving, live })
+    }
+}
+
+async fn moves_of(
+    admin: &Admin,
+    topic: &TopicName,
+) -> Result<BTreeMap<TopicPartition, Reassignment>, Failure> {
+    Ok(admin.reassignments().await?.into_iter().filter(|(partition, _)| partition.topic == *topic).collect())
+}
+
 /// Does it, and waits until it is done.
 pub async fn run(options: Options) -> Result<(), Failure> {
     let admin = Admin::new(options.bootstrap.cluster().await?);
-    // Before the topic: a move that ends in between then does no harm.
-    let mut moving = admin.reassignments().await?;
-    moving.retain(|partition, _| partition.topic == options.topic);
-    let mut topic = admin.describe_topic(&options.topic).await?;
     if options.cancel {
-        return cancel(&admin, &options.topic, moving).await;
+        admin.describe_topic(&options.topic).await?;
+        return cancel(&admin, &options.topic, moves_of(&admin, &options.topic).await?).await;
     }
-    placement::complete_moves([(&options.topic, &mut topic)], &moving);
-    let now: Placed = topic.partitions.into_iter().map(|(id, known)| (id, known.replicas)).collect();
-    let nodes = admin.describe_cluster().await?.brokers;
-    let live: Vec<BrokerId> = nodes.iter().map(|node| node.id).collect();
-    let asked: Vec<BrokerId> = options.brokers.iter().copied().map(BrokerId::new).collect();
-    if let Some(dead) = asked.iter().find(|broker| !live.contains(broker)) {
-        return Err(Failure::Refused(format!("--brokers: broker {dead} is not there")));
-    }
-    let targets = placement::racks(nodes.iter().filter(|node| asked.is_empty() || asked.contains(&node.id)));
-    let factor = options.replication_factor.map(usize::from);
-    let wanted = placement::plan(&now, &targets, factor).ok_or_else(|| {
-        Failure::Refused(format!("{} brokers can't hold so many copies of each partition", targets.len()))
-    })?;
-    let moves = changes(&options.topic, &now, &wanted);
+    let plan = ReassignPlan::new(
+        &admin,
+        &options.topic,
+        &options.brokers,
+        options.replication_factor.map(usize::from),
+    );
+    let ReassignPlan { moves, now, wanted, moving, live } = plan.await?;
     print(&now, &wanted, moving.len())?;
     if options.dry_run || (moves.is_empty() && moving.is_empty()) {
         return Ok(());
@@ -125,7 +161,7 @@ async fn cancel(
 }
 
 /// The first partition that couldn't be, as a sentence.
-pub(super) fn refuse_failures(outcomes: &[Outcome]) -> Result<(), Failure> {
+pub fn refuse_failures(outcomes: &[Outcome]) -> Result<(), Failure> {
     match outcomes.iter().find(|outcome| !outcome.code.is_none()) {
         None => Ok(()),
         Some(failed) => {

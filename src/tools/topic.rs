@@ -9,12 +9,13 @@ use loggos_client::metadata::TopicMetadata;
 use loggos_client::{ClientError, ConsumerConfig, OffsetSpec, SimpleConsumer};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::json::{self, Shown};
 use super::options::{Bootstrap, pair, topic_name};
 use super::{Failure, compaction, ends, reassign, table};
+use crate::inspect::Inspector;
 
 /// How long a command waits until what it did is seen by the broker that it asks; nothing fails after that.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(5);
@@ -163,15 +164,18 @@ async fn settle(admin: &Admin, topic: &TopicName, done: impl Fn(Result<TopicMeta
 
 async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
     let admin = Admin::new(options.bootstrap.cluster().await?);
+    if json {
+        let collect = async |inspector: &Inspector| {
+            let mut topics = inspector.topics().await;
+            topics.retain(|topic| options.internal || !topic.internal);
+            inspector.add_retention(&mut topics).await;
+            inspector.add_lag(&mut topics).await;
+            Ok(json!(topics))
+        };
+        return json::print(&Inspector::settled(admin.cluster(), collect).await?);
+    }
     let topics = admin.list_topics().await?;
     let topics = topics.iter().filter(|(_, topic)| options.internal || !topic.internal);
-    if json {
-        return json::print(
-            &topics
-                .map(|(name, topic)| json!({ "topic": name, "partitions": topic.partitions.len() }))
-                .collect(),
-        );
-    }
     let mut out = io::stdout().lock();
     for (name, _) in topics {
         writeln!(out, "{name}")?;
@@ -182,6 +186,11 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
 async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Failure> {
     let (admin, name) = (Admin::new(named.bootstrap.cluster().await?), named.topic);
     let topic = admin.describe_topic(&name).await?;
+    if json {
+        let topic =
+            Inspector::settled(admin.cluster(), async |inspector| inspector.topic(&name).await).await?;
+        return json::print(&json!(topic));
+    }
     let config = ConsumerConfig { cluster: admin.cluster().config().clone(), ..ConsumerConfig::default() };
     let consumer = SimpleConsumer::with_cluster(admin.cluster().clone(), config);
     let at = |partition: PartitionId| TopicPartition { topic: name.clone(), partition };
@@ -205,20 +214,6 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     let statuses =
         if is_compacted { admin.describe_compaction(&name).await? } else { compaction::Statuses::new() };
     let configs = configs.into_iter().filter(|config| !config.is_default);
-    if json {
-        let partitions = topic.partitions.iter().map(|(number, partition)| {
-            json!({
-                "partition": number, "leader": partition.leader, "epoch": partition.leader_epoch,
-                "replicas": partition.replicas, "isr": partition.isr,
-                "first": starts.known.get(&at(*number)), "next": ends.known.get(&at(*number)),
-            })
-        });
-        return json::print(&json!({
-            "topic": name, "id": topic.id.to_string(), "partitions": Value::from_iter(partitions),
-            "configs": Value::from_iter(configs.map(|config| (config.name, config.value))),
-            "compaction": compaction::to_json(&statuses),
-        }));
-    }
     let mut rows =
         vec![["partition", "leader", "epoch", "replicas", "isr", "first", "next"].map(str::to_owned)];
     for (number, partition) in &topic.partitions {

@@ -10,6 +10,7 @@ mod cell;
 mod chaos;
 mod clients;
 mod compaction;
+mod console;
 mod groups;
 mod partition_transactions;
 mod replication;

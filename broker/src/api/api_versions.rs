@@ -7,6 +7,7 @@ use loggos_protocol::kafka::messages::api_versions_response::{
 use loggos_protocol::kafka::messages::{ApiVersionsRequest, ApiVersionsResponse};
 
 use super::{Context, SERVED, names};
+use crate::facts::clients::Client;
 use crate::features::TRANSACTION_VERSION;
 
 /// The first version that tells features.
@@ -14,7 +15,13 @@ const FEATURES: i16 = 3;
 /// KIP-848's groups: clients and tools look for it.
 const GROUP_VERSION: &str = "group.version";
 
-pub(super) fn handle(context: &Context, version: i16, _request: ApiVersionsRequest) -> ApiVersionsResponse {
+pub(super) fn handle(
+    client: &Client,
+    context: &Context,
+    version: i16,
+    request: ApiVersionsRequest,
+) -> ApiVersionsResponse {
+    client.set_software(&request.client_software_name, &request.client_software_version);
     let keys = SERVED.iter().filter_map(|key| api::of(*key)).map(|api| {
         ApiVersion::default()
             .with_api_key(api.key as i16)

@@ -1,20 +1,35 @@
-//! DescribeCluster: the brokers and the controller (KIP-700).
+//! DescribeCluster: the brokers and the controller (KIP-700). A tagged field carries the console's facts.
 
+use std::sync::Arc;
+
+use loggos_protocol::acl::{Operation, Resource};
+use loggos_protocol::facts::{self, Query};
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_cluster_response::DescribeClusterBroker;
 use loggos_protocol::kafka::messages::{DescribeClusterRequest, DescribeClusterResponse};
 
-use super::{Context, Reached, names, operations};
+use super::{Context, Origin, Reached, names, operations};
 
 /// The endpoints of brokers; those of controllers (2) are none of a client's business here.
 const BROKERS: i8 = 1;
 
-pub(super) fn handle(
-    context: &Context,
+pub(super) async fn handle(
+    context: Arc<Context>,
     client: Reached,
+    origin: Origin,
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
+    let query = request.unknown_tagged_fields.get(&facts::TAG).and_then(|bytes| Query::from_bytes(bytes));
+    let response = describe(&context, client, request);
+    let Some(query) = query else { return response };
+    let may_describe =
+        Box::new(move |resource: Resource<'_>| origin.access.allows(Operation::Describe, resource));
+    let facts = Arc::clone(&context.facts).answer(query, may_describe).await;
+    response.with_unknown_tagged_field(facts::TAG, facts.to_bytes())
+}
+
+fn describe(context: &Context, client: Reached, request: DescribeClusterRequest) -> DescribeClusterResponse {
     let view = context.metadata.view();
     let answer = DescribeClusterResponse::default()
         .with_endpoint_type(request.endpoint_type)

@@ -100,6 +100,13 @@ async fn handle(
     let asker = asker_of(header, &body, rack.is_some());
     session.follows = matches!(asker, Asker::Follower(..));
     update(context, header, &body, &mut session);
+    if !session.follows {
+        sessions.client.fetches(
+            arrived.into_std(),
+            body.isolation_level == READ_COMMITTED,
+            session.due_positions(),
+        );
+    }
     session.repeat(arrived.into_std());
     let allowance = throttling::fetch_allowance(throttle).await;
     let max_bytes = usize::try_from(body.max_bytes)
@@ -131,6 +138,7 @@ async fn handle(
     if throttle.limit(QuotaType::Fetch).is_some() {
         throttle.charge(QuotaType::Fetch, keep_whole_batches(&session, &mut found) as f64);
     }
+    count_traffic(&session, &found);
     let leaders = found.values().filter_map(|one| Some(one.leader?.0));
     let endpoints = leader_hints::endpoints(context, sessions.reached(), leaders, |told| {
         NodeEndpoint::default()
@@ -484,6 +492,16 @@ async fn check(session: &Session, found: &mut BTreeMap<MemberKey, Found>) -> Res
         }
     }
     Ok(())
+}
+
+fn count_traffic(session: &Session, found: &BTreeMap<MemberKey, Found>) {
+    for (key, one) in found {
+        if let Some(slice) = &one.records
+            && let Some(Member { partition: Some(partition), .. }) = session.members.get(key)
+        {
+            partition.traffic.fetched(slice.len(), session.follows);
+        }
+    }
 }
 
 fn group(found: BTreeMap<MemberKey, Found>) -> (Vec<FetchedTopic<LogSlice>>, Vec<Transactions>) {

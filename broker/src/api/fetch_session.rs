@@ -16,6 +16,7 @@ use tokio::sync::{Mutex, watch};
 
 use super::Reached;
 use super::replicas::Topic;
+use crate::facts::clients::Client;
 use crate::group::Presence;
 use crate::partition::Partition;
 use crate::partition::waiters::FetchWatch;
@@ -169,6 +170,14 @@ impl Session {
         self.begins = Bound::Excluded(first);
     }
 
+    /// The fetch offsets of the members that are due, which include all that the last request named.
+    pub(super) fn due_positions(&self) -> impl Iterator<Item = ((TopicId, PartitionId), Offset)> {
+        self.due.iter().filter_map(|key| {
+            let Member { partition, wanted, .. } = self.members.get(key)?;
+            Some(((partition.as_ref()?.topic_id(), wanted.partition), wanted.offset))
+        })
+    }
+
     /// The members that are to be looked at, in their turn.
     pub(super) fn take_due(&mut self) -> impl Iterator<Item = MemberKey> + use<> {
         let mut due = std::mem::take(&mut self.due);
@@ -201,6 +210,7 @@ pub struct Sessions {
     gone: watch::Sender<bool>,
     identity: parking_lot::Mutex<Arc<Identity>>,
     pub(super) throttle: parking_lot::Mutex<Throttle>,
+    pub(super) client: Arc<Client>,
     /// When the connection was accepted.
     pub(super) accepted: Instant,
 }
@@ -216,6 +226,7 @@ impl Sessions {
             accepted: Instant::now(),
             identity: parking_lot::Mutex::default(),
             throttle: parking_lot::Mutex::default(),
+            client: Arc::default(),
         }
     }
 
@@ -226,6 +237,7 @@ impl Sessions {
 
     /// Sets who the client is, for the requests that begin from now on.
     pub fn set_identity(&self, identity: Identity) {
+        self.client.set_user(identity.principal.to_string());
         *self.identity.lock() = Arc::new(identity);
     }
 

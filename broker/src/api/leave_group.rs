@@ -33,6 +33,11 @@ pub(super) async fn handle(
     let answer = LeaveGroupResponse::default();
     match context.groups.ask(&group, |waiting| Event::Leave(leavers, waiting)).await {
         Ok(Reply::Left(left)) if version >= MANY => {
+            for member in &request.members {
+                if let Some(reason) = &member.reason {
+                    context.groups.explain_departure(&group, &member.member_id, reason).await;
+                }
+            }
             let members = left.into_iter().map(|(leaver, code)| {
                 MemberResponse::default()
                     .with_member_id(names::text(&leaver.member))

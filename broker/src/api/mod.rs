@@ -79,7 +79,9 @@ use loggos_registry::Registry;
 
 use crate::config::Configs;
 use crate::controller::{Admin, AdminError, Defaults, Entity};
+use crate::delegation;
 use crate::dialer::Dialer;
+use crate::facts::Collector;
 use crate::group::ownership::table::Groups;
 use crate::listeners::ListenerSpec;
 use crate::log::{Backpressure, LogSlice};
@@ -180,6 +182,8 @@ pub struct Context {
     pub security: Arc<Security>,
     /// Its partitions.
     pub table: Arc<Table>,
+    /// What it knows for the console.
+    pub facts: Arc<Collector>,
     /// Holds producers back while the disk is behind.
     pub backpressure: Backpressure,
     /// The consumer groups that it runs.
@@ -327,7 +331,10 @@ fn patience(timeout_ms: i32) -> Duration {
 /// throttled, or to refresh the ACLs before a denial.
 pub async fn begin(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Request) -> Answer {
     let (security, header) = (&context.security, &request.header);
-    let access = Access::new(security, sessions.identity(), sessions.peer(), header.client_id.clone());
+    let (identity, address) =
+        delegation::sender(sessions.identity(), sessions.peer(), header.client_id.as_deref());
+    let access = Access::new(security, identity, address, header.client_id.clone());
+    context.facts.clients.count(&sessions.client, sessions.peer().ip(), header);
     let mut is_final = access.lacks_login();
     if is_final && !BEFORE_LOGIN.contains(&header.key()) {
         return Answer::Now(Outcome::Close("the client has not logged in".to_owned()));
@@ -364,7 +371,9 @@ fn dispatch(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Call<'_>)
     match request.header.key() {
         ApiKey::Produce => produce::begin(&context, (client, &origin), &request),
         ApiKey::Fetch => fetch::begin(context, Arc::clone(sessions), request),
-        ApiKey::ApiVersions => at_once(&request, |body| api_versions::handle(&context, version, body)),
+        ApiKey::ApiVersions => {
+            at_once(&request, |body| api_versions::handle(&sessions.client, &context, version, body))
+        }
         ApiKey::Metadata => {
             in_time(request, move |body| metadata::handle(context, (client, origin), version, body))
         }
@@ -403,7 +412,9 @@ fn dispatch(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Call<'_>)
         ApiKey::ListPartitionReassignments => {
             at_once(&request, |body| list_partition_reassignments::handle(&context, body))
         }
-        ApiKey::DescribeCluster => at_once(&request, |body| describe_cluster::handle(&context, client, body)),
+        ApiKey::DescribeCluster => {
+            in_time(request, move |body| describe_cluster::handle(context, client, origin, body))
+        }
         ApiKey::AlterReplicaLogDirs => {
             at_once(&request, |body| alter_replica_log_dirs::handle(&context, body))
         }

@@ -173,6 +173,7 @@ fn append(
         return failed(ErrorCode::INVALID_RECORD, Some(reason));
     }
     let refused = |code, why: &str| failed(code, Some(why.to_owned()));
+    let (records, bytes) = (batch.header.record_count, batch.len());
     let result = match transaction {
         _ if !batch.header.is_transactional() => partition.append(batch, acks, now).map(Accepted::Plain),
         None => {
@@ -192,6 +193,9 @@ fn append(
             Ok(Accepted::Transactional(partition.append_transactional(batch)))
         }
     };
+    if result.is_ok() {
+        partition.traffic.produced(records, bytes);
+    }
     Appended { index: data.index, result, message: None, partition: found.ok() }
 }
 

@@ -9,11 +9,13 @@
 //! | `consumer`, `assignor` | the machine of the consumer protocol (KIP-848), and its assignors |
 //! | `conversion` | online migration between the two |
 //! | `delays` | the members that a group waits for, and why |
+//! | `activity` | its recent rebalances and departures |
 //! | `record`, `setting` | a group's values in the registry; the broker's configs as the machines take them |
 //! | `offsets` | committed offsets |
 //! | `ownership` | the groups that this broker runs: claims, I/O, timers |
 //! | `member_run` | a group that its members run, as tools show it |
 
+mod activity;
 pub mod assignor;
 pub mod classic;
 pub mod consumer;

@@ -34,6 +34,7 @@ pub mod replication;
 mod retention;
 pub mod table;
 pub mod throttle;
+pub mod traffic;
 mod transactions;
 pub mod waiters;
 
@@ -126,6 +127,7 @@ pub struct Partition {
     parked: Mutex<Parked<transactions::Pending>>,
     is_closed: AtomicBool,
     cleaner: Mutex<compaction::CleanerState>,
+    pub(crate) traffic: traffic::TrafficCounters,
 }
 
 /// The state that the log's thread advances.
@@ -214,6 +216,7 @@ impl Partition {
             damage: Mutex::new(None),
             refusals: Mutex::default(),
             parked: Mutex::new(Parked::new()),
+            traffic: traffic::TrafficCounters::default(),
             is_closed: AtomicBool::new(false),
             cleaner: Mutex::default(),
             log,

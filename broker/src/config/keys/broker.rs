@@ -277,10 +277,28 @@ pub const BROKER_KEYS: &[Key] = &[
     .only(Set::AtStart),
     Key::new("loggos.expose", EXPOSE, "flushed", "Default loggos.expose of topics."),
     Key::new(
+        "loggos.facts.clients.enable",
+        Kind::Boolean,
+        "true",
+        "Whether the console is told who is connected, who fetches where, and who has left a group.",
+    ),
+    Key::new(
+        "loggos.facts.interval.ms",
+        Kind::Int(at_least(100)),
+        "15000",
+        "How often lag and traffic are sampled for metrics and charts; the same on all brokers.",
+    ),
+    Key::new(
         "loggos.group.offsets.max",
         Kind::Int(at_least(1)),
         "200000",
         "Committed offsets that all groups may have; each broker has its share.",
+    ),
+    Key::new(
+        "loggos.group.stall.ms",
+        Kind::Int(at_least(1)),
+        "20000",
+        "How long records may wait without a commit before their group counts as stuck.",
     ),
     Key::new(
         "loggos.journal",

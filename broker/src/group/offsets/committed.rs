@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use loggos_protocol::facts::Commit;
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::registry::group::{OffsetRecord, TransactionKey};
 use loggos_registry::{GroupFence, Place};
@@ -31,6 +32,8 @@ pub(crate) struct Committed {
 #[derive(Debug, Default)]
 struct Kept {
     offsets: Offsets,
+    /// Since when offsets have stood. A record's own time is renewed when the same offset is written again.
+    progress: BTreeMap<Place, Commit>,
     topics: BTreeSet<TopicName>,
     /// The latest accepted changes that aren't written yet; `None` for a deletion.
     coming: BTreeMap<Place, Option<OffsetRecord>>,
@@ -45,6 +48,18 @@ impl Kept {
 /// A guard that counts one offset as in flight until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Expecting(Arc<Committed>);
+
+impl Kept {
+    fn commit(&self, place: &Place, record: &OffsetRecord) -> Commit {
+        self.progress.get(place).copied().unwrap_or(Commit::new(record.offset, record.timestamp))
+    }
+
+    fn note_progress(&mut self, place: &Place, new: &OffsetRecord) {
+        let Some(mut commit) = self.offsets.get(place).map(|old| self.commit(place, old)) else { return };
+        commit.update(new.offset, new.timestamp);
+        self.progress.insert(place.clone(), commit);
+    }
+}
 
 impl Expecting {
     pub(crate) fn new(committed: &Arc<Committed>) -> Self {
@@ -84,7 +99,7 @@ impl Committed {
         Self {
             fence,
             held,
-            kept: Mutex::new(Kept { offsets, topics, coming: BTreeMap::new() }),
+            kept: Mutex::new(Kept { offsets, topics, ..Kept::default() }),
             under_way: watch::Sender::new(0),
             unsure: AtomicBool::new(false),
         }
@@ -93,6 +108,14 @@ impl Committed {
     /// All that stands in the registry.
     pub(crate) fn offsets(&self) -> Offsets {
         self.kept.lock().offsets.clone()
+    }
+
+    /// The committed offsets that are `wanted`, with their progress.
+    pub(crate) fn commits(&self, wanted: impl Fn(&Place, &OffsetRecord) -> bool) -> Vec<(Place, Commit)> {
+        let kept = self.kept.lock();
+        let offsets =
+            kept.offsets.iter().filter(|(place, record)| record.is_committed() && wanted(place, record));
+        offsets.map(|(place, record)| (place.clone(), kept.commit(place, record))).collect()
     }
 
     /// How many offsets stand there.
@@ -149,12 +172,14 @@ impl Committed {
         match value {
             Some(value) => {
                 kept.topics.insert(place.0.clone());
+                kept.note_progress(place, &value);
                 if kept.offsets.insert(place.clone(), value).is_none() {
                     self.held.fetch_add(1, Ordering::Relaxed);
                 }
                 false
             }
             None => {
+                kept.progress.remove(place);
                 if kept.offsets.remove(place).is_some() {
                     self.held.fetch_sub(1, Ordering::Relaxed);
                 }

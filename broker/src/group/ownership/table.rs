@@ -22,6 +22,7 @@ use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 use super::liveness::{LeaseInForce, Liveness};
 use super::runner::runner;
 use crate::config::BrokerConfigs;
+use crate::group::activity::Activity;
 use crate::group::assignor::Topics;
 use crate::group::event::{Action, Event, Reply, Waiting};
 use crate::group::machine::Machine;
@@ -50,6 +51,7 @@ pub(crate) struct Group {
     pub(crate) head: HeadRecord,
     /// When the log says next whom it waits for, while it does.
     pub(crate) report_at: Option<Instant>,
+    pub(crate) activity: Activity,
     /// The session in which it was claimed.
     session: u64,
 }
@@ -256,6 +258,7 @@ impl Groups {
             guards: CommitGuards::default(),
             head,
             report_at: None,
+            activity: Activity::default(),
             session,
         })
     }
@@ -296,7 +299,9 @@ impl Groups {
     pub(crate) async fn perform(&self, id: &GroupId, mut group: Entered, event: Event) {
         let mut actions = Vec::new();
         let setting = self.setting();
-        group.machine.step(Instant::now(), &setting, event, &mut actions);
+        let (Group { machine, activity, .. }, now) = (&mut *group, Instant::now());
+        activity.before(machine, &event, now, clock::now());
+        machine.step(now, &setting, event, &mut actions);
         if let Some(soon) = group.machine.welcomes_at() {
             self.look_at.send_replace(soon);
         }
@@ -330,6 +335,9 @@ impl Groups {
         let change_of_nodes =
             GroupChange { head: change.head.to_bytes(), members: members.collect(), owners };
         self.registry.keep_group(&mut group.nodes, &change_of_nodes).await?;
+        if change.head.generation != group.head.generation {
+            group.activity.rebalanced(clock::now());
+        }
         group.head = change.head;
         Ok(())
     }

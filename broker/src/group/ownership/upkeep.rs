@@ -197,6 +197,7 @@ impl Groups {
 fn report_delays(id: &GroupId, group: &mut Group, lines: &mut LineBudget) {
     let now = Instant::now();
     let delays = group.machine.delays(now);
+    group.activity.set_waiting(!delays.is_empty(), now);
     let Some(first) = delays.iter().min_by_key(|delay| delay.until) else {
         group.report_at = None;
         return;

@@ -1,0 +1,64 @@
+//! Lets a broker send requests on behalf of a user, as its console does (decision 0025).
+//!
+//! The broker connects as itself, and names the user and the user's address in its client id. Such a request is
+//! authorized, limited and audited as that user's. Only servers are believed, and they can only give up rights.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use crate::security::{Identity, Principal};
+
+/// Separates the broker's own client id from the user.
+const MARK: &str = " console ";
+
+/// The client id with which a broker, whose own is `own`, acts for `principal` at `host`.
+pub fn client_id(own: &str, principal: &Principal, host: IpAddr) -> String {
+    match principal {
+        Principal::Server => own.to_owned(),
+        Principal::User(name) => format!("{own}{MARK}{host} User:{name}"),
+        Principal::Guest => format!("{own}{MARK}{host} guest"),
+        Principal::Unauthenticated => format!("{own}{MARK}{host} nobody"),
+    }
+}
+
+/// The identity and the address that a request is authorized by.
+pub(crate) fn sender(
+    identity: Arc<Identity>,
+    peer: SocketAddr,
+    client_id: Option<&str>,
+) -> (Arc<Identity>, SocketAddr) {
+    let named =
+        client_id.filter(|_| identity.principal == Principal::Server).and_then(|id| id.split_once(MARK));
+    let Some((_, user)) = named else { return (identity, peer) };
+    let (principal, host) = parse(user).unwrap_or((Principal::Unauthenticated, peer.ip()));
+    (Arc::new(Identity { principal, mechanism: "console", ..Identity::clone(&identity) }), (host, 0).into())
+}
+
+fn parse(text: &str) -> Option<(Principal, IpAddr)> {
+    let (host, name) = text.split_once(' ')?;
+    let principal =
+        if name == "guest" { Principal::Guest } else { Principal::user(name.strip_prefix("User:")?) };
+    Some((principal, host.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_server_acts_for_others() {
+        let (peer, browser) = (SocketAddr::from(([10, 0, 0, 1], 9)), IpAddr::from([10, 0, 0, 7]));
+        let seen = |principal, acted_for: &Principal| {
+            let id = client_id("broker-1", acted_for, browser);
+            let (identity, address) =
+                sender(Arc::new(Identity { principal, ..Identity::default() }), peer, Some(&id));
+            (identity.principal.clone(), address.ip())
+        };
+        for user in [Principal::Guest, Principal::user("guest"), Principal::user("a console ::1 User:admin")]
+        {
+            assert_eq!(seen(Principal::Server, &user), (user.clone(), browser));
+            assert_eq!(seen(user.clone(), &Principal::user("admin")), (user, peer.ip()));
+        }
+        assert_eq!(seen(Principal::Server, &Principal::Unauthenticated).0, Principal::Unauthenticated);
+    }
+}

@@ -1,0 +1,116 @@
+//! The connected clients: their software, their request counts, and the offsets that they fetch.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use loggos_protocol::facts::{ClientFacts, ClientName, Fetcher};
+use loggos_protocol::ids::{Offset, PartitionId, TopicId};
+use loggos_protocol::kafka::{ApiKey, RequestHeader};
+use loggos_registry::clock;
+use parking_lot::Mutex;
+
+/// Characters that are kept of a name that a client chooses.
+const NAME_MAX: usize = 255;
+/// Fetch positions of one connection. Those of deleted topics would otherwise pile up.
+const POSITIONS_MAX: usize = 100_000;
+
+/// One connection's activity. The connection owns it.
+#[derive(Debug, Default)]
+pub(crate) struct Client(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    facts: ClientFacts,
+    positions: BTreeMap<(TopicId, PartitionId), Offset>,
+    fetched_at: Option<Instant>,
+    read_committed: bool,
+}
+
+fn bounded(name: &str) -> String {
+    name.chars().take(NAME_MAX).collect()
+}
+
+impl Client {
+    /// Notes the library that ApiVersions names.
+    pub(crate) fn set_software(&self, name: &str, version: &str) {
+        let facts = &mut self.0.lock().facts;
+        (facts.software, facts.version) = (bounded(name), bounded(version));
+    }
+
+    /// Notes who has logged in.
+    pub(crate) fn set_user(&self, principal: String) {
+        self.0.lock().facts.user = principal;
+    }
+
+    /// Notes a consumer's fetch, with the offsets that may have changed.
+    pub(crate) fn fetches(
+        &self,
+        at: Instant,
+        read_committed: bool,
+        positions: impl Iterator<Item = ((TopicId, PartitionId), Offset)>,
+    ) {
+        let mut state = self.0.lock();
+        if state.positions.len() > POSITIONS_MAX {
+            state.positions.clear();
+        }
+        state.positions.extend(positions);
+        (state.fetched_at, state.read_committed) = (Some(at), read_committed);
+    }
+
+    /// Where it fetches a partition, if it does.
+    pub(super) fn fetcher(&self, topic: TopicId, partition: PartitionId) -> Option<Fetcher> {
+        let state = self.0.lock();
+        Some(Fetcher {
+            position: *state.positions.get(&(topic, partition))?,
+            idle_ms: state.fetched_at?.elapsed().as_millis() as i64,
+            read_committed: state.read_committed,
+        })
+    }
+}
+
+/// All connections that have sent a request.
+#[derive(Debug, Default)]
+pub(crate) struct Clients(Mutex<Vec<Weak<Client>>>);
+
+impl Clients {
+    /// Counts a request. A connection's first one enters it in the list.
+    pub(crate) fn count(&self, client: &Arc<Client>, address: IpAddr, header: &RequestHeader) {
+        let facts = &mut client.0.lock().facts;
+        facts.requests += 1;
+        facts.produces += u64::from(header.key() == ApiKey::Produce);
+        facts.fetches += u64::from(header.key() == ApiKey::Fetch);
+        if facts.requests > 1 {
+            return;
+        }
+        let client_id = bounded(header.client_id.as_deref().unwrap_or_default());
+        facts.name = ClientName { client_id, host: address.to_string() };
+        (facts.since, facts.connections) = (clock::now(), 1);
+        let mut all = self.0.lock();
+        if all.len() == all.capacity() {
+            all.retain(|client| client.strong_count() > 0);
+        }
+        all.push(Arc::downgrade(client));
+    }
+
+    /// The open connections.
+    pub(super) fn open(&self) -> Vec<Arc<Client>> {
+        self.0.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// The open connections of each client.
+    pub(super) fn by_name(&self) -> BTreeMap<ClientName, Vec<Arc<Client>>> {
+        let mut named: BTreeMap<ClientName, Vec<_>> = BTreeMap::new();
+        for client in self.open() {
+            let name = client.0.lock().facts.name.clone();
+            named.entry(name).or_default().push(client);
+        }
+        named
+    }
+
+    /// One entry for each client.
+    pub(super) fn facts(&self) -> Vec<ClientFacts> {
+        ClientFacts::merge(self.open().iter().map(|client| client.0.lock().facts.clone()).collect())
+    }
+}

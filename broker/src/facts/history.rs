@@ -1,0 +1,164 @@
+//! The history of traffic, lag and disk use, in text files with one line per sample.
+//!
+//! A line is `TIME<tab>SERIES=VALUE<tab>…<tab>.`, and a series that it lacks is zero. Nothing is synced: a line that a
+//! crash has torn lacks the final dot and is skipped. Each of the two resolutions keeps its current file and the one
+//! before.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Write as _};
+use std::path::{Path, PathBuf};
+
+use loggos_protocol::facts::{Points, Series};
+use loggos_protocol::ids::Timestamp;
+
+const HOUR_MS: i64 = 3_600_000;
+/// The time over which a coarse sample averages.
+const COARSE_STEP_MS: i64 = 300_000;
+/// Every sample.
+const FINE: Resolution = Resolution { name: "fine", file_ms: HOUR_MS };
+/// Averages.
+const COARSE: Resolution = Resolution { name: "coarse", file_ms: 48 * HOUR_MS };
+/// Ends a complete line.
+const END: &str = "\t.";
+
+/// The values at one time.
+pub(super) type Sample = BTreeMap<Series, f64>;
+
+/// Appends samples to the files of a directory.
+#[derive(Debug, Default)]
+pub(super) struct Writer {
+    /// The start of the coarse step that `sum` and `count` belong to.
+    step: i64,
+    sum: Sample,
+    count: u32,
+}
+
+impl Writer {
+    pub(super) fn append(&mut self, dir: &Path, at: Timestamp, sample: Sample) -> io::Result<()> {
+        let step = at.raw() - at.raw() % COARSE_STEP_MS;
+        if step != self.step {
+            let mut ended = std::mem::replace(self, Self { step, ..Self::default() });
+            if ended.count > 0 {
+                ended.sum.values_mut().for_each(|sum| *sum /= f64::from(ended.count));
+                COARSE.append(dir, ended.step, &ended.sum)?;
+            }
+        }
+        FINE.append(dir, at.raw(), &sample)?;
+        self.count += 1;
+        for (series, value) in sample {
+            *self.sum.entry(series).or_default() += value;
+        }
+        Ok(())
+    }
+}
+
+/// The points of each series in the last `hours`.
+pub(super) fn read(dir: &Path, series: &[Series], hours: u32, now: Timestamp) -> Vec<Points> {
+    let resolution = if hours <= 1 { FINE } else { COARSE };
+    let wanted = now.raw() - i64::from(hours) * HOUR_MS..=now.raw();
+    let labels: Vec<String> = series.iter().map(label).collect();
+    let mut found = vec![Points::new(); series.len()];
+    let files = resolution.files(dir, now.raw()).into_iter().filter_map(|path| File::open(path).ok());
+    for line in files.flat_map(|file| BufReader::new(file).split(b'\n').map_while(Result::ok)) {
+        let Some(line) = str::from_utf8(&line).ok().filter(|line| line.ends_with(END)) else { continue };
+        let Some(at) = first_field::<i64>(line).filter(|at| wanted.contains(at)) else { continue };
+        for (label, points) in labels.iter().zip(&mut found) {
+            let value = line.split_once(label).and_then(|(_, rest)| first_field::<f64>(rest));
+            // The clock may have been set back.
+            if points.last().is_none_or(|(last, _)| last.raw() < at) {
+                points.push((Timestamp::new(at), value.filter(|value| value.is_finite()).unwrap_or(0.0)));
+            }
+        }
+    }
+    found
+}
+
+fn first_field<T: std::str::FromStr>(text: &str) -> Option<T> {
+    text.split('\t').next()?.parse().ok()
+}
+
+/// What precedes a series' value. JSON escapes the tabs and line ends in a group's name.
+fn label(series: &Series) -> String {
+    format!("\t{}=", serde_json::to_string(series).unwrap_or_default())
+}
+
+struct Resolution {
+    name: &'static str,
+    /// The time that one file covers.
+    file_ms: i64,
+}
+
+impl Resolution {
+    /// The previous file and the current one.
+    fn files(&self, dir: &Path, at: i64) -> [PathBuf; 2] {
+        [1, 0].map(|back| dir.join(format!("{}-{}.tsv", self.name, at / self.file_ms - back)))
+    }
+
+    fn append(&self, dir: &Path, at: i64, sample: &Sample) -> io::Result<()> {
+        let kept = self.files(dir, at);
+        if !kept[1].exists() {
+            if !dir.exists() {
+                fs::create_dir(dir)?;
+            }
+            for entry in fs::read_dir(dir)?.flatten() {
+                if entry.file_name().to_string_lossy().starts_with(self.name) && !kept.contains(&entry.path())
+                {
+                    fs::remove_file(entry.path())?;
+                }
+            }
+        }
+        // The line end comes first, so that a torn line doesn't spoil the next.
+        let mut line = format!("\n{at}");
+        for (series, value) in sample.iter().filter(|(_, value)| **value > 0.0) {
+            let _ = write!(line, "{}{}", label(series), value.ceil());
+        }
+        File::options().create(true).append(true).open(&kept[1])?.write_all((line + END).as_bytes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lag(group: &str) -> Series {
+        Series::LagRecords(group.into())
+    }
+
+    fn values(dir: &Path, group: &str, hours: u32, now: i64) -> Vec<f64> {
+        read(dir, &[lag(group)], hours, Timestamp::new(now))[0].iter().map(|(_, value)| *value).collect()
+    }
+
+    #[test]
+    fn a_line_torn_anywhere_loses_only_itself() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, name) = (dir.path(), "é\t.\n=");
+        let append = |at, value| FINE.append(dir, at, &Sample::from([(lag(name), value)])).unwrap();
+        let [_, file] = FINE.files(dir, 0);
+        append(1, 10.0);
+        let first = fs::read(&file).unwrap().len();
+        append(2, 2000.0);
+        let both = fs::read(&file).unwrap();
+        for cut in first..both.len() {
+            fs::write(&file, &both[..cut]).unwrap();
+            append(3, 30.0);
+            assert_eq!(values(dir, name, 1, 3), [10.0, 30.0]);
+        }
+    }
+
+    #[test]
+    fn old_samples_are_averaged_and_then_deleted() {
+        let (dir, mut writer) = (tempfile::tempdir().unwrap(), Writer::default());
+        let mut append = |at, value| {
+            writer.append(dir.path(), Timestamp::new(at), Sample::from([(lag("g"), value)])).unwrap()
+        };
+        append(0, 10.0);
+        append(15_000, 0.0);
+        append(5 * HOUR_MS, 7.0);
+        assert_eq!(values(dir.path(), "g", 24, 5 * HOUR_MS), [5.0]);
+        assert_eq!(values(dir.path(), "g", 1, 5 * HOUR_MS), [7.0]);
+        (6..300).for_each(|hour| append(hour * HOUR_MS, 1.0));
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4);
+    }
+}

@@ -1,0 +1,79 @@
+//! Turns the partitions' traffic counters into totals by topic and rates by partition.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use loggos_protocol::facts::Rates;
+use loggos_protocol::ids::{PartitionId, TopicName};
+
+use crate::partition::Table;
+use crate::partition::traffic::Traffic;
+
+/// What a broker has done for a topic since it started.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TopicTotals {
+    /// The traffic.
+    pub traffic: Traffic,
+    /// The current size of its replicas here.
+    pub log_bytes: u64,
+}
+
+/// The same for the whole broker.
+#[derive(Clone, Debug, Default)]
+pub struct Totals {
+    /// The topics that have a replica here.
+    pub topics: BTreeMap<TopicName, TopicTotals>,
+    /// All traffic, including that of deleted topics.
+    pub traffic: Traffic,
+}
+
+#[derive(Debug)]
+pub(super) struct Meter {
+    pub totals: Totals,
+    /// The rates of the last complete interval.
+    pub rates: BTreeMap<TopicName, BTreeMap<PartitionId, Rates>>,
+    interval: BTreeMap<(TopicName, PartitionId), Traffic>,
+    began: Instant,
+}
+
+impl Meter {
+    pub(super) fn new() -> Self {
+        Self {
+            totals: Totals::default(),
+            rates: BTreeMap::new(),
+            interval: BTreeMap::new(),
+            began: Instant::now(),
+        }
+    }
+
+    /// Brings the totals up to date.
+    pub(super) fn drain(&mut self, table: &Table) {
+        let before = std::mem::take(&mut self.totals.topics);
+        for partition in table.all() {
+            let (name, traffic) = (partition.topic(), partition.traffic.drain());
+            let carried = || TopicTotals { log_bytes: 0, ..before.get(name).copied().unwrap_or_default() };
+            let topic = self.totals.topics.entry(name.clone()).or_insert_with(carried);
+            topic.log_bytes += partition.log().size();
+            topic.traffic += traffic;
+            self.totals.traffic += traffic;
+            if traffic != Traffic::default() {
+                *self.interval.entry((name.clone(), partition.id())).or_default() += traffic;
+            }
+        }
+    }
+
+    /// Computes the rates, and begins the next interval.
+    pub(super) fn end_interval(&mut self, table: &Table) {
+        self.drain(table);
+        let seconds = std::mem::replace(&mut self.began, Instant::now()).elapsed().as_secs_f64().max(0.001);
+        self.rates.clear();
+        for ((topic, partition), traffic) in std::mem::take(&mut self.interval) {
+            let rates = Rates {
+                records_in: traffic.records_in as f64 / seconds,
+                bytes_in: traffic.bytes_in as f64 / seconds,
+                bytes_out: traffic.bytes_out as f64 / seconds,
+            };
+            self.rates.entry(topic).or_default().insert(partition, rates);
+        }
+    }
+}

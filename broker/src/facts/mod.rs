@@ -1,0 +1,184 @@
+//! Collects the facts that the console shows beyond Kafka's protocol (decision 0025).
+//!
+//! | file | job |
+//! |---|---|
+//! | `query` | answers a client's query with what that client may see |
+//! | `clients` | connections, their software and their fetch positions |
+//! | `meter` | traffic totals and rates |
+//! | `next_record` | the record that a consumer gets next |
+//! | `history` | samples on disk |
+//!
+//! Lag needs the end offsets of other brokers, so the binary measures it as a client and passes it to
+//! [`Collector::sample`].
+
+pub(crate) mod clients;
+mod history;
+mod meter;
+mod next_record;
+pub(crate) mod query;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use loggos_protocol::facts::{ClientFacts, Points, Rates, Series};
+use loggos_protocol::ids::{BrokerId, GroupId, Timestamp, TopicName, TopicPartition};
+use loggos_registry::clock;
+use parking_lot::Mutex;
+
+use self::clients::Clients;
+use self::history::Sample;
+use self::meter::Meter;
+use crate::group::ownership::table::Groups;
+use crate::metadata::Metadata;
+use crate::partition::Table;
+
+pub use self::meter::{TopicTotals, Totals};
+
+/// Samples of each group's lag that are kept in memory.
+const TREND_POINTS: usize = 20;
+/// The busiest topics and the most lagging groups that a sample of the history has, of each.
+const HISTORY_ITEMS_MAX: usize = 1000;
+
+/// A group's lag.
+#[derive(Clone, Debug)]
+pub struct Lag {
+    /// The group.
+    pub group: GroupId,
+    /// The sum over its partitions.
+    pub records: f64,
+    /// The maximum over its partitions.
+    pub seconds: f64,
+}
+
+/// One broker's facts.
+pub struct Collector {
+    pub(crate) clients: Clients,
+    metadata: Metadata,
+    table: Arc<Table>,
+    groups: Arc<Groups>,
+    started: Timestamp,
+    meter: Mutex<Meter>,
+    trends: Mutex<BTreeMap<GroupId, Points>>,
+    leaderless: Mutex<BTreeMap<TopicPartition, Timestamp>>,
+    history_dir: OnceLock<PathBuf>,
+    history: Mutex<history::Writer>,
+}
+
+impl Collector {
+    pub(crate) fn new(metadata: Metadata, table: Arc<Table>, groups: Arc<Groups>) -> Self {
+        Self {
+            clients: Clients::default(),
+            metadata,
+            table,
+            groups,
+            started: clock::now(),
+            meter: Mutex::new(Meter::new()),
+            trends: Mutex::default(),
+            leaderless: Mutex::default(),
+            history_dir: OnceLock::new(),
+            history: Mutex::default(),
+        }
+    }
+
+    /// Keeps the samples in this directory from now on.
+    pub fn keep_history(&self, dir: PathBuf) {
+        self.history_dir.get_or_init(|| dir);
+    }
+
+    /// The configured time between two samples.
+    pub fn interval(&self) -> Duration {
+        self.table.configs().duration("loggos.facts.interval.ms")
+    }
+
+    /// Whether this broker coordinates any group.
+    pub async fn has_groups(&self) -> bool {
+        self.groups.ids().await.is_ok_and(|ids| !ids.is_empty())
+    }
+
+    /// The `host:port` at which this broker reaches another.
+    pub fn replication_address(&self, broker: BrokerId) -> Option<String> {
+        Some(self.metadata.view().brokers.get(&broker)?.replication.clone())
+    }
+
+    /// The traffic since the start.
+    pub fn totals(&self) -> Totals {
+        let mut meter = self.meter.lock();
+        meter.drain(&self.table);
+        meter.totals.clone()
+    }
+
+    /// The connected clients.
+    pub fn clients(&self) -> Vec<ClientFacts> {
+        self.clients.facts()
+    }
+
+    /// Takes a sample. Brokers pass the same times, so that their samples can be added. Waits for the disk.
+    pub fn sample(&self, at: Timestamp, lags: Vec<Lag>) {
+        self.note_leaderless(at);
+        let mut sample = self.sample_traffic();
+        sample.extend(self.sample_lags(at, lags));
+        if let Ok(disk) = rustix::fs::statvfs(self.table.dir().path()) {
+            sample.insert(
+                Series::DiskUsed,
+                disk.f_blocks.saturating_sub(disk.f_bavail) as f64 * disk.f_frsize as f64,
+            );
+        }
+        if let Some(dir) = self.history_dir.get()
+            && let Err(error) = self.history.lock().append(dir, at, sample)
+        {
+            tracing::debug!(%error, "can't write the history; the console's charts will have a gap");
+        }
+    }
+
+    fn sample_traffic(&self) -> Sample {
+        let mut meter = self.meter.lock();
+        meter.end_interval(&self.table);
+        let mut topics: Vec<(Option<TopicName>, Rates)> =
+            meter.rates.iter().map(|(name, rates)| (Some(name.clone()), rates.values().sum())).collect();
+        let all = topics.iter().map(|(_, rates)| rates).sum();
+        topics.sort_by(|(_, a), (_, b)| (b.bytes_in + b.bytes_out).total_cmp(&(a.bytes_in + a.bytes_out)));
+        topics.truncate(HISTORY_ITEMS_MAX);
+        topics.push((None, all));
+        let values = |(topic, rates): (Option<TopicName>, Rates)| {
+            [(Series::BytesIn(topic.clone()), rates.bytes_in), (Series::BytesOut(topic), rates.bytes_out)]
+        };
+        topics.into_iter().flat_map(values).collect()
+    }
+
+    fn sample_lags(&self, at: Timestamp, mut lags: Vec<Lag>) -> Sample {
+        let mut trends = self.trends.lock();
+        let mut before = std::mem::take(&mut *trends);
+        for lag in &lags {
+            let mut trend = before.remove(&lag.group).unwrap_or_default();
+            if trend.len() == TREND_POINTS {
+                trend.remove(0);
+            }
+            trend.push((at, lag.records));
+            trends.insert(lag.group.clone(), trend);
+        }
+        lags.sort_by(|a, b| b.records.total_cmp(&a.records));
+        let values = |lag: Lag| {
+            [
+                (Series::LagRecords(lag.group.clone()), lag.records),
+                (Series::LagSeconds(lag.group), lag.seconds),
+            ]
+        };
+        lags.into_iter().take(HISTORY_ITEMS_MAX).flat_map(values).collect()
+    }
+
+    fn note_leaderless(&self, at: Timestamp) {
+        let view = self.metadata.view();
+        let mut leaderless = self.leaderless.lock();
+        let before = std::mem::take(&mut *leaderless);
+        for topic in view.topics.values() {
+            for (id, _) in topic.partitions.iter().filter(|(_, one)| !view.brokers.contains_key(&one.leader))
+            {
+                let partition = TopicPartition::new(topic.name.clone(), *id);
+                let since = before.get(&partition).copied().unwrap_or(at);
+                leaderless.insert(partition, since);
+            }
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Answers a query for facts. Each fact belongs to a topic, a group or the cluster, and is left out unless the client
+//! may describe that resource.
+
+use std::sync::Arc;
+
+use loggos_protocol::acl::Resource;
+use loggos_protocol::facts::{
+    BrokerFacts, Facts, GroupFacts, ITEMS_MAX, Points, Probe, ProbeResult, Query, Series,
+};
+use loggos_protocol::ids::GroupId;
+use loggos_registry::clock;
+
+use super::{Collector, history, next_record};
+
+/// Series of one query: each is a pass over the history.
+const SERIES_MAX: usize = 8;
+/// Fetchers of one probe. More than one are ambiguous anyway.
+const FETCHERS_MAX: usize = 8;
+
+/// Whether the client may describe a resource.
+pub(crate) type MayDescribe = Box<dyn Fn(Resource<'_>) -> bool + Send + Sync>;
+
+impl Collector {
+    /// The facts that `query` asks for.
+    pub(crate) async fn answer(self: Arc<Self>, query: Query, may: MayDescribe) -> Facts {
+        let mut facts = self.overview(&query, &may);
+        for id in query.groups.iter().take(ITEMS_MAX).filter(|id| may(Resource::group(id.as_str()))) {
+            facts.groups.extend(self.group(id, &may).await.map(|group| (id.clone(), group)));
+        }
+        if !query.probes.is_empty() || !query.series.is_empty() {
+            let from_disk = move || (self.probe(&query.probes, &may), self.read_history(&query, &may));
+            (facts.probes, facts.history) = tokio::task::spawn_blocking(from_disk).await.unwrap_or_default();
+        }
+        facts
+    }
+
+    fn shows_clients(&self) -> bool {
+        self.table.configs().flag("loggos.facts.clients.enable")
+    }
+
+    fn overview(&self, query: &Query, may: &MayDescribe) -> Facts {
+        let mut facts = Facts { now: clock::now(), ..Facts::default() };
+        if may(Resource::CLUSTER) {
+            let (version, connections) = (env!("CARGO_PKG_VERSION").to_owned(), self.clients.open().len());
+            facts.broker = Some(BrokerFacts { version, started: self.started, connections });
+            facts.clients = (query.clients && self.shows_clients()).then(|| self.clients.facts());
+        }
+        facts.leaderless = self.leaderless.lock().clone().into_iter().collect();
+        facts.leaderless.retain(|(partition, _)| may(Resource::topic(partition.topic.as_str())));
+        if query.traffic {
+            facts.traffic = self.meter.lock().rates.clone();
+            facts.traffic.retain(|topic, _| may(Resource::topic(topic.as_str())));
+        }
+        facts
+    }
+
+    async fn group(&self, id: &GroupId, may: &MayDescribe) -> Option<GroupFacts> {
+        let mut group = self.groups.facts(id).await?;
+        group.commits.retain(|topic, _| may(Resource::topic(topic.as_str())));
+        group.stall_ms = self.table.configs().number("loggos.group.stall.ms");
+        group.trend = self.trends.lock().get(id).cloned().unwrap_or_default();
+        if !self.shows_clients() {
+            group.departures.clear();
+        }
+        Some(group)
+    }
+
+    fn probe(&self, probes: &[Probe], may: &MayDescribe) -> Vec<ProbeResult> {
+        let clients = self.shows_clients().then(|| self.clients.by_name());
+        let result = |probe: &Probe| {
+            let partition = self.table.get(&probe.partition.topic, probe.partition.partition);
+            let partition = partition.filter(|found| may(Resource::topic(found.topic().as_str())))?;
+            let connections = probe.client.as_ref().and_then(|name| clients.as_ref()?.get(name));
+            let fetchers = connections
+                .into_iter()
+                .flatten()
+                .filter_map(|one| one.fetcher(partition.topic_id(), partition.id()));
+            let fetchers = fetchers.take(FETCHERS_MAX).collect();
+            Some(ProbeResult { next: next_record::find(&partition, probe.offset), fetchers })
+        };
+        probes.iter().take(ITEMS_MAX).map(|probe| result(probe).unwrap_or_default()).collect()
+    }
+
+    fn read_history(&self, query: &Query, may: &MayDescribe) -> Vec<Points> {
+        let series = &query.series[..query.series.len().min(SERIES_MAX)];
+        let Some(dir) = self.history_dir.get().filter(|_| !series.is_empty()) else { return Vec::new() };
+        let found = history::read(dir, series, query.hours, clock::now()).into_iter().zip(series);
+        found.map(|(points, series)| if may(resource(series)) { points } else { Points::new() }).collect()
+    }
+}
+
+fn resource(series: &Series) -> Resource<'_> {
+    match series {
+        Series::BytesIn(Some(topic)) | Series::BytesOut(Some(topic)) => Resource::topic(topic.as_str()),
+        Series::LagRecords(group) | Series::LagSeconds(group) => Resource::group(group.as_str()),
+        Series::BytesIn(None) | Series::BytesOut(None) | Series::DiskUsed => Resource::CLUSTER,
+    }
+}

@@ -1,0 +1,114 @@
+//! A group's recent rebalances and departures, from which operators learn why it is stuck. Pure; kept in memory by
+//! `ownership`.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use loggos_protocol::facts::{Awaited, ClientName, Departure, GroupFacts};
+use loggos_protocol::ids::{MemberId, Timestamp};
+
+use super::delays::Omission;
+use super::event::Event;
+use super::machine::Machine;
+
+/// Departures that are remembered.
+const DEPARTURES_MAX: usize = 5;
+/// Characters of a client's reason that are kept, as in Kafka.
+const REASON_MAX: usize = 255;
+
+/// What happened to a group since this broker claimed it.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    rebalances: u64,
+    rebalanced_at: Option<Timestamp>,
+    departures: VecDeque<Departure>,
+    waiting_since: Option<Instant>,
+}
+
+impl Activity {
+    /// Notes the members that `event` is about to remove.
+    pub(super) fn before(&mut self, machine: &Machine, event: &Event, now: Instant, at: Timestamp) {
+        match event {
+            Event::Leave(leavers, _) => {
+                for leaver in leavers {
+                    self.depart(machine, &MemberId::new(leaver.member.as_str()), "", at);
+                }
+            }
+            Event::ConsumerHeartbeat(beat, _) if beat.epoch < 0 => self.depart(machine, &beat.member, "", at),
+            Event::Tick => {
+                for delay in machine.delays(now).iter().filter(|delay| delay.until <= now) {
+                    let reason = match delay.omission {
+                        Omission::Heartbeat => "session timeout has expired",
+                        _ => "rebalance timeout has expired",
+                    };
+                    self.depart(machine, delay.member, reason, at);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn depart(&mut self, machine: &Machine, member: &MemberId, reason: &str, at: Timestamp) {
+        let client = match machine {
+            Machine::Classic(state) => state
+                .members
+                .get(member)
+                .map(|one| ClientName::new(&one.info.client_id, &one.info.client_host)),
+            Machine::Consumer(state) => {
+                let profile = state.members.get(member).map(|one| &one.profile);
+                profile.map(|profile| ClientName::new(&profile.client_id, &profile.client_host))
+            }
+        };
+        let Some(client) = client else { return };
+        if self.departures.len() == DEPARTURES_MAX {
+            self.departures.pop_front();
+        }
+        self.departures.push_back(Departure {
+            at,
+            member: member.to_string(),
+            client,
+            reason: reason.to_owned(),
+        });
+    }
+
+    /// Adds the client's own reason to a member's departure.
+    pub(super) fn explain(&mut self, member: &str, reason: &str) {
+        if let Some(departure) = self.departures.iter_mut().rfind(|one| one.member == member) {
+            departure.reason = reason.chars().filter(|c| !c.is_control()).take(REASON_MAX).collect();
+        }
+    }
+
+    /// Notes a new generation.
+    pub(super) fn rebalanced(&mut self, at: Timestamp) {
+        self.rebalances += 1;
+        self.rebalanced_at = Some(at);
+    }
+
+    /// Notes whether a rebalance waits for a member.
+    pub(super) fn set_waiting(&mut self, is_waiting: bool, now: Instant) {
+        self.waiting_since = is_waiting.then(|| self.waiting_since.unwrap_or(now));
+    }
+
+    /// The facts about the group's members. `now` and `at` are the same moment on the two clocks.
+    pub(super) fn facts(&self, machine: &Machine, now: Instant, at: Timestamp) -> GroupFacts {
+        let delay = machine.delays(now).into_iter().min_by_key(|delay| delay.until);
+        let awaited = delay.zip(self.waiting_since).map(|(delay, since)| Awaited {
+            member: delay.member.to_string(),
+            client: ClientName::new(delay.client_id, delay.host),
+            task: String::from(match delay.omission {
+                Omission::Heartbeat | Omission::Join => "rejoin",
+                Omission::Assignment => "send the assignments",
+                Omission::Revocation => "give up its revoked partitions",
+            }),
+            since: Timestamp::new(at.raw() - now.duration_since(since).as_millis() as i64),
+            until: Timestamp::new(at.raw() + delay.until.duration_since(now).as_millis() as i64),
+        });
+        GroupFacts {
+            rebalances: self.rebalances,
+            rebalanced_at: self.rebalanced_at,
+            departures: self.departures.iter().cloned().collect(),
+            awaited,
+            ..GroupFacts::default()
+        }
+    }
+}

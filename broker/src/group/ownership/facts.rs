@@ -1,0 +1,36 @@
+//! The facts about the groups that this broker has claimed. They come from memory, without a read of the registry.
+
+use std::time::Instant;
+
+use loggos_protocol::facts::GroupFacts;
+use loggos_protocol::ids::GroupId;
+use loggos_registry::clock;
+
+use super::table::Groups;
+use crate::group::offsets::requests::is_current;
+
+impl Groups {
+    /// A group's offsets and recent past; `None` if it isn't claimed here.
+    pub(crate) async fn facts(&self, id: &GroupId) -> Option<GroupFacts> {
+        let cell = self.cells.lock().get(id).cloned()?;
+        let guard = cell.lock().await;
+        let group = guard.as_ref().filter(|group| self.runs(id) && !group.committed.is_unsure())?;
+        let mut facts = group.activity.facts(&group.machine, Instant::now(), clock::now());
+        facts.empty_since = group.head.empty_since;
+        let view = self.metadata.view();
+        for ((topic, partition), commit) in
+            group.committed.commits(|place, record| is_current(&view, place, record))
+        {
+            facts.commits.entry(topic).or_default().insert(partition, commit);
+        }
+        Some(facts)
+    }
+
+    /// Keeps the reason that a member gave for leaving (KIP-800).
+    pub(crate) async fn explain_departure(&self, id: &GroupId, member: &str, reason: &str) {
+        let Some(cell) = self.cells.lock().get(id).cloned() else { return };
+        if let Some(group) = cell.lock().await.as_mut() {
+            group.activity.explain(member, reason);
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! A partition's traffic counters. The Produce and Fetch handlers add to them, and `facts` drains them.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// Traffic since the counters were last drained.
+#[derive(Debug, Default)]
+pub struct TrafficCounters {
+    records_in: AtomicU64,
+    bytes_in: AtomicU64,
+    bytes_out: AtomicU64,
+    replication_bytes_out: AtomicU64,
+}
+
+/// An amount of traffic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// Produced records.
+    pub records_in: u64,
+    /// Produced bytes.
+    pub bytes_in: u64,
+    /// Bytes sent to consumers.
+    pub bytes_out: u64,
+    /// Bytes sent to followers.
+    pub replication_bytes_out: u64,
+}
+
+impl std::ops::AddAssign for Traffic {
+    fn add_assign(&mut self, more: Self) {
+        self.records_in += more.records_in;
+        self.bytes_in += more.bytes_in;
+        self.bytes_out += more.bytes_out;
+        self.replication_bytes_out += more.replication_bytes_out;
+    }
+}
+
+impl TrafficCounters {
+    /// Counts an appended batch.
+    pub fn produced(&self, records: i32, bytes: usize) {
+        self.records_in.fetch_add(records.unsigned_abs().into(), Relaxed);
+        self.bytes_in.fetch_add(bytes as u64, Relaxed);
+    }
+
+    /// Counts the records of a fetch response.
+    pub fn fetched(&self, bytes: usize, by_follower: bool) {
+        let counter = if by_follower { &self.replication_bytes_out } else { &self.bytes_out };
+        counter.fetch_add(bytes as u64, Relaxed);
+    }
+
+    /// Returns the counts and resets them.
+    pub fn drain(&self) -> Traffic {
+        Traffic {
+            records_in: self.records_in.swap(0, Relaxed),
+            bytes_in: self.bytes_in.swap(0, Relaxed),
+            bytes_out: self.bytes_out.swap(0, Relaxed),
+            replication_bytes_out: self.replication_bytes_out.swap(0, Relaxed),
+        }
+    }
+}

@@ -1,0 +1,323 @@
+//! Facts: what a broker knows and Kafka's protocol has no field for, such as traffic, fetch positions and history.
+//!
+//! A [`Query`] and its [`Facts`] travel as JSON in a tagged field of DescribeCluster (decision 0025). A broker that
+//! doesn't know the tag ignores it. A field that is added here needs a default, because versions mix in an upgrade.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{GroupId, Offset, PartitionId, Timestamp, TopicName, TopicPartition};
+
+/// The tagged field. Kafka numbers its own from 0, and the decoder refuses tags above 16,384.
+pub const TAG: i32 = 9644;
+/// The most probes, and the most groups, of one query. Further ones are not answered.
+pub const ITEMS_MAX: usize = 20_000;
+
+/// The facts that a client wants. A broker leaves out those about resources that the client may not describe.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Query {
+    /// Groups that this broker coordinates.
+    pub groups: Vec<GroupId>,
+    /// Offsets in partitions that it leads.
+    pub probes: Vec<Probe>,
+    /// Whether traffic by partition is wanted.
+    pub traffic: bool,
+    /// Whether the connected clients are wanted.
+    pub clients: bool,
+    /// Series of the history.
+    pub series: Vec<Series>,
+    /// How far these go back.
+    pub hours: u32,
+}
+
+/// The answer to a [`Query`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Facts {
+    /// The broker's clock.
+    pub now: Timestamp,
+    /// The broker itself.
+    pub broker: Option<BrokerFacts>,
+    /// Since when partitions have no leader.
+    pub leaderless: Vec<(TopicPartition, Timestamp)>,
+    /// The groups that were asked for, as far as they are coordinated here.
+    pub groups: BTreeMap<GroupId, GroupFacts>,
+    /// One result for each probe.
+    pub probes: Vec<ProbeResult>,
+    /// The partitions that had traffic in the last interval.
+    pub traffic: BTreeMap<TopicName, BTreeMap<PartitionId, Rates>>,
+    /// The connected clients; `None` if they were not asked for or may not be shown.
+    pub clients: Option<Vec<ClientFacts>>,
+    /// The points of each series that was asked for.
+    pub history: Vec<Points>,
+}
+
+impl Query {
+    /// The value of the tagged field.
+    pub fn to_bytes(&self) -> Bytes {
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
+
+    /// Reads the tagged field; `None` if it is malformed.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
+}
+
+impl Facts {
+    /// The value of the tagged field.
+    pub fn to_bytes(&self) -> Bytes {
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
+
+    /// Reads the tagged field; `None` if it is malformed.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
+}
+
+/// A broker's process.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct BrokerFacts {
+    /// The version of Loggos.
+    pub version: String,
+    /// When it started.
+    pub started: Timestamp,
+    /// Open connections.
+    pub connections: usize,
+}
+
+/// Traffic of producers and consumers, per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Rates {
+    /// Produced records.
+    pub records_in: f64,
+    /// Produced bytes.
+    pub bytes_in: f64,
+    /// Fetched bytes.
+    pub bytes_out: f64,
+}
+
+impl<'a> std::iter::Sum<&'a Self> for Rates {
+    fn sum<I: Iterator<Item = &'a Self>>(rates: I) -> Self {
+        rates.fold(Self::default(), |sum, one| Self {
+            records_in: sum.records_in + one.records_in,
+            bytes_in: sum.bytes_in + one.bytes_in,
+            bytes_out: sum.bytes_out + one.bytes_out,
+        })
+    }
+}
+
+/// A client as brokers tell it apart. Fetches name no group, so this links them to a group's member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ClientName {
+    /// Its `client.id`.
+    pub client_id: String,
+    /// Its IP address.
+    pub host: String,
+}
+
+impl ClientName {
+    /// The name of a client whose host may be written as in Kafka's responses: `/127.0.0.1`.
+    pub fn new(client_id: &str, host: &str) -> Self {
+        Self { client_id: client_id.to_owned(), host: host.trim_start_matches('/').to_owned() }
+    }
+}
+
+impl std::fmt::Display for ClientName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}@{}", self.client_id, self.host)
+    }
+}
+
+/// The recent past of a consumer group.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GroupFacts {
+    /// Its committed offsets.
+    pub commits: BTreeMap<TopicName, BTreeMap<PartitionId, Commit>>,
+    /// `loggos.group.stall.ms`.
+    pub stall_ms: i64,
+    /// Rebalances since this broker became its coordinator.
+    pub rebalances: u64,
+    /// When the last one ended.
+    pub rebalanced_at: Option<Timestamp>,
+    /// Since when it has no members.
+    pub empty_since: Option<Timestamp>,
+    /// The members that left last, oldest first.
+    pub departures: Vec<Departure>,
+    /// The member that a rebalance waits for.
+    pub awaited: Option<Awaited>,
+    /// Its lag in records at the last samples.
+    pub trend: Points,
+}
+
+/// A committed offset, and its progress.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Commit {
+    /// The offset.
+    pub offset: Offset,
+    /// When it was first committed.
+    pub since: Timestamp,
+    /// How long the offset before it had stood; 0 if that is unknown.
+    pub interval_ms: i64,
+}
+
+impl Commit {
+    /// The first commit that is known of a partition.
+    pub const fn new(offset: Offset, since: Timestamp) -> Self {
+        Self { offset, since, interval_ms: 0 }
+    }
+
+    /// Notes a later commit. Repeating the same offset is no progress.
+    pub fn update(&mut self, offset: Offset, at: Timestamp) {
+        if offset != self.offset {
+            *self = Self { offset, since: at, interval_ms: at.raw().saturating_sub(self.since.raw()) };
+        }
+    }
+}
+
+/// A member that left its group or was removed.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Departure {
+    /// When.
+    pub at: Timestamp,
+    /// Its member id.
+    pub member: String,
+    /// Its client.
+    pub client: ClientName,
+    /// The coordinator's reason, or the client's own (KIP-800); may be empty.
+    pub reason: String,
+}
+
+/// A member that holds up a rebalance.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Awaited {
+    /// Its member id.
+    pub member: String,
+    /// Its client.
+    pub client: ClientName,
+    /// What it has yet to do, such as `rejoin`.
+    pub task: String,
+    /// Since when the group waits.
+    pub since: Timestamp,
+    /// When the member is removed at the latest.
+    pub until: Timestamp,
+}
+
+/// Asks a leader what a consumer at an offset would read next, and where a client fetches.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Probe {
+    /// The partition.
+    pub partition: TopicPartition,
+    /// The offset.
+    pub offset: Offset,
+    /// The client.
+    pub client: Option<ClientName>,
+}
+
+/// The result of a [`Probe`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ProbeResult {
+    /// The first record at or after the offset.
+    pub next: NextRecord,
+    /// The connections of that client which have fetched the partition.
+    pub fetchers: Vec<Fetcher>,
+}
+
+/// The first record at or after an offset.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NextRecord {
+    /// It couldn't be read.
+    #[default]
+    Unknown,
+    /// There is none: at most transaction markers and aborted records follow.
+    None,
+    /// There is one.
+    Found {
+        /// Its offset.
+        offset: Offset,
+        /// Its time.
+        timestamp: Timestamp,
+    },
+}
+
+/// A connection that fetches a partition.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Fetcher {
+    /// The offset that it asked for last.
+    pub position: Offset,
+    /// The time since its last fetch.
+    pub idle_ms: i64,
+    /// Whether it reads only committed transactions.
+    pub read_committed: bool,
+}
+
+/// The connections that share a client id, host, user and software.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ClientFacts {
+    /// Client id and host.
+    pub name: ClientName,
+    /// The principal.
+    pub user: String,
+    /// The library (KIP-511); empty if it didn't say.
+    pub software: String,
+    /// The library's version.
+    pub version: String,
+    /// How many there are.
+    pub connections: usize,
+    /// When the oldest was opened.
+    pub since: Timestamp,
+    /// Their requests so far.
+    pub requests: u64,
+    /// The Produce requests among them.
+    pub produces: u64,
+    /// The Fetch requests among them.
+    pub fetches: u64,
+    /// The metrics that the client has pushed (KIP-714).
+    pub metrics: BTreeMap<String, f64>,
+}
+
+impl ClientFacts {
+    /// Combines the entries of the same client.
+    pub fn merge(entries: Vec<Self>) -> Vec<Self> {
+        let mut merged: BTreeMap<_, Self> = BTreeMap::new();
+        for one in entries {
+            let key = (one.name.clone(), one.user.clone(), one.software.clone(), one.version.clone());
+            let Some(sum) = merged.get_mut(&key) else {
+                merged.insert(key, one);
+                continue;
+            };
+            sum.connections = sum.connections.saturating_add(one.connections);
+            sum.since = sum.since.min(one.since);
+            sum.requests = sum.requests.saturating_add(one.requests);
+            sum.produces = sum.produces.saturating_add(one.produces);
+            sum.fetches = sum.fetches.saturating_add(one.fetches);
+            sum.metrics.extend(one.metrics);
+        }
+        merged.into_values().collect()
+    }
+}
+
+/// A number of which brokers keep a history. The cluster's value is the sum of theirs.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Series {
+    /// Produced bytes per second, of one topic or of all.
+    BytesIn(Option<TopicName>),
+    /// Fetched bytes per second, likewise.
+    BytesOut(Option<TopicName>),
+    /// A group's lag in records.
+    LagRecords(GroupId),
+    /// A group's lag in seconds.
+    LagSeconds(GroupId),
+    /// Used bytes of the data directory's file system.
+    DiskUsed,
+}
+
+/// Values over time, oldest first.
+pub type Points = Vec<(Timestamp, f64)>;

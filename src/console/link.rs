@@ -1,0 +1,121 @@
+//! Links and their parameters. Links are relative to `/ui/`, so the console works under any path of a proxy. Pure.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Write as _};
+
+use loggos_protocol::ids::{BrokerId, GroupId, Offset, TopicName, TopicPartition};
+
+/// The parameters of a query string or a form.
+pub type Params = BTreeMap<String, String>;
+
+/// The place of a page or an action.
+#[derive(Clone, Debug, Default)]
+pub struct Link {
+    /// Percent-encoded.
+    pub path: String,
+    pub params: Params,
+}
+
+impl Link {
+    pub fn to(path: &str) -> Self {
+        Self { path: path.to_owned(), params: Params::new() }
+    }
+
+    pub fn topic(name: &TopicName) -> Self {
+        Self::to("topics").join(name)
+    }
+
+    pub fn record(partition: &TopicPartition, offset: Offset) -> Self {
+        Self::topic(&partition.topic).join("records").join(partition.partition).join(offset)
+    }
+
+    pub fn broker(id: BrokerId) -> Self {
+        Self::to("brokers").join(id)
+    }
+
+    /// Browsers and proxies rewrite `..` and `%2F` in a path, so an unusual name goes into a parameter.
+    pub fn group(id: &GroupId) -> Self {
+        if TopicName::is_valid(id.as_str()) {
+            Self::to("groups").join(id)
+        } else {
+            Self::to("groups/-").with("group", id)
+        }
+    }
+
+    /// With one more path segment.
+    pub fn join(&self, segment: impl ToString) -> Self {
+        Self { path: format!("{}/{}", self.path, encode(&segment.to_string())), params: self.params.clone() }
+    }
+
+    pub fn with(&self, name: &str, value: impl ToString) -> Self {
+        let mut link = self.clone();
+        link.params.insert(name.to_owned(), value.to_string());
+        link
+    }
+
+    pub fn without(&self, name: &str) -> Self {
+        let mut link = self.clone();
+        link.params.remove(name);
+        link
+    }
+}
+
+impl fmt::Display for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "./{}", self.path)?;
+        for (index, (name, value)) in self.params.iter().enumerate() {
+            write!(f, "{}{}={}", if index == 0 { '?' } else { '&' }, encode(name), encode(value))?;
+        }
+        Ok(())
+    }
+}
+
+fn encode(text: &str) -> String {
+    text.bytes().fold(String::new(), |mut encoded, byte| {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            encoded.push(char::from(byte));
+        } else {
+            let _ = write!(encoded, "%{byte:02X}");
+        }
+        encoded
+    })
+}
+
+/// Undoes percent-encoding; `None` unless the result is UTF-8. A stray `%` stands for itself.
+pub fn decode(text: &str) -> Option<String> {
+    let mut parts = text.split('%');
+    let mut bytes = Vec::from(parts.next()?);
+    for part in parts {
+        match part.split_at_checked(2).filter(|(hex, _)| hex.bytes().all(|digit| digit.is_ascii_hexdigit())) {
+            Some((hex, rest)) => {
+                bytes.extend([u8::from_str_radix(hex, 16).ok()?].into_iter().chain(rest.bytes()))
+            }
+            None => bytes.extend("%".bytes().chain(part.bytes())),
+        }
+    }
+    String::from_utf8(bytes).ok()
+}
+
+/// Parses `a=1&b=2`.
+pub fn parse_params(text: &str) -> Option<Params> {
+    let text = text.replace('+', " ");
+    let pairs = text
+        .split('&')
+        .filter(|pair| !pair.is_empty())
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.map(|(name, value)| decode(name).zip(decode(value))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn any_text_survives_a_link(text in "[%+&=#?/ 2Fé]{0,8}") {
+            let link = Link::to("").with("q", &text);
+            assert_eq!(parse_params(&link.to_string()["./?".len()..]), Some(link.params));
+            let _ = decode(&text);
+        }
+    }
+}

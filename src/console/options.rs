@@ -1,0 +1,53 @@
+//! What the console allows, whatever a user's ACLs are.
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+
+/// The options that `loggos serve` and `loggos console` share.
+#[derive(Args, Clone, Debug, Serialize, Deserialize)]
+#[group(id = "console-options")]
+#[serde(rename_all = "kebab-case")]
+pub struct Options {
+    /// What the web console may do: full, read or off; auto is full on loopback or after a login, and otherwise read
+    #[arg(long, env = "LOGGOS_CONSOLE", value_name = "MODE", default_value = "auto")]
+    console: String,
+
+    /// Whether the console shows and sends records: on or off; auto is on where --console is full or read, or the
+    /// user is on loopback or logged in
+    #[arg(long, env = "LOGGOS_CONSOLE_RECORDS", value_name = "MODE", default_value = "auto")]
+    console_records: String,
+}
+
+/// The checked options. `None` allows a thing on loopback, or after a login.
+#[derive(Clone, Copy, Debug)]
+pub struct Policy {
+    pub(super) is_on: bool,
+    pub(super) writes: Option<bool>,
+    pub(super) records: Option<bool>,
+}
+
+impl Options {
+    /// Checks the options; the error names the wrong one.
+    pub fn policy(&self) -> Result<Policy, String> {
+        let (is_on, writes) = match self.console.to_ascii_lowercase().as_str() {
+            "auto" => (true, None),
+            "full" => (true, Some(true)),
+            "read" => (true, Some(false)),
+            "off" | "false" => (false, Some(false)),
+            _ => return Err(format!("--console: '{}' is none of auto, full, read and off", self.console)),
+        };
+        let records = match self.console_records.to_ascii_lowercase().as_str() {
+            // A port that was opened for Prometheus must not start to show records by itself.
+            "auto" => writes.map(|_| true),
+            "on" | "true" => Some(true),
+            "off" | "false" => Some(false),
+            _ => {
+                return Err(format!(
+                    "--console-records: '{}' is none of auto, on and off",
+                    self.console_records
+                ));
+            }
+        };
+        Ok(Policy { is_on, writes, records })
+    }
+}

@@ -1,0 +1,29 @@
+//! The state of a cluster as models, which the console's pages, `/api`, the metrics and `--json` all show.
+//!
+//! It is a Kafka client, so it works on Apache Kafka too; there it lacks the facts that only Loggos' brokers keep.
+//!
+//! | file | job |
+//! |---|---|
+//! | `inspector` | asks the brokers that respond, and notes what is missing |
+//! | `topics`, `groups`, `brokers`, `overview` | collect the models |
+//! | `probes` | the records and transactions at which groups stand |
+//! | `model` | the models, and the rules that find problems in them (pure) |
+
+mod brokers;
+mod groups;
+mod inspector;
+pub mod model;
+mod overview;
+mod probes;
+mod topics;
+
+use loggos_client::{ClientError, Cluster};
+
+pub use groups::Scope;
+pub use inspector::{EARLIEST, Inspector, LATEST, SeenCommits, wire_text};
+pub use model::finding::{Finding, Severity};
+
+/// Everything that is wrong in a cluster, worst first.
+pub async fn findings(cluster: &Cluster) -> Result<Vec<Finding>, ClientError> {
+    Inspector::settled(cluster, async |inspector| Ok(inspector.overview().await.findings)).await
+}

@@ -1,0 +1,85 @@
+//! A problem in a cluster: what is wrong, and what to do about it.
+
+use loggos_protocol::ids::{BrokerId, GroupId, Offset, TopicName, TopicPartition};
+use serde::Serialize;
+
+/// How urgent a finding is; the most urgent sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// Records can't be written or read, or are being lost.
+    Critical,
+    /// Somebody should look at it.
+    Warning,
+    /// It may be intended.
+    Info,
+}
+
+/// A problem.
+#[derive(Clone, Debug, Serialize)]
+pub struct Finding {
+    /// How urgent it is.
+    pub severity: Severity,
+    /// Its kind, for scripts and metric labels.
+    pub reason: &'static str,
+    /// What is wrong.
+    pub sentence: String,
+    /// What to do.
+    pub remedy: String,
+    /// The group that it is about.
+    pub group: Option<GroupId>,
+    /// What the console offers for it.
+    pub fixes: Vec<Fix>,
+}
+
+/// A step that the console offers as a button.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "fix", rename_all = "snake_case")]
+pub enum Fix {
+    /// Show, copy or skip the record at which the group stands.
+    SkipRecord {
+        #[serde(flatten)]
+        partition: TopicPartition,
+        offset: Offset,
+    },
+    /// Move the group to the nearest offset that exists.
+    SetOffset {
+        #[serde(flatten)]
+        partition: TopicPartition,
+        offset: Offset,
+    },
+    RemoveMember {
+        member: String,
+    },
+    DeleteGroup,
+    AbortTransaction {
+        transactional_id: String,
+    },
+    ElectUnclean {
+        topic: TopicName,
+    },
+    ChangeConfig {
+        topic: TopicName,
+        name: &'static str,
+    },
+    AddPartitions {
+        topic: TopicName,
+        count: usize,
+    },
+    ShowBroker {
+        broker: BrokerId,
+    },
+}
+
+impl Finding {
+    /// A finding without a button.
+    pub fn new(severity: Severity, reason: &'static str, sentence: String, remedy: &str) -> Self {
+        Self { severity, reason, sentence, remedy: remedy.to_owned(), group: None, fixes: Vec::new() }
+    }
+
+    /// Adds buttons.
+    pub fn with(mut self, fixes: impl IntoIterator<Item = Fix>) -> Self {
+        self.fixes.extend(fixes);
+        self
+    }
+}

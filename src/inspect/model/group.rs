@@ -1,0 +1,267 @@
+//! The models of consumer groups, and their lag.
+
+use std::collections::BTreeMap;
+
+use loggos_client::group_admin::GroupDescription;
+use loggos_protocol::facts::{
+    ClientName, Commit, Departure, Fetcher, GroupFacts, NextRecord, Points, Probe, ProbeResult,
+};
+use loggos_protocol::ids::{BrokerId, GroupId, Offset, Timestamp, TopicName, TopicPartition};
+use serde::Serialize;
+
+use super::finding::Finding;
+use super::humanize::elapsed_ms;
+
+/// A group in a list.
+#[derive(Clone, Debug, Serialize)]
+pub struct GroupSummary {
+    pub group: GroupId,
+    pub state: String,
+    pub protocol: String,
+    /// Its coordinator.
+    pub broker: BrokerId,
+    pub member_count: usize,
+    /// The sum over the partitions with a committed offset.
+    pub lag: Option<i64>,
+    /// The maximum over the same.
+    pub lag_seconds: Option<i64>,
+    /// The last samples of `lag`.
+    pub trend: Points,
+    /// Worst first.
+    pub findings: Vec<Finding>,
+}
+
+/// A group in detail.
+#[derive(Clone, Debug, Serialize)]
+pub struct Group {
+    #[serde(flatten)]
+    pub summary: GroupSummary,
+    pub assignor: String,
+    pub members: Vec<Member>,
+    /// Those that are assigned or have a committed offset.
+    pub partitions: Vec<PartitionLag>,
+    pub rebalances: Option<u64>,
+    pub departures: Vec<Departure>,
+    /// The facts that have no field above.
+    #[serde(skip)]
+    pub facts: Option<GroupFacts>,
+}
+
+/// A member of a [`Group`].
+#[derive(Clone, Debug, Serialize)]
+pub struct Member {
+    pub member: String,
+    pub instance: Option<String>,
+    pub client_id: String,
+    pub host: String,
+    /// How many it is assigned.
+    pub partitions: usize,
+}
+
+/// Where a [`Group`] stands in a partition.
+#[derive(Clone, Debug, Serialize)]
+pub struct PartitionLag {
+    #[serde(flatten)]
+    pub id: TopicPartition,
+    pub committed: Option<Offset>,
+    /// When the committed offset last changed.
+    pub committed_at: Option<Timestamp>,
+    pub first: Option<Offset>,
+    pub end: Option<Offset>,
+    /// From the committed offset to the end; without one, the whole partition.
+    pub lag: Option<i64>,
+    /// The age of the first record that isn't committed.
+    pub lag_seconds: Option<i64>,
+    pub member: Option<String>,
+    /// The offset that the member fetched last, if just one connection can be the member's.
+    pub position: Option<Offset>,
+    /// The reason of the finding about this partition.
+    pub reason: Option<&'static str>,
+    #[serde(skip)]
+    pub client: Option<ClientName>,
+    #[serde(skip)]
+    pub commit: Option<Commit>,
+    #[serde(skip)]
+    pub next: NextRecord,
+    #[serde(skip)]
+    pub fetchers: Vec<Fetcher>,
+    #[serde(skip)]
+    pub outage: Option<Outage>,
+    #[serde(skip)]
+    pub transaction: Option<OpenTransaction>,
+}
+
+/// Why a partition has no leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Outage {
+    /// The replicas whose brokers are down.
+    pub down: Vec<BrokerId>,
+    /// Whether a replica that is out of sync could take over.
+    pub has_live_replica: bool,
+    pub since: Option<Timestamp>,
+}
+
+/// The transaction that holds back a partition's last stable offset.
+#[derive(Clone, Debug, Default)]
+pub struct OpenTransaction {
+    pub producer: i64,
+    pub first_offset: Offset,
+    pub since: Timestamp,
+    /// Its transactional id, if a coordinator shows it.
+    pub id: Option<String>,
+    pub timeout_ms: Option<i64>,
+}
+
+/// The lag of several partitions.
+#[derive(Clone, Copy, Debug)]
+pub struct Lag {
+    pub records: i64,
+    pub records_max: i64,
+    pub seconds: Option<i64>,
+}
+
+impl Lag {
+    /// The lag of those with a committed offset; `None` if any is unknown, because a partial sum would hide lag.
+    fn of(rows: &[PartitionLag]) -> Option<Self> {
+        let mut committed = rows.iter().filter(|row| row.committed.is_some()).peekable();
+        committed.peek()?;
+        committed.try_fold(Self { records: 0, records_max: 0, seconds: Some(0) }, |sum, row| {
+            Some(Self {
+                records: sum.records.saturating_add(row.lag?),
+                records_max: sum.records_max.max(row.lag?),
+                seconds: sum.seconds.zip(row.lag_seconds).map(|(a, b)| a.max(b)),
+            })
+        })
+    }
+}
+
+impl Group {
+    /// A group whose lag isn't measured yet.
+    pub fn new(described: GroupDescription, offsets: BTreeMap<TopicPartition, Offset>) -> Self {
+        let committed =
+            |(id, offset): (TopicPartition, Offset)| (id.clone(), PartitionLag::new(id, Some(offset)));
+        let mut rows: BTreeMap<_, _> = offsets.into_iter().map(committed).collect();
+        let mut members = Vec::new();
+        for member in described.members {
+            for id in &member.partitions {
+                let row = rows.entry(id.clone()).or_insert_with(|| PartitionLag::new(id.clone(), None));
+                row.member = Some(member.id.clone());
+                row.client = Some(ClientName::new(&member.client_id, &member.host));
+            }
+            members.push(Member {
+                member: member.id,
+                instance: member.instance,
+                client_id: member.client_id,
+                host: member.host,
+                partitions: member.partitions.len(),
+            });
+        }
+        let summary = GroupSummary {
+            group: described.id,
+            state: described.state,
+            protocol: described.kind,
+            broker: described.broker,
+            member_count: members.len(),
+            lag: None,
+            lag_seconds: None,
+            trend: Points::new(),
+            findings: Vec::new(),
+        };
+        let (assignor, partitions) = (described.assignor, rows.into_values().collect());
+        Self { summary, assignor, members, partitions, rebalances: None, departures: Vec::new(), facts: None }
+    }
+
+    /// The same from its coordinator's facts.
+    pub fn from_facts(described: GroupDescription, mut facts: GroupFacts) -> Self {
+        let commits = std::mem::take(&mut facts.commits);
+        let offsets = commits.iter().flat_map(|(topic, commits)| {
+            commits
+                .iter()
+                .map(|(partition, commit)| (TopicPartition::new(topic.clone(), *partition), commit.offset))
+        });
+        let mut group = Self::new(described, offsets.collect());
+        for row in &mut group.partitions {
+            row.commit =
+                commits.get(&row.id.topic).and_then(|commits| commits.get(&row.id.partition)).copied();
+            row.committed_at = row.commit.map(|commit| commit.since);
+        }
+        group.summary.trend = std::mem::take(&mut facts.trend);
+        group.departures = std::mem::take(&mut facts.departures);
+        Self { rebalances: Some(facts.rebalances), facts: Some(facts), ..group }
+    }
+
+    /// Sets the summary's lag from the partitions'.
+    pub fn sum_up(&mut self) {
+        let lag = Lag::of(&self.partitions);
+        (self.summary.lag, self.summary.lag_seconds) =
+            (lag.map(|lag| lag.records), lag.and_then(|lag| lag.seconds));
+    }
+
+    /// Its partitions, one topic at a time.
+    pub fn by_topic(&self) -> impl Iterator<Item = (&TopicName, &[PartitionLag])> {
+        self.partitions.chunk_by(|a, b| a.id.topic == b.id.topic).map(|rows| (&rows[0].id.topic, rows))
+    }
+
+    /// Its lag in each topic for which that is known.
+    pub fn lag_by_topic(&self) -> impl Iterator<Item = (&TopicName, Lag)> {
+        self.by_topic().filter_map(|(topic, rows)| Some((topic, Lag::of(rows)?)))
+    }
+}
+
+impl PartitionLag {
+    fn new(id: TopicPartition, committed: Option<Offset>) -> Self {
+        Self {
+            id,
+            committed,
+            committed_at: None,
+            first: None,
+            end: None,
+            lag: None,
+            lag_seconds: None,
+            member: None,
+            position: None,
+            reason: None,
+            client: None,
+            commit: None,
+            next: NextRecord::Unknown,
+            fetchers: Vec::new(),
+            outage: None,
+            transaction: None,
+        }
+    }
+
+    /// Sets the partition's offsets, and with them the lag in records.
+    pub fn set_range(&mut self, first: Option<Offset>, end: Option<Offset>) {
+        (self.first, self.end) = (first, end);
+        self.lag =
+            self.committed.or(first).zip(end).map(|(from, end)| end.raw().saturating_sub(from.raw()).max(0));
+        self.lag_seconds = self.lag.filter(|lag| *lag == 0);
+    }
+
+    /// What to ask the leader, if there is lag.
+    pub fn probe(&self) -> Option<Probe> {
+        let offset = self.committed.max(self.first).filter(|_| self.lag > Some(0))?;
+        Some(Probe { partition: self.id.clone(), offset, client: self.client.clone() })
+    }
+
+    /// Sets the leader's answer, and with it the lag in seconds.
+    pub fn set_probed(&mut self, result: &ProbeResult, now: Timestamp) {
+        (self.next, self.fetchers) = (result.next, result.fetchers.clone());
+        self.position = if let [only] = self.fetchers[..] { Some(only.position) } else { None };
+        self.lag_seconds = match self.next {
+            NextRecord::Found { timestamp, .. } if timestamp.raw() >= 0 => {
+                Some(elapsed_ms(timestamp, now).max(0) / 1000)
+            }
+            NextRecord::None => Some(0),
+            _ => None,
+        };
+    }
+
+    /// The offset of the record that the group has to process next.
+    pub fn next_offset(&self) -> Option<Offset> {
+        match self.next {
+            NextRecord::Found { offset, .. } => Some(offset),
+            _ => self.committed.max(self.first),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The overview of a cluster, and the rules that find the problems of partitions and brokers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_client::metadata::{Metadata, PartitionMetadata};
+use loggos_protocol::facts::Rates;
+use loggos_protocol::ids::{Timestamp, TopicName, TopicPartition};
+use serde::Serialize;
+
+use super::broker::BrokerSummary;
+use super::finding::Severity::{Critical, Warning};
+use super::finding::{Finding, Fix};
+use super::group::{GroupSummary, Outage};
+use super::humanize::{self, count, elapsed, elapsed_ms, some_of};
+
+/// A fuller disk is a warning.
+const DISK_WARNING_PERCENT: i64 = 90;
+/// A fuller disk is critical.
+const DISK_CRITICAL_PERCENT: i64 = 98;
+/// A disk that will be full sooner is a warning.
+const DISK_WARNING_MS: i64 = 3 * 86_400_000;
+/// Topics for which one finding offers an unclean election.
+const ELECTIONS_MAX: usize = 3;
+
+/// A cluster at a glance.
+#[derive(Clone, Debug, Serialize)]
+pub struct Overview {
+    pub cluster_id: Option<String>,
+    /// Worst first.
+    pub findings: Vec<Finding>,
+    pub brokers: Vec<BrokerSummary>,
+    pub topics: usize,
+    pub partitions: usize,
+    pub groups: usize,
+    pub rates: Option<Rates>,
+    /// The groups that lag most.
+    pub lagging: Vec<GroupSummary>,
+}
+
+/// Every partition of a cluster.
+pub fn partitions(metadata: &Metadata) -> impl Iterator<Item = (TopicPartition, &PartitionMetadata)> {
+    metadata.topics.iter().flat_map(|(name, topic)| {
+        topic.partitions.iter().map(|(id, partition)| (TopicPartition::new(name.clone(), *id), partition))
+    })
+}
+
+/// Whether a partition has a leader, and a replica that is out of sync.
+pub fn is_under_replicated(partition: &PartitionMetadata) -> bool {
+    partition.leader.is_some() && partition.isr.len() < partition.replicas.len()
+}
+
+/// The partitions without a leader.
+pub fn outages(
+    metadata: &Metadata,
+    since: &BTreeMap<TopicPartition, Timestamp>,
+) -> BTreeMap<TopicPartition, Outage> {
+    let outage = |(id, partition): (TopicPartition, &PartitionMetadata)| {
+        let (live, mut down): (Vec<_>, Vec<_>) =
+            partition.replicas.iter().partition(|broker| metadata.brokers.contains_key(broker));
+        down.sort();
+        let since = since.get(&id).copied();
+        (id, Outage { down, has_live_replica: !live.is_empty(), since })
+    };
+    partitions(metadata).filter(|(_, partition)| partition.leader.is_none()).map(outage).collect()
+}
+
+/// One finding for all partitions that have the same outage.
+pub fn outage_findings(outages: &BTreeMap<TopicPartition, Outage>, now: Timestamp) -> Vec<Finding> {
+    let mut alike: BTreeMap<&Outage, Vec<&TopicPartition>> = BTreeMap::new();
+    for (id, outage) in outages {
+        alike.entry(outage).or_default().push(id);
+    }
+    alike.into_iter().map(|(outage, ids)| no_leader(&ids, outage, now)).collect()
+}
+
+/// The finding about partitions without a leader.
+pub fn no_leader(ids: &[&TopicPartition], outage: &Outage, now: Timestamp) -> Finding {
+    let (has, its) = if ids.len() == 1 { ("has", "its") } else { ("have", "their") };
+    let state = outage
+        .since
+        .map_or("no leader".to_owned(), |since| format!("had no leader for {}", elapsed(since, now)));
+    let replica = if outage.has_live_replica { "in-sync replica" } else { "replica" };
+    let (cause, mut remedy) = match &outage.down[..] {
+        [] => ("no live replica is in sync".to_owned(), "See the controller's log.".to_owned()),
+        [one] => (
+            format!("broker {one} held {its} only {replica} and is down"),
+            format!("Start broker {one} again."),
+        ),
+        all => (
+            format!("brokers {} held {its} {replica}s and are down", some_of(all)),
+            "Start them again.".to_owned(),
+        ),
+    };
+    let mut topics = BTreeSet::new();
+    if outage.has_live_replica {
+        remedy +=
+            " An unclean election restores service now, and loses the records that the new leader lacks.";
+        topics.extend(ids.iter().map(|id| id.topic.clone()));
+    }
+    Finding::new(Critical, "no_leader", format!("{} {has} {state}: {cause}.", some_of(ids)), &remedy)
+        .with(topics.into_iter().take(ELECTIONS_MAX).map(|topic| Fix::ElectUnclean { topic }))
+}
+
+/// The findings about replicas that are out of sync.
+pub fn replication_findings(metadata: &Metadata, min_isr: &BTreeMap<TopicName, usize>) -> Vec<Finding> {
+    let (mut refusing, mut degraded, mut behind) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for (id, partition) in partitions(metadata).filter(|(_, partition)| is_under_replicated(partition)) {
+        behind.extend(partition.replicas.iter().filter(|broker| !partition.isr.contains(broker)).copied());
+        let refuses = min_isr.get(&id.topic).is_some_and(|least| partition.isr.len() < *least);
+        if refuses { &mut refusing } else { &mut degraded }.push(id);
+    }
+    let remedy = format!(
+        "Check broker {}, or let it catch up after a restart or a move.",
+        some_of(&Vec::from_iter(behind))
+    );
+    let kinds = [
+        (refusing, Critical, "under_min_isr", "Too few replicas are in sync for writes with acks=all"),
+        (degraded, Warning, "under_replicated", "Replicas are out of sync"),
+    ];
+    let findings =
+        kinds.into_iter().filter(|(ids, ..)| !ids.is_empty()).map(|(ids, severity, reason, what)| {
+            Finding::new(
+                severity,
+                reason,
+                format!("{what} in {}: {}.", count(ids.len(), "partition"), some_of(&ids)),
+                &remedy,
+            )
+        });
+    findings.collect()
+}
+
+/// A broker's worst problem.
+pub fn broker_finding(broker: &BrokerSummary, now: Timestamp) -> Option<Finding> {
+    let id = broker.broker;
+    let finding = if broker.address.is_none() {
+        let sentence = format!("Broker {id} is down; it holds {}.", count(broker.keeps, "replica"));
+        let remedy = format!("Start it again, or replace its replicas: loggos broker drain {id} --replicas");
+        Finding::new(Warning, "broker_down", sentence, &remedy)
+    } else if !broker.responds {
+        let sentence = format!("Broker {id} is registered, but doesn't respond.");
+        Finding::new(
+            Warning,
+            "broker_unresponsive",
+            sentence,
+            "Check its process, and that its address can be reached.",
+        )
+    } else if broker.log_dir_offline {
+        let sentence = format!("A log directory of broker {id} is offline.");
+        Finding::new(Critical, "log_dir_offline", sentence, "Check the disk, then restart the broker.")
+    } else {
+        let disk = broker.disk?;
+        let soon = disk.full_at.filter(|at| elapsed_ms(now, *at) < DISK_WARNING_MS);
+        let severity = match disk.percent() {
+            DISK_CRITICAL_PERCENT.. => Critical,
+            DISK_WARNING_PERCENT.. => Warning,
+            _ => soon.map(|_| Warning)?,
+        };
+        let forecast =
+            soon.map(|at| format!(", and will be full in {}", elapsed(now, at))).unwrap_or_default();
+        let free = humanize::bytes(disk.free as f64);
+        let sentence =
+            format!("The disk of broker {id} is {} % full with {free} free{forecast}.", disk.percent());
+        Finding::new(
+            severity,
+            "disk_full",
+            sentence,
+            "Lower the retention of the largest topics, or add space.",
+        )
+    };
+    Some(finding.with([Fix::ShowBroker { broker: id }]))
+}

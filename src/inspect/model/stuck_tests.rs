@@ -1,0 +1,173 @@
+//! Each rule of `stuck`, and the healthy groups that resemble a stuck one.
+
+use loggos_client::group_admin::{GroupDescription, GroupMember};
+use loggos_protocol::facts::{Awaited, Commit, Departure, Fetcher, GroupFacts, NextRecord, ProbeResult};
+use loggos_protocol::ids::{BrokerId, Offset, PartitionId, Timestamp, TopicPartition};
+
+use super::group::{Group, Member, OpenTransaction, Outage, PartitionLag};
+use super::stuck::{diagnose, reasons};
+
+const TEN: Offset = Offset::new(10);
+
+fn ago(seconds: i64) -> Timestamp {
+    Timestamp::new((100_000 - seconds) * 1000)
+}
+
+/// A member that has fetched all 310 records of `orders-0`, and committed 10 six minutes ago; then `change`.
+fn group(change: impl FnOnce(&mut Group, &mut PartitionLag, &mut GroupFacts)) -> Group {
+    let id = TopicPartition::new("orders", PartitionId::new(0));
+    let (client_id, host) = ("billing".to_owned(), "/10.0.0.7".to_owned());
+    let described = GroupDescription {
+        id: "g".into(),
+        kind: "classic".to_owned(),
+        state: "Stable".to_owned(),
+        assignor: String::new(),
+        broker: BrokerId::new(1),
+        members: vec![GroupMember {
+            id: "m".to_owned(),
+            instance: None,
+            client_id,
+            host,
+            partitions: vec![id.clone()],
+        }],
+    };
+    let mut group = Group::new(described, [(id, TEN)].into());
+    let (mut row, end) = (group.partitions.remove(0), Offset::new(310));
+    row.commit = Some(Commit::new(TEN, ago(360)));
+    row.set_range(Some(Offset::ZERO), Some(end));
+    let fetchers = vec![Fetcher { position: end, idle_ms: 0, read_committed: true }];
+    row.set_probed(
+        &ProbeResult { next: NextRecord::Found { offset: TEN, timestamp: ago(400) }, fetchers },
+        ago(0),
+    );
+    let mut facts = GroupFacts { stall_ms: 20_000, ..GroupFacts::default() };
+    change(&mut group, &mut row, &mut facts);
+    group.partitions.push(row);
+    group.facts = Some(facts);
+    group.sum_up();
+    diagnose(&mut group, ago(0));
+    group
+}
+
+/// The same group, but it has just committed.
+fn moving(change: impl FnOnce(&mut Group, &mut GroupFacts)) -> Group {
+    group(|group, row, facts| {
+        row.commit = Some(Commit::new(TEN, ago(1)));
+        change(group, facts);
+    })
+}
+
+fn departures(reason: &str) -> Vec<Departure> {
+    [90, 60, 30]
+        .map(|age| Departure { at: ago(age), reason: reason.to_owned(), ..Departure::default() })
+        .into()
+}
+
+#[track_caller]
+fn check(group: Group, stuck: &[&str], words: &str) {
+    assert_eq!(Vec::from_iter(reasons(&group)), stuck);
+    let findings = group.summary.findings;
+    assert!(findings.iter().any(|finding| finding.sentence.contains(words)), "{findings:#?}");
+}
+
+#[test]
+fn a_partition_is_explained_by_its_first_cause() {
+    check(
+        group(|_, _, _| {}),
+        &["not_committing"],
+        "up to offset 310, but the committed offset has stayed at 10 for 6 min",
+    );
+    check(
+        group(|_, row, _| row.fetchers[0].idle_ms = 360_000),
+        &["not_fetching"],
+        "fetched nothing for 6 min",
+    );
+    check(
+        group(|_, row, _| row.first = Some(Offset::new(90))),
+        &["records_deleted"],
+        "Records 10–89 of orders-0",
+    );
+    check(
+        group(|_, row, _| row.end = Some(Offset::ZERO)),
+        &["offset_out_of_range"],
+        "beyond the partition's end",
+    );
+    check(group(|_, row, _| (row.committed, row.commit) = (None, None)), &[], "has never committed");
+    check(group(|_, row, _| row.member = None), &[], "No member is assigned orders-0");
+    let outage = Outage { down: vec![BrokerId::new(2)], has_live_replica: false, since: Some(ago(45)) };
+    check(
+        group(|_, row, _| row.outage = Some(outage)),
+        &["no_leader"],
+        "for 45 s: broker 2 held its only replica",
+    );
+}
+
+#[test]
+fn a_transaction_is_blamed_only_if_the_group_waits_for_it() {
+    let open = |first_offset, read_committed| {
+        group(|_, row, _| {
+            let (id, timeout_ms) = (Some("pay-7".to_owned()), Some(900_000));
+            row.transaction =
+                Some(OpenTransaction { producer: 1, first_offset, since: ago(400), id, timeout_ms });
+            row.fetchers[0].read_committed = read_committed;
+        })
+    };
+    check(open(TEN, true), &["open_transaction"], "at offset 10 of orders-0; it times out in 8 min");
+    check(open(TEN, false), &["not_committing"], "Record 10");
+    check(open(Offset::new(300), true), &["not_committing"], "Record 10");
+}
+
+#[test]
+fn membership_problems_are_explained() {
+    let empty = group(|group, row, _| (group.members, row.member) = (Vec::new(), None));
+    check(empty, &["no_members"], "300 records waiting");
+    let awaited = Awaited { since: ago(30), until: ago(-240), ..Awaited::default() };
+    check(moving(|_, facts| facts.awaited = Some(awaited)), &["rebalance_blocked"], "dropped in 4 min");
+    let reason = "consumer poll timeout has expired";
+    check(moving(|group, _| group.departures = departures(reason)), &["members_leaving"], reason);
+    check(
+        moving(|group, _| group.departures = departures("the consumer is being closed")),
+        &[],
+        "keep leaving",
+    );
+    let spare = moving(|group, _| group.members.push(Member { partitions: 0, ..group.members[0].clone() }));
+    check(spare, &[], "1 of 2 members has nothing to do");
+    let crashing =
+        group(|group, _, facts| (group.departures, facts.rebalanced_at) = (departures(""), Some(ago(1))));
+    check(crashing, &["members_leaving", "not_committing"], "Record 10");
+}
+
+#[test]
+fn the_time_before_a_skip_is_no_commit_interval() {
+    let stuck_again = group(|_, row, facts| {
+        row.commit = Some(Commit { offset: TEN, since: ago(30), interval_ms: 60_000 });
+        facts.rebalanced_at = Some(ago(25));
+    });
+    check(stuck_again, &["not_committing"], "for 25 s");
+}
+
+#[test]
+fn a_slow_group_gets_a_rate_and_is_not_stuck() {
+    let from = |lag| moving(|group, _| group.summary.trend = vec![(ago(30), lag), (ago(0), 300.0)]);
+    check(from(0.0), &[], "grows by 10 records/s");
+    check(from(600.0), &[], "done in 30 s");
+}
+
+#[test]
+fn healthy_groups_have_no_findings() {
+    let written = |age| NextRecord::Found { offset: TEN, timestamp: ago(age) };
+    let slow_commits = group(|group, row, _| {
+        (row.commit, row.next) =
+            (Some(Commit { offset: TEN, since: ago(55), interval_ms: 60_000 }), written(55));
+        group.summary.trend = vec![(ago(30), 100.0), (ago(0), 300.0)];
+    });
+    for (case, group) in [
+        ("a new record after a quiet time", group(|_, row, _| row.next = written(1))),
+        ("only a transaction marker is left", group(|_, row, _| row.next = NextRecord::None)),
+        ("a member has just started", group(|_, _, facts| facts.rebalanced_at = Some(ago(3)))),
+        ("commits without members", moving(|group, _| group.members.clear())),
+        ("a commit every minute", slow_commits),
+    ] {
+        assert!(group.summary.findings.is_empty(), "{case}: {:?}", group.summary.findings);
+    }
+}

@@ -1,0 +1,15 @@
+//! The metrics of topics and groups. They are written at each scrape, so a deleted topic's or group's series end.
+//!
+//! | file | job |
+//! |---|---|
+//! | `sampler` | measures the lag of a broker's groups at intervals, for its metrics and its history |
+//! | `families` | the `loggos_*` families of topics, groups and clients (pure) |
+//! | `exporter` | `/metrics/kafka`: the whole cluster under kafka_exporter's names |
+//! | `exposition` | Prometheus' text format (pure) |
+
+pub mod exporter;
+mod exposition;
+mod families;
+mod sampler;
+
+pub use sampler::Sampler;

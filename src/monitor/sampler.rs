@@ -1,0 +1,84 @@
+//! Measures the groups that one broker coordinates, and has the broker take its samples.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_broker::facts::{Collector, Lag};
+use loggos_client::Cluster;
+use loggos_protocol::ids::{BrokerId, Timestamp};
+use loggos_registry::clock;
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use super::exposition::Exposition;
+use super::families;
+use crate::http::metrics_help::MEANINGS;
+use crate::inspect::model::group::Group;
+use crate::inspect::{Inspector, Scope, SeenCommits};
+
+/// How long a sample waits for a slow broker.
+const BROKER_PATIENCE: Duration = Duration::from_secs(3);
+
+/// A broker's sampler.
+pub struct Sampler {
+    broker: BrokerId,
+    facts: Arc<Collector>,
+    seen: SeenCommits,
+    /// The groups' metrics as of the last sample.
+    group_metrics: Mutex<String>,
+}
+
+impl Sampler {
+    pub fn new(broker: BrokerId, facts: Arc<Collector>) -> Self {
+        Self { broker, facts, seen: SeenCommits::default(), group_metrics: Mutex::default() }
+    }
+
+    /// The metrics of the broker's topics, clients and groups.
+    pub fn metrics(&self) -> String {
+        let mut out = Exposition::default();
+        families::add_traffic(&mut out, &self.facts.totals());
+        families::add_clients(&mut out, &self.facts.clients());
+        out.finish(MEANINGS) + &self.group_metrics.lock()
+    }
+
+    /// Samples at each multiple of the interval, as all brokers do. `connect` makes a client with a broker's rights.
+    pub async fn run(&self, connect: impl Fn() -> Cluster) {
+        let mut cluster = None;
+        loop {
+            let (now, interval) = (clock::now().raw(), self.facts.interval().as_millis() as i64);
+            // A rate over a very short time would be noise.
+            let at = ((now + interval / 4) / interval + 1) * interval;
+            sleep(Duration::from_millis((at - now).unsigned_abs())).await;
+            let mut groups = Vec::new();
+            if self.facts.has_groups().await {
+                let client = cluster.take().unwrap_or_else(&connect);
+                if let Ok(inspector) =
+                    Inspector::begin(&client, BROKER_PATIENCE, Arc::clone(&self.seen)).await
+                {
+                    groups = inspector.groups(Scope::Coordinator(self.broker)).await;
+                    // After a failure the next sample connects anew: the brokers' credentials may have changed.
+                    cluster = inspector.missing().is_empty().then_some(client);
+                }
+            }
+            let (lags, facts) = (self.publish(groups), Arc::clone(&self.facts));
+            let _ = tokio::task::spawn_blocking(move || facts.sample(Timestamp::new(at), lags)).await;
+        }
+    }
+
+    fn publish(&self, mut groups: Vec<Group>) -> Vec<Lag> {
+        let mut out = Exposition::default();
+        families::add_groups(&mut out, &mut groups);
+        *self.group_metrics.lock() = out.finish(MEANINGS);
+        // A chart with the lag of the available partitions is better than one that drops to zero.
+        let lag = |group: Group| {
+            let rows = group.partitions.iter().filter(|row| row.committed.is_some());
+            let seconds = rows.clone().filter_map(|row| row.lag_seconds).max().unwrap_or(0) as f64;
+            Lag {
+                group: group.summary.group,
+                records: rows.filter_map(|row| Some(row.lag? as f64)).sum(),
+                seconds,
+            }
+        };
+        groups.into_iter().map(lag).collect()
+    }
+}

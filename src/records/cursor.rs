@@ -1,0 +1,227 @@
+//! A search's position in one partition. Pure.
+//!
+//! Kafka reads only forwards. To go backwards, a cursor reads a window at the end of what is left, and then the window
+//! before it. Windows grow while they are cheap, which also crosses the gaps of a compacted log. Matches beyond the
+//! cursor's share of memory are dropped and read again later.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use bytes::Bytes;
+use loggos_protocol::batch::{Record, RecordHeader};
+use loggos_protocol::ids::{Offset, Timestamp};
+
+use super::filter::Filter;
+
+/// The offsets of the first window.
+const FIRST_WINDOW: i64 = 64;
+/// Windows grow until they have this many bytes.
+const WINDOW_BYTES: usize = 2 << 20;
+
+/// The order of a search.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    NewestFirst,
+    OldestFirst,
+}
+
+/// The memory that a record takes.
+pub fn size(record: &Record) -> usize {
+    let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+    let headers =
+        record.headers.iter().map(|one| size_of::<RecordHeader>() + one.key.len() + len(&one.value));
+    size_of::<Record>() + len(&record.key) + len(&record.value) + headers.sum::<usize>()
+}
+
+/// A copy that doesn't keep its whole fetch response in memory.
+fn detached(record: &Record) -> Record {
+    let copy = |bytes: &Option<Bytes>| bytes.as_deref().map(Bytes::copy_from_slice);
+    let header =
+        |one: &RecordHeader| RecordHeader { key: Bytes::copy_from_slice(&one.key), value: copy(&one.value) };
+    let headers = record.headers.iter().map(header).collect();
+    Record { key: copy(&record.key), value: copy(&record.value), headers, ..*record }
+}
+
+#[derive(Debug)]
+pub(super) struct Cursor {
+    order: Order,
+    /// The offsets that are yet to be searched.
+    left: Range<i64>,
+    /// The size of the next window.
+    span: i64,
+    window: Option<Window>,
+    /// Matches in the order of their offsets.
+    matches: VecDeque<Record>,
+    matches_bytes: usize,
+    budget: usize,
+    /// The time up to which the partition has been searched.
+    reached: Option<Timestamp>,
+}
+
+/// A window that is being read.
+#[derive(Debug)]
+struct Window {
+    start: i64,
+    next: i64,
+    bytes: usize,
+    start_time: Option<Timestamp>,
+    has_overflowed: bool,
+}
+
+impl Cursor {
+    /// A cursor that buffers `budget` bytes, or one record if that is more.
+    pub(super) fn new(order: Order, offsets: Range<Offset>, budget: usize) -> Self {
+        let (left, matches) = (offsets.start.raw()..offsets.end.raw(), VecDeque::new());
+        Self {
+            order,
+            left,
+            span: FIRST_WINDOW,
+            window: None,
+            matches,
+            matches_bytes: 0,
+            budget,
+            reached: None,
+        }
+    }
+
+    /// How many offsets are yet to be searched.
+    pub(super) fn remaining(&self) -> i64 {
+        self.left.end.saturating_sub(self.left.start).max(0)
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.left.is_empty() && self.matches.is_empty()
+    }
+
+    /// The time of the next match, or else the time that was reached; `None` before the first record.
+    pub(super) fn time(&self) -> Option<Timestamp> {
+        let next = if self.order == Order::NewestFirst { self.matches.back() } else { self.matches.front() };
+        next.filter(|_| self.window.is_none()).map(|record| record.timestamp).or(self.reached)
+    }
+
+    /// The next match; `None` if a fetch is needed first.
+    pub(super) fn pop(&mut self) -> Option<Record> {
+        let record = match self.order {
+            Order::NewestFirst if self.window.is_some() => None,
+            Order::NewestFirst => self.matches.pop_back(),
+            Order::OldestFirst => self.matches.pop_front(),
+        }?;
+        self.matches_bytes -= size(&record);
+        Some(record)
+    }
+
+    /// Where to fetch next.
+    pub(super) fn fetch_offset(&self) -> Offset {
+        Offset::new(match (self.order, &self.window) {
+            (Order::OldestFirst, _) => self.left.start,
+            (Order::NewestFirst, Some(window)) => window.next,
+            (Order::NewestFirst, None) => self.left.end.saturating_sub(self.span).max(self.left.start),
+        })
+    }
+
+    /// Takes the result of that fetch: all records before `next`.
+    pub(super) fn feed(&mut self, records: &[Record], next: Offset, filter: &Filter) {
+        let records = &records[..records.partition_point(|record| record.offset.raw() < self.left.end)];
+        match self.order {
+            Order::OldestFirst => self.feed_forwards(records, next.raw(), filter),
+            Order::NewestFirst => self.feed_window(records, next.raw(), filter),
+        }
+    }
+
+    fn keep(&mut self, record: &Record) {
+        self.matches_bytes += size(record);
+        self.matches.push_back(detached(record));
+    }
+
+    fn feed_forwards(&mut self, records: &[Record], next: i64, filter: &Filter) {
+        self.left.start = next;
+        for record in records {
+            self.reached = Some(record.timestamp);
+            if self.matches_bytes > self.budget {
+                self.left.start = record.offset.raw();
+                break;
+            }
+            if filter.matches(record) {
+                self.keep(record);
+            }
+        }
+    }
+
+    fn feed_window(&mut self, records: &[Record], next: i64, filter: &Filter) {
+        let new = Window {
+            start: self.fetch_offset().raw(),
+            next,
+            bytes: 0,
+            start_time: None,
+            has_overflowed: false,
+        };
+        let mut window = Window { next, ..self.window.take().unwrap_or(new) };
+        for record in records {
+            window.bytes += size(record);
+            window.start_time.get_or_insert(record.timestamp);
+            if filter.matches(record) {
+                self.keep(record);
+            }
+            while self.matches_bytes > self.budget
+                && self.matches.len() > 1
+                && let Some(dropped) = self.matches.pop_front()
+            {
+                self.matches_bytes -= size(&dropped);
+                (window.start, window.start_time) = (dropped.offset.raw() + 1, Some(dropped.timestamp));
+                window.has_overflowed = true;
+            }
+        }
+        if next < self.left.end {
+            self.window = Some(window);
+            return;
+        }
+        if window.has_overflowed {
+            self.span = (self.left.end - window.start).max(1);
+        } else if window.bytes < WINDOW_BYTES && self.matches_bytes <= self.budget / 2 {
+            self.span = self.span.saturating_mul(2);
+        }
+        self.left.end = window.start;
+        self.reached = window.start_time.or(self.reached);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn every_match_comes_once_and_in_order(
+            log in prop::collection::btree_map(0..2000_i64, any::<bool>(), 0..150),
+            range in (0..500_i64, 400..2000_i64),
+            (budget, per_fetch, backwards) in (0..3000_usize, 1..40_usize, any::<bool>()),
+        ) {
+            let record = |(offset, matches): (i64, bool)| Record {
+                offset: Offset::new(offset),
+                timestamp: Timestamp::new(offset),
+                key: matches.then(|| "k".into()),
+                value: None,
+                headers: Vec::new(),
+            };
+            let log: Vec<Record> = log.into_iter().map(record).collect();
+            let filter = Filter { key: Some("k".to_owned()), ..Filter::default() };
+            let range = Offset::new(range.0)..Offset::new(range.1);
+            let order = if backwards { Order::NewestFirst } else { Order::OldestFirst };
+            let (mut cursor, mut found) = (Cursor::new(order, range.clone(), budget), Vec::new());
+            while !cursor.is_done() {
+                let rest = &log[log.partition_point(|record| record.offset < cursor.fetch_offset())..];
+                let fetched = &rest[..rest.len().min(per_fetch)];
+                cursor.feed(fetched, fetched.last().map_or(range.end, |last| last.offset.next()), &filter);
+                prop_assert!(cursor.matches_bytes <= budget + size_of::<Record>() + 1);
+                found.extend(std::iter::from_fn(|| cursor.pop()));
+            }
+            if backwards {
+                found.reverse();
+            }
+            let expected = log.into_iter().filter(|one| one.key.is_some() && range.contains(&one.offset));
+            prop_assert_eq!(found, Vec::from_iter(expected));
+        }
+    }
+}

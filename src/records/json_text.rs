@@ -1,0 +1,131 @@
+//! Indents JSON and finds values in it, without parsing numbers: 12345678901234567890 and 1.10 stay as they are. Pure.
+
+use serde::de::IgnoredAny;
+
+/// Deeper levels aren't indented further, which bounds the output's size.
+const INDENT_MAX: usize = 16;
+
+/// The text of `bytes`, if they are one JSON value.
+pub fn valid(bytes: &[u8]) -> Option<&str> {
+    str::from_utf8(bytes).ok().filter(|text| serde_json::from_str::<IgnoredAny>(text).is_ok())
+}
+
+/// Splits off the next token: a string, a number, a word or a punctuation mark.
+fn token<'a>(text: &mut &'a str) -> Option<&'a str> {
+    let rest = text.trim_ascii_start();
+    let len = match rest.as_bytes().first()? {
+        b'{' | b'}' | b'[' | b']' | b',' | b':' => 1,
+        b'"' => {
+            let mut is_escaped = false;
+            2 + rest.bytes().skip(1).position(|byte| {
+                let is_end = byte == b'"' && !is_escaped;
+                is_escaped = byte == b'\\' && !is_escaped;
+                is_end
+            })?
+        }
+        _ => rest.find(|c: char| c.is_ascii_whitespace() || ",]}".contains(c)).unwrap_or(rest.len()),
+    };
+    *text = &rest[len..];
+    Some(&rest[..len])
+}
+
+/// Splits off the next whole value.
+fn value<'a>(text: &mut &'a str) -> Option<&'a str> {
+    let (start, mut depth) = (text.trim_ascii_start(), 0_usize);
+    loop {
+        match token(text)? {
+            "{" | "[" => depth += 1,
+            "}" | "]" => depth = depth.checked_sub(1)?,
+            _ => {}
+        }
+        if depth == 0 {
+            return Some(&start[..start.len() - text.len()]);
+        }
+    }
+}
+
+/// [`valid`] JSON with one member or element on each line.
+pub fn indent(mut text: &str) -> String {
+    let (mut out, mut depth, mut previous) = (String::new(), 0_usize, "");
+    while let Some(token) = token(&mut text) {
+        let (opened, closes) = (matches!(previous, "{" | "["), matches!(token, "}" | "]"));
+        depth = (depth + usize::from(opened)).saturating_sub(usize::from(closes));
+        if opened != closes || previous == "," {
+            out.push('\n');
+            out.extend(std::iter::repeat_n("  ", depth.min(INDENT_MAX)));
+        } else if previous == ":" {
+            out.push(' ');
+        }
+        out.push_str(token);
+        previous = token;
+    }
+    out
+}
+
+/// The text of an object's member or an array's element.
+pub fn child<'a>(mut text: &'a str, name: &str) -> Option<&'a str> {
+    let is_object = token(&mut text).filter(|first| matches!(*first, "{" | "["))? == "{";
+    for index in 0_usize.. {
+        let is_wanted = if is_object {
+            let key = token(&mut text)?;
+            token(&mut text).filter(|colon| *colon == ":")?;
+            unquote(key) == name
+        } else {
+            name.parse() == Ok(index)
+        };
+        let value = value(&mut text)?;
+        if is_wanted {
+            return Some(value);
+        }
+        token(&mut text).filter(|comma| *comma == ",")?;
+    }
+    None
+}
+
+/// The content of a JSON string; any other text unchanged.
+pub fn unquote(text: &str) -> String {
+    let content = text.starts_with('"').then(|| serde_json::from_str(text).ok());
+    content.flatten().unwrap_or_else(|| text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::Value;
+
+    use super::*;
+
+    fn json() -> impl Strategy<Value = Value> {
+        const TEXT: &str = r#"[a\\"{\]:, é\n]{0,5}"#;
+        let leaf =
+            prop_oneof![Just(Value::Null), any::<i64>().prop_map(Value::from), TEXT.prop_map(Value::from)];
+        leaf.prop_recursive(4, 20, 4, |inner| {
+            prop_oneof![
+                prop::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
+                prop::collection::vec((TEXT, inner), 0..4).prop_map(Value::from_iter),
+            ]
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn agrees_with_a_parser(value in json()) {
+            let text = value.to_string();
+            prop_assert_eq!(indent(&text), format!("{value:#}"));
+            for (name, member) in value.as_object().into_iter().flatten() {
+                prop_assert_eq!(child(&text, name).map(str::to_owned), Some(member.to_string()));
+            }
+        }
+
+        #[test]
+        fn malformed_text_never_panics(text in r#"[1\\"{}\[\]:, é]{0,20}"#) {
+            let _ = (indent(&text), child(&text, "1"));
+        }
+    }
+
+    #[test]
+    fn numbers_keep_their_digits() {
+        let text = valid(b"[123456789012345678901234567890,1.10,1e999]").unwrap();
+        assert_eq!(indent(text), "[\n  123456789012345678901234567890,\n  1.10,\n  1e999\n]");
+    }
+}

@@ -1,0 +1,15 @@
+//! Finds records and shows them, for the console.
+//!
+//! | file | job |
+//! |---|---|
+//! | `search` | reads a topic's partitions in the order of time, forwards or backwards |
+//! | `cursor` | the offsets that a search reads next in one partition (pure) |
+//! | `filter` | conditions on key, headers, text, JSON paths and time (pure) |
+//! | `json_text` | JSON as text, so that no number changes (pure) |
+//! | `encoding` | records as text, JSON and CSV (pure) |
+
+mod cursor;
+pub mod encoding;
+pub mod filter;
+pub mod json_text;
+pub mod search;

@@ -1,0 +1,187 @@
+//! Searches a topic by merging its partitions in the order of their records' times. Within a partition, offsets decide.
+
+use std::collections::{BTreeMap, BinaryHeap};
+use std::ops::Range;
+use std::time::Duration;
+
+use loggos_client::producer::of_key;
+use loggos_client::{ClientError, SimpleConsumer};
+use loggos_protocol::batch::Record;
+use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicPartition};
+use serde::Serialize;
+use tokio::time::{Instant, sleep_until};
+
+use super::cursor::Cursor;
+pub use super::cursor::{Order, size};
+use super::filter::Filter;
+
+/// The matches that a search buffers, over all partitions.
+const BUFFER_BYTES: usize = 8 << 20;
+/// The size of a fetch.
+const FETCH_BYTES: usize = 512 << 10;
+/// A search leaves the rest of the disk and the network to clients.
+const BYTES_PER_SECOND_MAX: f64 = 100e6;
+
+/// What to search.
+#[derive(Debug)]
+pub struct Query {
+    pub ranges: BTreeMap<TopicPartition, Range<Offset>>,
+    pub order: Order,
+    pub filter: Filter,
+}
+
+/// How far a search is.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Progress {
+    /// Offsets that were searched.
+    pub searched: i64,
+    /// Offsets in all.
+    pub total: i64,
+    pub found: usize,
+    /// The time of the records that are being searched.
+    pub reached: Option<Timestamp>,
+    pub elapsed_ms: i64,
+}
+
+/// The result of one step of a search.
+pub enum Step {
+    /// The next match.
+    Found(PartitionId, Record),
+    /// A fetch was searched.
+    Fetched,
+    /// The rest of a partition can't be read. The search goes on with the others.
+    Failed(ClientError),
+}
+
+/// A partition's place in the merge; the greatest is next.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    /// Whether a partitioner would put the wanted key here.
+    is_likely: bool,
+    rank: i64,
+    index: usize,
+}
+
+/// A search in progress.
+pub struct Search {
+    consumer: SimpleConsumer,
+    order: Order,
+    filter: Filter,
+    cursors: Vec<(TopicPartition, Cursor)>,
+    turns: BinaryHeap<Turn>,
+    progress: Progress,
+    began: Instant,
+    bytes: usize,
+}
+
+impl Search {
+    /// A search that has read nothing yet.
+    pub fn new(consumer: SimpleConsumer, Query { mut ranges, order, filter }: Query) -> Self {
+        let likely = filter.key.as_ref().map(|key| default_partitions(key.as_bytes(), ranges.len()));
+        ranges.retain(|_, range| !range.is_empty());
+        let budget = BUFFER_BYTES / ranges.len().max(1);
+        let cursors: Vec<_> =
+            ranges.into_iter().map(|(id, range)| (id, Cursor::new(order, range, budget))).collect();
+        let turns = cursors.iter().enumerate().map(|(index, (id, _))| Turn {
+            is_likely: likely.is_some_and(|likely| likely.contains(&id.partition)),
+            rank: i64::MAX,
+            index,
+        });
+        let total = cursors.iter().map(|(_, cursor)| cursor.remaining()).fold(0, i64::saturating_add);
+        let progress = Progress { total, ..Progress::default() };
+        Self {
+            consumer,
+            order,
+            filter,
+            turns: turns.collect(),
+            cursors,
+            progress,
+            began: Instant::now(),
+            bytes: 0,
+        }
+    }
+
+    /// How far it is.
+    pub fn progress(&self) -> Progress {
+        Progress { elapsed_ms: self.began.elapsed().as_millis() as i64, ..self.progress }
+    }
+
+    /// Whether nothing is left.
+    pub fn is_done(&self) -> bool {
+        self.turns.is_empty()
+    }
+
+    /// Returns a match or makes one fetch; `None` at the end.
+    pub async fn step(&mut self) -> Option<Step> {
+        let turn = self.turns.pop()?;
+        let (id, cursor) = &mut self.cursors[turn.index];
+        self.progress.reached = cursor.time().or(self.progress.reached);
+        let step = match cursor.pop() {
+            Some(record) => {
+                self.progress.found += 1;
+                Step::Found(id.partition, record)
+            }
+            None => match self.fetch(turn.index).await {
+                Ok(()) => Step::Fetched,
+                Err(error) => return Some(Step::Failed(error)),
+            },
+        };
+        let (_, cursor) = &self.cursors[turn.index];
+        if !cursor.is_done() {
+            let sign = if self.order == Order::NewestFirst { 1 } else { -1 };
+            let rank = cursor.time().map_or(i64::MAX, |time| time.raw().saturating_mul(sign));
+            self.turns.push(Turn { rank, ..turn });
+        }
+        Some(step)
+    }
+
+    async fn fetch(&mut self, index: usize) -> Result<(), ClientError> {
+        let allowed_at = self.began + Duration::from_secs_f64(self.bytes as f64 / BYTES_PER_SECOND_MAX);
+        if allowed_at > Instant::now() {
+            sleep_until(allowed_at).await;
+        }
+        let (id, cursor) = &mut self.cursors[index];
+        let (records, next) = read(&self.consumer, id, cursor.fetch_offset()).await?;
+        let before = cursor.remaining();
+        cursor.feed(&records, next, &self.filter);
+        self.progress.searched = self.progress.searched.saturating_add(before - cursor.remaining());
+        self.bytes += records.iter().map(|record| size(record) - size_of::<Record>()).sum::<usize>();
+        Ok(())
+    }
+}
+
+/// Records from `offset` on, and the offset after them.
+async fn read(
+    consumer: &SimpleConsumer,
+    id: &TopicPartition,
+    offset: Offset,
+) -> Result<(Vec<Record>, Offset), ClientError> {
+    /// The pause after an empty response, and how many are retried. Brokers send them to throttle a client.
+    const EMPTY_PAUSE: Duration = Duration::from_millis(100);
+    const EMPTY_MAX: u32 = 100;
+    for _ in 0..EMPTY_MAX {
+        match consumer.fetch(id, offset, FETCH_BYTES, Duration::ZERO).await {
+            Ok(fetched) if fetched.next > offset => return Ok((fetched.records, fetched.next)),
+            Ok(_) if consumer.offset(id, loggos_client::OffsetSpec::Latest).await? <= offset => {
+                // A search of committed records ends at an open transaction.
+                return Ok((Vec::new(), Offset::new(i64::MAX)));
+            }
+            Ok(_) => tokio::time::sleep(EMPTY_PAUSE).await,
+            // Retention has overtaken the search.
+            Err(ClientError::OffsetOutOfRange { log_start, .. }) if log_start > offset => {
+                return Ok((Vec::new(), log_start));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Err(ClientError::Timeout {
+        what: format!("reading {id} at offset {offset}"),
+        after: EMPTY_PAUSE * EMPTY_MAX,
+    })
+}
+
+/// Where Java's and librdkafka's default partitioners put a key.
+fn default_partitions(key: &[u8], count: usize) -> [PartitionId; 2] {
+    let count = i32::try_from(count).unwrap_or(i32::MAX).max(1);
+    [of_key(key, count), PartitionId::new((crc32fast::hash(key) % count.unsigned_abs()).cast_signed())]
+}

@@ -1,0 +1,171 @@
+//! What the console refuses: by its options, for foreign pages, and by its user's ACLs.
+
+use loggos_client::{Cluster, ClusterConfig, Offset, PartitionId, Security, TopicPartition};
+use loggos_protocol::facts::{self, Facts, NextRecord, Probe, Query, Series};
+use loggos_protocol::kafka::messages::DescribeClusterRequest;
+use loggos_trust::client::Sasl;
+use serde_json::json;
+
+use super::fixture::Behaviour::BlocksAt;
+use super::fixture::{Api, QUICK, start};
+use crate::support::process::{DEADLINE, Server, http, loggos_ok};
+
+#[test]
+fn options_take_away_writes_records_clients_or_everything() {
+    let (server, api) = start(&["--console", "read"]);
+    api.expect_status(403, "topics", json!({ "name": "t" }));
+    assert!(!api.text("/ui/topics").contains("method=\"post\""));
+    drop(server);
+
+    let (_server, api) = start(&["--console-records", "off", "--set", "loggos.facts.clients.enable=false"]);
+    api.topic("t", 1, 5);
+    let _member = api.member("t", BlocksAt(2), &[]);
+    for path in [
+        "topics/t/records",
+        "topics/t/records?format=csv",
+        "topics/t/records/0/0",
+        "topics/t/records/0/0/value",
+        "cell/tree",
+    ] {
+        assert_eq!(api.request(&format!("/api/{path}"), None).0, 403, "{path}");
+    }
+    api.expect_status(403, "topics/t/resend?dry_run", json!({ "to": "u", "text": "guess" }));
+    assert!(!api.wait_text("/ui/groups/t", |page| page.contains("is the suspect")).contains("value-2"));
+    assert_eq!(api.get("clients")["clients"], json!([]));
+
+    let (_server, api) = start(&["--console", "off"]);
+    assert_eq!(["/ui/", "/api/now", "/metrics/kafka"].map(|path| api.request(path, None).0), [404, 404, 200]);
+}
+
+#[test]
+fn foreign_pages_are_refused_and_the_clusters_nodes_are_not_edited() {
+    let (server, api) = start(&[]);
+    let (address, coordinator) =
+        (server.addresses().http, server.addresses().coordinator.unwrap().to_string());
+    let foreign = [("Host", "localhost"), ("Origin", "http://example.invalid")];
+    assert_eq!(http(address, "POST", "/api/topics?name=t", &foreign).0, 403);
+    assert_eq!(http(address, "GET", "/api/topics", &[("Host", "example.invalid")]).0, 421);
+
+    loggos_ok(&["registry", "set", "/app", "old", "--create", "--coordinator", &coordinator]);
+    let edit = json!({ "path": "/app", "version": api.get("cell/tree?path=/app")["version"], "data": "new" });
+    api.post("cell/tree", edit.clone());
+    api.expect_status(409, "cell/tree", edit);
+    assert_eq!(api.get("cell/tree?path=/app")["data"], "new");
+    for root in api.get("cell/tree")["children"].as_array().unwrap().iter().filter(|root| *root != "app") {
+        api.expect_status(
+            403,
+            "cell/tree?dry_run",
+            json!({ "path": format!("/{}", root.as_str().unwrap()), "version": 0 }),
+        );
+    }
+}
+
+/// Creates a user, and returns the console as that user sees it.
+fn log_in(server: &Server, name: &str, grants: &[&str]) -> Api {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [password, output] = ["password", "output"].map(|file| dir.path().join(file).display().to_string());
+    std::fs::write(&password, "long-enough-password").expect("a file");
+    let (data_dir, bootstrap) = (server.data_dir().display().to_string(), server.bootstrap());
+    let create = ["user", "create", name, "--password-file", &password, "--output", &output];
+    loggos_ok(&[&create[..], &["--data-dir", &data_dir, "--bootstrap", &bootstrap], grants].concat());
+    let url = format!("https://{name}:long-enough-password@{}", server.addresses().http);
+    Api { url, bootstrap, ca_file: Some(server.ca_file().display().to_string()) }
+}
+
+#[test]
+fn a_user_sees_and_does_only_what_the_acls_allow() {
+    let server = Server::secured(&QUICK);
+    let admin = log_in(&server, "admin", &["--admin"]);
+    let alice = log_in(&server, "alice", &["--consume", "public", "--group", "public", "--produce", "inbox"]);
+    let data_dir = server.data_dir().display().to_string();
+    for name in ["public", "inbox", "hush"] {
+        admin.post("topics", json!({ "name": name }));
+        admin.post(&format!("topics/{name}/records"), json!({ "value": name }));
+        let reset = ["group", "reset-offsets", name, "--topic", name, "--to-earliest", "--execute"];
+        loggos_ok(&[&reset[..], &["--data-dir", &data_dir, "--bootstrap", &admin.bootstrap]].concat());
+    }
+    admin.post("groups/public/offsets", json!({ "topic": "hush", "to": "earliest" }));
+    admin.wait_text("/metrics", |text| text.contains(r#"loggos_group_stuck{group="hush""#));
+
+    let anonymous = Api { url: format!("https://{}", server.addresses().http), ..alice.clone() };
+    assert_eq!(
+        ["/ui/", "/api/topics", "/metrics/kafka"].map(|path| anonymous.request(path, None).0),
+        [401; 3]
+    );
+    for page in [
+        "now",
+        "topics",
+        "topics/public",
+        "topics/public/records",
+        "topics/public/records/0/0",
+        "groups",
+        "groups/public",
+    ] {
+        let shown = alice.text(&format!("/api/{page}")) + &alice.text(&format!("/ui/{page}"));
+        assert!(
+            shown.contains("User:alice") && shown.contains("public") && !shown.contains("hush"),
+            "{shown}"
+        );
+    }
+    for (page, status) in [
+        ("topics/hush", 404),
+        ("groups/hush", 403),
+        ("topics/inbox/records", 403),
+        ("topics/inbox/records/0/0", 403),
+        ("cell", 403),
+    ] {
+        assert_eq!(alice.request(&format!("/api/{page}"), None).0, status, "{page}");
+    }
+    assert!(!alice.text("/api/brokers").contains("\"total\""));
+    assert_eq!(alice.get("clients")["clients"], json!([]));
+    assert!(
+        admin.text("/api/clients").contains("User:alice") && admin.text("/metrics/kafka").contains("hush")
+    );
+    assert_eq!(admin.get("cell")["missing"], json!([]));
+    alice.post("topics/public/resend", json!({ "to": "inbox" }));
+    alice.expect_status(403, "topics/public/records", json!({ "value": "x" }));
+    alice.expect_status(403, "topics/public/delete", json!({ "confirm": "public" }));
+    alice.expect_status(403, "cell/transfer", json!({ "servers": 1 }));
+
+    // The brokers filter, so asking them directly shows no more.
+    let sees = |user| {
+        let facts = facts_about_hush(&server, user);
+        let has_history = facts.history.iter().any(|points| !points.is_empty());
+        [
+            !facts.groups.is_empty(),
+            facts.probes[0].next != NextRecord::Unknown,
+            has_history,
+            facts.clients.is_some(),
+        ]
+    };
+    assert_eq!([sees("admin"), sees("alice")], [[true; 4], [false; 4]]);
+}
+
+fn facts_about_hush(server: &Server, user: &str) -> Facts {
+    let partition = TopicPartition::new("hush", PartitionId::new(0));
+    let query = Query {
+        groups: vec!["hush".into()],
+        probes: vec![Probe { partition, offset: Offset::ZERO, client: None }],
+        series: vec![
+            Series::LagRecords("hush".into()),
+            Series::BytesIn(Some("hush".into())),
+            Series::DiskUsed,
+        ],
+        clients: true,
+        hours: 1,
+        ..Query::default()
+    };
+    let request = DescribeClusterRequest::default().with_unknown_tagged_field(facts::TAG, query.to_bytes());
+    let tls = [("security.protocol", "SSL"), ("ssl.ca.location", &*server.ca_file().display().to_string())];
+    let security = Security::from_properties(&tls)
+        .expect("settings")
+        .with_sasl(Sasl::scram_sha_512(user, "long-enough-password"));
+    let response = tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
+        Cluster::with_security(ClusterConfig::new(&server.bootstrap()), security)
+            .any()
+            .await?
+            .call(&request, DEADLINE)
+            .await
+    });
+    Facts::from_bytes(&response.expect("a response").unknown_tagged_fields[&facts::TAG]).expect("facts")
+}

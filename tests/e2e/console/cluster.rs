@@ -1,0 +1,113 @@
+//! The console of a cluster: moves and elections, and every page while a broker is down.
+
+use std::time::Instant;
+
+use serde_json::{Value, json};
+
+use super::fixture::{Api, QUICK, column, fill, start};
+use crate::support::combined_cluster;
+use crate::support::process::{STEADY, Server, eventually, free_port};
+use crate::support::wire::Client;
+
+const PAGES: [&str; 11] = [
+    "now",
+    "topics",
+    "topics/lone",
+    "topics/lone/records",
+    "topics/lone/configs",
+    "topics/safe/records/0/1",
+    "groups",
+    "brokers",
+    "cell",
+    "cell/tree",
+    "clients",
+];
+
+fn visit_all(api: &Api, situation: &str) {
+    for page in PAGES {
+        let began = Instant::now();
+        api.wait_text(&format!("/ui/{page}"), |html| html.ends_with("</html>"));
+        eprintln!("{situation}: {page} took {:?}", began.elapsed());
+    }
+}
+
+#[test]
+fn every_page_says_what_is_missing_when_one_of_three_servers_is_lost() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut servers = combined_cluster::cluster(&dir, &[QUICK, ["--session-timeout-ms", "4000"]].concat());
+    let api = Api::of(&servers[0]);
+    let brokers =
+        api.wait("brokers", |model| column(&model["brokers"], "responds") == json!([true, true, true]));
+    let is_victim = |broker: &&Value| broker["address"] == servers[2].bootstrap();
+    let victim = brokers["brokers"].as_array().unwrap().iter().find(is_victim).unwrap()["broker"].clone();
+    api.topic("safe", 3, 5);
+    api.post("topics", json!({ "name": "lone", "partitions": 3, "replication_factor": 1, "configs": "min.insync.replicas=1" }));
+    api.commit("readers", "safe", 2);
+    api.wait("topics/lone", |topic| topic["missing"] == json!([]));
+    api.post("groups/readers/offsets", json!({ "topic": "lone", "to": "earliest" }));
+    let own = api.get("cell")["status"]["server"].clone();
+    eventually("the first server leads", || {
+        api.request("/api/cell/transfer", Some(json!({ "servers": own })));
+        api.get("cell")["status"]["leader"] == own
+    });
+
+    servers[2].pause();
+    let began = Instant::now();
+    assert_ne!(api.get("now")["missing"], json!([]));
+    eprintln!("paused: now took {:?}", began.elapsed());
+    servers[2].kill();
+    visit_all(&api, "just killed");
+    let cause = format!("broker {victim} held its only replica and is down");
+    api.finding("now", "no_leader", &cause);
+    api.finding("now", "under_replicated", "safe-0, safe-1, safe-2");
+    api.finding("groups/readers", "no_leader", &cause);
+    visit_all(&api, "deregistered");
+    api.wait("topics/lone", |topic| {
+        column(&topic["partitions"], "next").to_string().matches("null").count() == 1
+    });
+    api.wait_text("/metrics/kafka", |text| {
+        text.contains(r#"lag_sum{consumergroup="readers",topic="safe"} 3"#)
+    });
+    assert_eq!(api.request("/api/topics/lone/records?format=csv", None).0, 503);
+
+    servers[2].restart();
+    api.wait("groups/readers", |group| group["lag"] == 3);
+}
+
+#[test]
+fn replicas_and_leaders_are_moved_and_an_unclean_election_is_confirmed() {
+    let (first, mut second) = Server::pair(&STEADY);
+    let api = Api::of(&first);
+    let wait_for =
+        |field: &str, value: Value| api.wait("topics/t", |topic| topic["partitions"][0][field] == value);
+    let coordinator = first.addresses().coordinator.unwrap().to_string();
+    let mut third =
+        Server::start(&[&["--broker-id", "3", "--coordinator", &coordinator], &STEADY[..]].concat());
+    Client::connect(&first).create("t", &[1], &[]);
+    fill(&api.producer(&[]), "t", 0..3);
+    api.post("brokers/1/drain", json!({ "replicas": true }));
+    wait_for("replicas", json!([2]));
+    api.post("topics/t/reassign", json!({ "brokers": "2,3", "replication_factor": 2 }));
+    wait_for("isr", json!([2, 3]));
+    api.post("brokers/2/drain", json!({}));
+    wait_for("leader", json!(3));
+
+    third.stop();
+    wait_for("isr", json!([2]));
+    second.stop();
+    third.restart();
+    assert_eq!(api.finding("now", "no_leader", "only in-sync replica")["fixes"][0]["fix"], "elect_unclean");
+    api.expect_status(409, "topics/t/elect-unclean", json!({}));
+    api.post("topics/t/elect-unclean", json!({ "confirm": "t" }));
+    wait_for("leader", json!(3));
+}
+
+#[test]
+fn it_works_where_the_advertised_address_is_a_mapped_port() {
+    let outside = format!("127.0.0.1:{}", free_port());
+    let (_server, api) = start(&["--advertise", &outside]);
+    api.post("topics", json!({ "name": "t" }));
+    api.post("topics/t/records", json!({ "value": "hello" }));
+    assert_eq!(api.text("/api/topics/t/records/0/0/value"), "hello");
+    assert_eq!(api.get("brokers")["brokers"][0]["address"], outside);
+}

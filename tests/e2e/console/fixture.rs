@@ -1,0 +1,203 @@
+//! A client of the console's API, and librdkafka clients that give it something to show.
+
+use std::sync::mpsc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use loggos_trust::keystore::TrustStore;
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::{ClientConfig, Message, Offset, TopicPartitionList};
+use serde_json::{Value, json};
+
+use crate::support::process::{DEADLINE, STEADY, Server};
+
+/// Groups count as stuck after two seconds.
+pub const QUICK: [&str; 2] =
+    ["--set", "loggos.group.stall.ms=2000;loggos.facts.interval.ms=1000;group.initial.rebalance.delay.ms=0"];
+
+/// A server with those settings, and its console.
+pub fn start(extra: &[&str]) -> (Server, Api) {
+    let server = Server::start(&[&STEADY, &QUICK, extra].concat());
+    let api = Api::of(&server);
+    (server, api)
+}
+
+/// A console, and the Kafka address of its cluster.
+#[derive(Clone, Default)]
+pub struct Api {
+    pub url: String,
+    pub bootstrap: String,
+    pub ca_file: Option<String>,
+}
+
+impl Api {
+    pub fn of(server: &Server) -> Self {
+        Self {
+            url: format!("http://{}", server.addresses().http),
+            bootstrap: server.bootstrap(),
+            ca_file: None,
+        }
+    }
+
+    /// The status and the body of a GET, or of a POST if there are `params`.
+    pub fn request(&self, path: &str, params: Option<Value>) -> (u16, String) {
+        let store = TrustStore::from_config(&|key| self.ca_file.clone().filter(|_| key == "ssl.ca.location"));
+        let mut agent =
+            ureq::Agent::config_builder().http_status_as_error(false).proxy(None).build().new_agent();
+        if let Some(store) = store.expect("a setting") {
+            agent = loggos_trust::https::agent(&store.certificates().expect("certificates"), DEADLINE);
+        }
+        let url = format!("{}{path}", self.url);
+        let response = match params {
+            Some(params) => agent.post(url).send(params.to_string()),
+            None => agent.get(url).call(),
+        };
+        let response = response.expect("the console responds");
+        (
+            response.status().as_u16(),
+            std::io::read_to_string(response.into_body().into_reader()).expect("a whole body"),
+        )
+    }
+
+    #[track_caller]
+    pub fn text(&self, path: &str) -> String {
+        let (status, body) = self.request(path, None);
+        assert_eq!(status, 200, "{path}: {body}");
+        body
+    }
+
+    #[track_caller]
+    pub fn get(&self, path: &str) -> Value {
+        serde_json::from_str(&self.text(&format!("/api/{path}"))).expect("JSON")
+    }
+
+    #[track_caller]
+    pub fn post(&self, path: &str, params: Value) -> Value {
+        self.expect_status(200, path, params)
+    }
+
+    #[track_caller]
+    pub fn expect_status(&self, expected: u16, path: &str, params: Value) -> Value {
+        let (status, body) = self.request(&format!("/api/{path}"), Some(params));
+        assert_eq!(status, expected, "{path}: {body}");
+        serde_json::from_str(&body).expect("JSON")
+    }
+
+    /// Asks until the body is as `wanted`.
+    #[track_caller]
+    pub fn wait_text(&self, path: &str, wanted: impl Fn(&str) -> bool) -> String {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            let (status, body) = self.request(path, None);
+            if status == 200 && wanted(&body) {
+                return body;
+            }
+            assert!(Instant::now() < deadline, "{path} stays at {body:.6000}");
+            std::thread::sleep(Duration::from_millis(300));
+        }
+    }
+
+    #[track_caller]
+    pub fn wait(&self, path: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+        let parse = |body: &str| serde_json::from_str(body).expect("JSON");
+        parse(&self.wait_text(&format!("/api/{path}"), |body| wanted(&parse(body))))
+    }
+
+    /// Waits for a finding with this reason and these words.
+    #[track_caller]
+    pub fn finding(&self, path: &str, reason: &str, words: &str) -> Value {
+        let is_it = |one: &&Value| one["reason"] == reason && one["sentence"].to_string().contains(words);
+        let find = |model: &Value| model["findings"].as_array()?.iter().find(is_it).cloned();
+        find(&self.wait(path, |model| find(model).is_some())).expect("it was found")
+    }
+
+    /// Creates a topic, with the values `0..records` in partition 0.
+    pub fn topic(&self, name: &str, partitions: i32, records: i32) {
+        self.post("topics", json!({ "name": name, "partitions": partitions }));
+        fill(&self.producer(&[]), name, 0..records);
+    }
+
+    fn config(&self, settings: &[(&str, &str)]) -> ClientConfig {
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", &self.bootstrap);
+        config.extend(settings.iter().map(|(key, value)| (key.to_string(), value.to_string())));
+        config
+    }
+
+    pub fn producer(&self, settings: &[(&str, &str)]) -> BaseProducer {
+        self.config(settings).set("enable.idempotence", "true").create().expect("a producer")
+    }
+
+    /// Commits an offset of partition 0 without joining the group.
+    pub fn commit(&self, group: &str, topic: &str, offset: i64) {
+        let consumer: BaseConsumer = self.config(&[("group.id", group)]).create().expect("a consumer");
+        let mut offsets = TopicPartitionList::new();
+        offsets.add_partition_offset(topic, 0, Offset::Offset(offset)).expect("an offset");
+        consumer.commit(&offsets, CommitMode::Sync).expect("a commit");
+    }
+
+    /// Starts a member of the group `name`, which reads the topic of the same name.
+    pub fn member(&self, name: &str, behaviour: Behaviour, settings: &[(&str, &str)]) -> Member {
+        let usual = [
+            ("group.id", name),
+            ("client.id", name),
+            ("auto.offset.reset", "earliest"),
+            ("enable.auto.commit", "false"),
+        ];
+        let consumer: BaseConsumer = self.config(&[&usual, settings].concat()).create().expect("a consumer");
+        consumer.subscribe(&[name]).expect("a subscription");
+        let (stop, stopped) = mpsc::channel();
+        let thread = std::thread::spawn(move || {
+            while stopped.try_recv().is_err() {
+                let Some(Ok(message)) = consumer.poll(Duration::from_millis(100)) else { continue };
+                match behaviour {
+                    Behaviour::BlocksAt(offset) if offset == message.offset() => {
+                        return stopped.recv().expect("a stop");
+                    }
+                    Behaviour::NeverCommits => continue,
+                    Behaviour::Slow => std::thread::sleep(Duration::from_millis(200)),
+                    _ => {}
+                }
+                // A rebalance may refuse it.
+                let _ = consumer.commit_message(&message, CommitMode::Sync);
+            }
+        });
+        Member { stop, thread: Some(thread) }
+    }
+}
+
+pub fn fill(producer: &BaseProducer, topic: &str, values: std::ops::Range<i32>) {
+    for value in values {
+        producer
+            .send(BaseRecord::<(), _>::to(topic).partition(0).payload(&format!("value-{value}")))
+            .expect("queued");
+    }
+    producer.flush(DEADLINE).expect("delivered");
+}
+
+/// One field of each element of an array.
+pub fn column(rows: &Value, field: &str) -> Value {
+    rows.as_array().expect("an array").iter().map(|row| row[field].clone()).collect()
+}
+
+#[derive(Clone, Copy)]
+pub enum Behaviour {
+    Healthy,
+    BlocksAt(i64),
+    NeverCommits,
+    Slow,
+}
+
+/// A consumer that leaves its group when it is dropped.
+pub struct Member {
+    stop: mpsc::Sender<()>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        let _ = self.stop.send(());
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}

@@ -1,0 +1,183 @@
+//! Groups of librdkafka consumers that are really stuck: the finding appears, its fix works, and the group goes on.
+
+use std::time::Duration;
+
+use rdkafka::producer::{BaseRecord, Producer};
+use serde_json::{Value, json};
+
+use super::fixture::Behaviour::{BlocksAt, Healthy, NeverCommits, Slow};
+use super::fixture::{Api, column, fill, start};
+use crate::support::process::{DEADLINE, loggos_ok};
+
+#[track_caller]
+fn catches_up(api: &Api, group: &str) {
+    api.wait(&format!("groups/{group}"), |group| group["lag_seconds"] == 0 && group["findings"] == json!([]));
+}
+
+/// The whole story of a poison record; Apache Kafka goes through it too.
+pub fn skip_a_poison_record(api: &Api, while_stuck: impl FnOnce()) {
+    api.topic("billing", 1, 30);
+    let member = api.member("billing", BlocksAt(10), &[]);
+    api.finding("groups/billing", "not_committing", "Record 10 is the suspect");
+    api.wait_text("/ui/groups/billing", |page| page.contains("value-10"));
+    while_stuck();
+    let skip = json!({ "topic": "billing", "partition": 0, "offset": 10 });
+    api.expect_status(409, "groups/billing/skip", skip.clone());
+    drop(member);
+    api.finding("groups/billing", "no_members", "20 records waiting");
+    api.post(
+        "topics/billing/resend",
+        json!({ "partition": 0, "offset": 10, "limit": 1, "to": "billing.dead" }),
+    );
+    assert_eq!(column(&api.get("topics/billing.dead/records")["records"], "value"), json!(["value-10"]));
+    assert_eq!(api.post("groups/billing/skip?dry_run", skip.clone())["steps"], json!(["billing-0: 10 → 11"]));
+    api.post("groups/billing/skip", skip.clone());
+    api.expect_status(409, "groups/billing/skip", skip);
+    let _member = api.member("billing", BlocksAt(10), &[]);
+    catches_up(api, "billing");
+}
+
+#[test]
+fn a_poison_record_is_named_everywhere_and_skipped() {
+    let (_server, api) = start(&[]);
+    skip_a_poison_record(&api, || {
+        api.finding("now", "not_committing", "billing@127.0.0.1 has fetched billing-0 up to offset 30");
+        api.wait_text("/metrics", |text| {
+            text.contains(r#"loggos_group_stuck{group="billing",reason="not_committing"} 1"#)
+        });
+        let describe = ["group", "describe", "billing", "--bootstrap", &api.bootstrap];
+        assert!(loggos_ok(&describe).contains("Record 10 is the suspect"));
+        let described: Value =
+            serde_json::from_str(&loggos_ok(&[&describe[..], &["--json"]].concat())).unwrap();
+        assert_eq!(
+            (&described["partitions"][0]["lag"], &described["members"]),
+            (&json!(20), &api.get("groups/billing")["members"])
+        );
+        assert_eq!(column(&api.get("clients?q=billing")["clients"], "software"), json!(["librdkafka"]));
+    });
+    api.wait_text("/metrics", |text| !text.contains("loggos_group_stuck"));
+}
+
+#[test]
+fn a_member_that_blocks_a_rebalance_is_removed() {
+    let (_server, api) = start(&[]);
+    api.topic("sleepy", 1, 10);
+    // librdkafka stops fetching when its queue is full.
+    let _blocked = api.member("sleepy", BlocksAt(3), &[("queued.min.messages", "1")]);
+    api.finding("groups/sleepy", "not_fetching", "sleepy@127.0.0.1 holds sleepy-0");
+    let _second = api.member("sleepy", Healthy, &[("client.id", "second")]);
+    let finding = api.finding("groups/sleepy", "rebalance_blocked", "for sleepy@127.0.0.1 to rejoin");
+    api.post("groups/sleepy/remove-member", json!({ "member": finding["fixes"][0]["member"] }));
+    catches_up(&api, "sleepy");
+    assert_eq!(api.get("groups/sleepy")["departures"][0]["reason"], "removed in the console");
+}
+
+#[test]
+fn a_kip_848_member_that_keeps_its_partitions_is_removed() {
+    let (_server, api) = start(&[]);
+    api.topic("modern", 2, 10);
+    let _blocked = api.member("modern", BlocksAt(3), &[("group.protocol", "consumer")]);
+    api.finding("groups/modern", "not_committing", "Record 3");
+    let _second = api.member("modern", Healthy, &[("group.protocol", "consumer"), ("client.id", "second")]);
+    let finding = api.finding("groups/modern", "rebalance_blocked", "to give up its revoked partitions");
+    api.post("groups/modern/remove-member", json!({ "member": finding["fixes"][0]["member"] }));
+    catches_up(&api, "modern");
+}
+
+/// A transaction holds a group up and is aborted. The aborted records and the markers are no backlog.
+pub fn abort_an_open_transaction(api: &Api) {
+    api.topic("pay", 1, 3);
+    let producer = api.producer(&[("transactional.id", "pay-7"), ("transaction.timeout.ms", "600000")]);
+    producer.init_transactions(DEADLINE).expect("a producer id");
+    producer.begin_transaction().expect("a transaction");
+    fill(&producer, "pay", 3..6);
+    let _member = api.member("pay", Healthy, &[]);
+    let finding = api.finding("groups/pay", "open_transaction", "at offset 3 of pay-0; it times out in");
+    assert_eq!(column(&api.get("topics/pay/records?committed")["records"], "offset"), json!([2, 1, 0]));
+    api.post("transactions/abort", json!({ "id": finding["fixes"][0]["transactional_id"] }));
+    catches_up(api, "pay");
+    assert_eq!(column(&api.get("topics/pay/records?limit=2")["records"], "offset"), json!([5, 4]));
+    fill(&api.producer(&[]), "pay", 7..8);
+    api.wait("groups/pay", |group| group["partitions"][0]["committed"] == 8);
+}
+
+#[test]
+fn an_open_transaction_is_aborted() {
+    abort_an_open_transaction(&start(&[]).1);
+}
+
+#[test]
+fn offsets_outside_the_log_are_reset() {
+    let (_server, api) = start(&["--set", "log.retention.check.interval.ms=200"]);
+    api.topic("short", 1, 20);
+    api.commit("late", "short", 5);
+    api.commit("ahead", "short", 500);
+    api.finding("groups/ahead", "offset_out_of_range", "beyond the partition's end, 20");
+    assert!(
+        api.text("/metrics/kafka")
+            .contains(r#"kafka_consumergroup_lag_sum{consumergroup="ahead",topic="short"} 0"#)
+    );
+    for (to, offset) in [("7", 7), ("1h", 0), ("2999-01-01", 20), ("earliest", 0), ("9999", 20)] {
+        api.post("groups/ahead/offsets", json!({ "to": to }));
+        assert_eq!(api.get("groups/ahead")["partitions"][0]["committed"], offset, "{to}");
+    }
+    api.post("topics/short/configs", json!({ "name": "retention.ms", "value": 1 }));
+    let finding = api.finding("groups/late", "records_deleted", "Records 5–19 of short-0");
+    api.post("groups/late/offsets", json!({ "to": finding["fixes"][1]["offset"] }));
+    catches_up(&api, "late");
+}
+
+#[test]
+fn groups_that_are_not_stuck_get_a_remark() {
+    let (_server, api) = start(&[]);
+    ["flink", "crowd", "slow"].iter().for_each(|name| api.topic(name, 1, 5));
+    let members = [("flink", NeverCommits), ("crowd", Healthy), ("crowd", Healthy), ("slow", Slow)];
+    let _members =
+        members.map(|(name, behaviour)| api.member(name, behaviour, &[("heartbeat.interval.ms", "500")]));
+    let producer = api.producer(&[]);
+    api.wait("groups/slow", |group| {
+        fill(&producer, "slow", 0..20);
+        group["findings"][0]["reason"] == "falling_behind"
+    });
+    api.finding("groups/flink", "never_commits", "up to offset 5");
+    let finding = api.finding("groups/crowd", "idle_members", "1 of 2 members");
+    api.post("topics/crowd/partitions", json!({ "count": finding["fixes"][0]["count"] }));
+    api.wait_text("/metrics", |text| {
+        text.contains(r#"loggos_group_members{group="crowd"} 2"#) && !text.contains("group_stuck")
+    });
+}
+
+#[test]
+fn lag_is_exact_survives_a_restart_and_ends_with_its_group() {
+    const GROUP: &str = "groups/a%2F..%23%22%40%5C";
+    let (mut server, api) = start(&[]);
+    api.topic("old", 1, 0);
+    let (producer, now) = (api.producer(&[("linger.ms", "100")]), || loggos_registry::clock::now().raw());
+    let written = now();
+    for hours in [3, 2, 1] {
+        let at = written - Duration::from_secs(hours * 3600).as_millis() as i64;
+        producer.send(BaseRecord::<(), _>::to("old").payload("x").timestamp(at)).unwrap();
+    }
+    producer.flush(DEADLINE).unwrap();
+    api.commit(r#"a/..#"@\"#, "old", 1);
+    let seconds = api.get(GROUP)["lag_seconds"].as_i64().unwrap();
+    assert!((7200..=7200 + (now() - written) / 1000).contains(&seconds), "{seconds}");
+    let metrics =
+        api.wait_text("/metrics", |text| text.contains(r#"lag_records{group="a/..#\"@\\",topic="old"} 2"#));
+    assert!(metrics.contains(r#"loggos_records_in_total{topic="old"} 3"#), "{metrics}");
+    let has_lagged =
+        |group: &Value| group["history"]["lag"].as_array().unwrap().iter().any(|point| point[1] == 2.0);
+    api.wait(GROUP, has_lagged);
+    api.post(&format!("{GROUP}/offsets"), json!({ "to": "latest" }));
+
+    server.kill();
+    server.restart();
+    let api = Api::of(&server);
+    api.wait(GROUP, |group| group["lag"] == 0 && has_lagged(group));
+    api.wait_text("/metrics", |text| text.contains("group=\"a/"));
+    api.post(&format!("{GROUP}/delete"), json!({ "confirm": r#"a/..#"@\"# }));
+    api.post("topics/old/delete", json!({ "confirm": "old" }));
+    for path in ["/metrics", "/metrics/kafka"] {
+        api.wait_text(path, |text| !text.contains("group=\"a/") && !text.contains("topic=\"old\""));
+    }
+}

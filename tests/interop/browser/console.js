@@ -1,0 +1,166 @@
+// Drives the console in Chromium: node console.js URL. tests/e2e/console/interop.rs sets up the cluster.
+// Everything goes through a proxy below /a/b/. A request elsewhere, a script error or a CSP violation fails the run.
+// With LOGGOS_SCREENSHOTS=DIR it keeps a picture of each page.
+const assert = require("node:assert/strict");
+const { execSync } = require("node:child_process");
+const fs = require("node:fs");
+const http = require("node:http");
+const { chromium } = require("playwright-core");
+
+const upstream = process.argv[2];
+const HOSTILE = '{"amount": 12345678901234567890, "note": "</textarea></pre><script>window.hacked=1</script>"}';
+const faults = [];
+let base, browser;
+
+const proxy = http.createServer((request, response) => {
+  if (!request.url.startsWith("/a/b/")) return response.writeHead(404).end();
+  const options = { method: request.method, headers: request.headers };
+  const forwarded = http.request(upstream + request.url.slice("/a/b".length), options, (answer) =>
+    answer.pipe(response.writeHead(answer.statusCode, answer.headers)));
+  request.pipe(forwarded.on("error", () => response.destroy()));
+  response.on("close", () => forwarded.destroy());
+});
+
+async function api(path, params) {
+  const response = await fetch(`${upstream}/api/${path}`, params && { method: "POST", body: JSON.stringify(params) });
+  assert.equal(response.status, 200, path);
+  return response.json();
+}
+
+async function inPage(options, test) {
+  const page = await browser.newPage(options);
+  page.setDefaultTimeout(60000);
+  page.on("request", (request) => request.url().startsWith(base) || faults.push(`a request to ${request.url()}`));
+  page.on("pageerror", (error) => faults.push(error.message));
+  page.on("console", (message) => message.type() === "error" && faults.push(`${page.url()}: ${message.text()}`));
+  await test(page);
+  await page.close();
+}
+
+// Runs in the page: overflow, low contrast and unlabelled fields.
+function flaws() {
+  const luminance = (colour) => colour.match(/[\d.]+/g).slice(0, 3).map((part) => part / 255)
+    .map((part) => (part <= 0.04045 ? part / 12.92 : ((part + 0.055) / 1.055) ** 2.4))
+    .reduce((sum, part, index) => sum + part * [0.2126, 0.7152, 0.0722][index], 0.05);
+  const background = (element) => {
+    const colour = getComputedStyle(element).backgroundColor;
+    return colour === "rgba(0, 0, 0, 0)" ? background(element.parentElement) : colour;
+  };
+  const found = document.documentElement.scrollWidth > innerWidth ? ["the page is wider than the window"] : [];
+  if (window.hacked) found.push("a record ran as a script");
+  for (const element of document.querySelectorAll("body *:not(svg *)")) {
+    const ratio = luminance(getComputedStyle(element).color) / luminance(background(element));
+    if (element.textContent.trim() && Math.max(ratio, 1 / ratio) < 4.5) found.push(`low contrast: ${element.outerHTML}`);
+    if (element.matches("input, select, textarea") && element.labels?.length === 0 && !element.ariaLabel) found.push(`no label: ${element.name}`);
+  }
+  return found;
+}
+
+async function everyPage(page) {
+  const broker = `brokers/${(await api("brokers")).brokers[0].broker}`;
+  const paths = ["now", "topics", "topics/orders", `topics/${"x".repeat(249)}`, "topics/orders/records", "topics/orders/configs",
+    "topics/made/records", "topics/made/records/0/0", "groups", "groups/billing", "brokers", broker, "cell", "cell/tree?path=/controller", "clients"];
+  for (const path of paths) {
+    assert.equal((await page.goto(`${base}ui/${path}`)).status(), 200, path);
+    for (const [colorScheme, width] of [["light", 1280], ["dark", 360]]) {
+      await page.emulateMedia({ colorScheme });
+      await page.setViewportSize({ width, height: 900 });
+      const dir = process.env.LOGGOS_SCREENSHOTS;
+      if (dir) await page.screenshot({ path: `${dir}/${colorScheme}-${path.slice(0, 30).replace(/\W/g, "-")}.png` });
+      faults.push(...(await page.evaluate(flaws)).map((flaw) => `${path}, ${colorScheme}: ${flaw}`));
+    }
+  }
+}
+
+async function confirm(page) {
+  await page.getByRole("button", { name: "Confirm" }).click();
+  await page.getByRole("link", { name: "Continue" }).click();
+}
+
+async function submit(page, title, fields) {
+  await page.locator("summary", { hasText: title }).click();
+  for (const [name, value] of Object.entries(fields)) await page.locator(`details[open] [name=${name}]`).fill(value);
+  await page.locator("details[open] button").click();
+  await confirm(page);
+}
+
+async function withoutScripts(page) {
+  await page.goto(base);
+  await page.getByRole("link", { name: "Topics" }).click();
+  await submit(page, "Create a topic", { name: "made" });
+  await page.getByRole("link", { name: "Records" }).click();
+  await submit(page, "Send a record", { value: `\n${HOSTILE}\n`, headers: "trace: 1\ntrace: 2" });
+  await page.locator("#records a").click();
+  assert.match(await page.locator("pre").first().innerText(), /"amount": 12345678901234567890,\n.*<script>/);
+  await submit(page, "Edit and send", {});
+  const [copy, original] = (await api("topics/made/records")).records;
+  assert.deepEqual([copy.key, copy.value, copy.headers], [null, `\n${HOSTILE}\n`, original.headers]);
+
+  for (const name of ["..", "a/b#c?<i>@%", "audit"]) {
+    await page.goto(`${base}ui/groups`);
+    await page.getByRole("link", { name, exact: true }).click();
+    await page.getByRole("button", { name: "Skip it" }).click();
+    await confirm(page);
+    await page.getByRole("heading", { name: `Group ${name}` }).waitFor();
+    assert.equal((await api(`groups/-?group=${encodeURIComponent(name)}`)).partitions[0].committed, 11);
+  }
+  await page.getByRole("button", { name: "Delete the group" }).last().click();
+  await page.getByLabel("Type audit to confirm").fill("audit");
+  await confirm(page);
+  assert.equal((await api("groups?q=audit")).total, 0);
+}
+
+async function keyboard(page) {
+  const type = async (keys, url) => {
+    await page.keyboard.type(keys);
+    await page.waitForURL(url);
+  };
+  await page.goto(base);
+  for (const [key, path] of Object.entries({ g: "groups", b: "brokers", c: "cell", l: "clients", n: "", t: "topics" })) {
+    await type(`g${key}`, `${base}ui/${path}`);
+  }
+  await type("/ord\n", /q=ord/);
+  await type("j\n", /topics\/orders$/);
+  for (let tabs = 0; (await page.evaluate(() => document.activeElement.textContent)) !== "Records"; tabs++) {
+    assert(tabs < 20, "Tab doesn't reach the link");
+    await page.keyboard.press("Tab");
+  }
+  await type("\n", /records$/);
+  await type("/-123\n", /text=-123/);
+  const [download] = await Promise.all([page.waitForEvent("download"), page.keyboard.type("e")]);
+  assert.equal(fs.readFileSync(await download.path(), "utf8").trim().split("\n").length, 10);
+  await type("jjk\n", /records\/\d+\/\d+$/);
+  assert.match(await page.locator("main").innerText(), /Zoë-1239/);
+  await page.keyboard.type("?");
+  await page.locator("#keys").waitFor();
+}
+
+async function liveParts(page) {
+  await page.goto(`${base}ui/topics/made/records`);
+  await page.getByText("Live tail").click();
+  await page.getByText("Stop the tail").waitFor();
+  await api("topics/made/records", { key: "fresh", value: HOSTILE });
+  await page.locator("#records tr", { hasText: "fresh" }).getByText(HOSTILE).waitFor();
+
+  await page.locator("#theme").click();
+  await page.goto(`${base}ui/topics`);
+  assert.equal(await page.evaluate(() => getComputedStyle(document.body).colorScheme), "dark");
+  await api("topics", { name: "appears" });
+  await page.getByRole("link", { name: "appears" }).waitFor();
+}
+
+proxy.listen(0, "127.0.0.1", async () => {
+  base = `http://127.0.0.1:${proxy.address().port}/a/b/`;
+  browser = await chromium.launch({ executablePath: execSync("which chromium").toString().trim(), args: ["--disable-gpu"] });
+  try {
+    await inPage({ javaScriptEnabled: false }, withoutScripts);
+    for (const test of [everyPage, keyboard, liveParts]) await inPage({}, test);
+    const assets = ["console.css", "console.js", "icon.svg"].map(async (name) => (await fetch(`${base}ui/${name}`)).text());
+    assert(Buffer.byteLength((await Promise.all(assets)).join("")) < 30 * 1024);
+  } catch (error) {
+    faults.push(error);
+  }
+  await browser.close();
+  faults.forEach((fault) => console.error(fault));
+  process.exit(faults.length ? 1 : 0);
+});
