@@ -42,6 +42,11 @@ enum Asked {
     Mirror(Box<mirror::Options>),
     /// Drain a topic into Parquet, JSON lines or raw files, each record once
     Load(Box<load::Options>),
+    /// List the metrics that /metrics can show, with their meanings
+    Metrics,
+    /// Write shell completions, man pages, a configuration file, alerts or a dashboard
+    #[command(subcommand)]
+    Generate(crate::generate::Artifact),
     #[command(flatten)]
     Tool(Tool),
 }
@@ -92,8 +97,10 @@ pub enum Command {
     Mirror(Box<mirror::Options>),
     /// Drain a topic into files.
     Load(Box<load::Options>),
+    /// Write a file for another program.
+    Generate(crate::generate::Artifact),
     /// Print this text and end.
-    DumpConfig(String),
+    Print(String),
     /// Run a short-lived command.
     Tool(Tool),
 }
@@ -104,6 +111,11 @@ pub enum Exit {
     Usage(clap::Error),
     /// A sentence about an option's value.
     Sentence(String),
+}
+
+/// All commands and their options.
+pub fn definition() -> clap::Command {
+    Cli::command()
 }
 
 /// Reads the command line, the environment, and the file that they name.
@@ -127,6 +139,8 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
         Some(Asked::Console(options)) => Ok(Command::Console(options)),
         Some(Asked::Load(options)) => Ok(Command::Load(options)),
         Some(Asked::Agent(options)) => Ok(Command::Agent(options)),
+        Some(Asked::Metrics) => Ok(Command::Print(crate::http::metrics_help::list())),
+        Some(Asked::Generate(artifact)) => Ok(Command::Generate(artifact)),
         Some(Asked::Tool(tool)) => Ok(Command::Tool(tool)),
         None => Err(Exit::Usage(Cli::command().error(
             clap::error::ErrorKind::MissingSubcommand,
@@ -157,7 +171,7 @@ fn settle<O: Args + RoleOptions>(
         _ => role.options,
     };
     if role.dump_config {
-        return config::dump(&options).map(Command::DumpConfig).map_err(Exit::Sentence);
+        return config::dump(&options).map(Command::Print).map_err(Exit::Sentence);
     }
     Ok(command(options))
 }

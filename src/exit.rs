@@ -17,6 +17,8 @@ pub enum Failure {
     Failed(String),
     /// The reader closed stdout: exit code 0.
     Unread,
+    /// The command has printed its findings, and ends with this exit code.
+    Reported(u8),
 }
 
 impl From<ClientError> for Failure {
@@ -36,6 +38,7 @@ impl Failure {
     pub fn report(self) -> ExitCode {
         let (sentence, code) = match self {
             Self::Unread => return ExitCode::SUCCESS,
+            Self::Reported(code) => return ExitCode::from(code),
             Self::Failed(sentence) => (sentence, 1),
             Self::Refused(sentence) => (sentence, 2),
         };
@@ -53,5 +56,10 @@ pub fn run(runtime: &mut Builder, command: impl Future<Output = Result<(), Failu
     let outcome = runtime.block_on(command);
     // Reading stdin leaves a blocked thread behind: don't wait for the user's next line.
     runtime.shutdown_background();
+    code(outcome)
+}
+
+/// Reports a failure, and returns the exit code.
+pub fn code(outcome: Result<(), Failure>) -> ExitCode {
     outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
 }

@@ -10,6 +10,7 @@ mod config_file;
 mod console;
 mod endpoints;
 mod exit;
+mod generate;
 mod host_address;
 mod http;
 mod inspect;
@@ -17,14 +18,17 @@ mod json_log;
 mod load;
 mod mirror;
 mod monitor;
+mod progress;
 mod records;
 mod roles;
 mod security_options;
 mod settings;
 mod signals;
+mod systemd;
 mod telemetry;
 mod tools;
 
+use std::io::Write;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -50,9 +54,9 @@ fn main() -> ExitCode {
             &mut tokio::runtime::Builder::new_multi_thread(),
             console::standalone::run(*options),
         )),
-        cli::Command::DumpConfig(text) => {
-            print(&text);
-            Ok(ExitCode::SUCCESS)
+        cli::Command::Generate(artifact) => Ok(exit::code(generate::run(&artifact, cli::definition()))),
+        cli::Command::Print(text) => {
+            Ok(exit::code(std::io::stdout().write_all(text.as_bytes()).map_err(Into::into)))
         }
         cli::Command::Tool(tool) => {
             telemetry::start_for_tool();
@@ -61,9 +65,4 @@ fn main() -> ExitCode {
         }
     };
     outcome.unwrap_or_else(|refusal| exit::Failure::Refused(refusal).report())
-}
-
-#[expect(clippy::print_stdout, reason = "the one place where the binary prints its configuration")]
-fn print(text: &str) {
-    print!("{text}");
 }

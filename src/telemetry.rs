@@ -65,7 +65,8 @@ pub fn start_for_tool() {
 }
 
 fn start(filter: EnvFilter, json: bool) {
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let lines =
+        tracing_subscriber::fmt().with_env_filter(filter).with_writer(crate::systemd::Stderr::detect());
     // A failed write would be reported on stderr again, which panics when its disk is full.
     let lines = lines.log_internal_errors(false);
     if json {

@@ -456,6 +456,9 @@ async fn gauges(table: Arc<Table>) {
         metrics::gauge!("loggos_broker_partitions_led").set(leading as f64);
         metrics::gauge!("loggos_broker_log_bytes").set(bytes as f64);
         cleaner::set_gauges(&partitions);
+        let lag: i64 = partitions.iter().map(|partition| partition.replica_lag()).sum();
+        metrics::gauge!("loggos_replica_lag_records").set(lag as f64);
+        metrics::gauge!("loggos_journal_used_ratio").set(table.dir().journal_used());
         let offline = table.dir().failure().is_some();
         metrics::gauge!("loggos_broker_log_dir_offline").set(f64::from(u8::from(offline)));
         tokio::time::sleep(GAUGES_EVERY).await;

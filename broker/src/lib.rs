@@ -16,6 +16,7 @@
 //! | `dialer` | connections to other brokers |
 //! | [`config`] | Kafka's configs, as far as they are known |
 //! | `cleaner` | schedules log compaction |
+//! | [`client_metrics`] | the metrics that clients push |
 //! | `repair` | finds and repairs corrupt batches |
 //! | `orphans` | ends transactions that no coordinator will end |
 //! | `joining` | how this broker joins its cluster |
@@ -36,6 +37,7 @@ pub mod api;
 pub mod authentication;
 pub mod broker;
 mod cleaner;
+pub mod client_metrics;
 mod cluster_policy;
 pub mod config;
 pub mod controller;

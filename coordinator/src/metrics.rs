@@ -1,4 +1,4 @@
-//! The coordinator's numbers on `/metrics`, by their names; `loggos metrics-reference` lists them from here.
+//! The coordinator's numbers on `/metrics`, by their names; `loggos metrics` lists them from here.
 
 use std::time::Duration;
 
@@ -47,41 +47,32 @@ pub(crate) struct Gauges {
     pub zxid: i64,
 }
 
-/// Says what the numbers mean, once at start.
+/// The name and the HELP text of each of the coordinator's metrics.
+pub const METRICS: &[(&str, &str)] = &[
+    (REQUESTS, "Requests of ZooKeeper clients that were answered"),
+    (REQUEST_SECONDS, "From a request's arrival to its reply"),
+    (GROUP_ENTRIES, "Records that one durable write carried"),
+    (GROUP_SECONDS, "How long one durable write took"),
+    (EXPIRED, "Sessions whose client was silent for too long"),
+    (SNAPSHOTS, "Snapshots of the tree that were written"),
+    (NOTIFICATIONS, "Notifications that were sent to watchers"),
+    (DAMAGE, "Times that something kept on the disk could not be read any more"),
+    (MENDED, "Times that damage on the disk was written anew"),
+    (STATES_DIFFER, "Slots after which full servers' states differed without a majority"),
+    (STALL_SECONDS, "Times of 50 ms or more that the process stood still or waited for a processor"),
+    (GAUGES[0], "Connected clients"),
+    (GAUGES[1], "Sessions that live"),
+    (GAUGES[2], "Nodes of the tree"),
+    (GAUGES[3], "Watches that are set"),
+    (GAUGES[4], "Whether this server leads the cell"),
+    (GAUGES[5], "The last slot of the log that is applied"),
+    (GAUGES[6], "The newest zxid that is applied"),
+];
+
+/// Registers the texts, once at the start. The recorder keeps one text for a name, whatever its kind.
 pub(crate) fn describe() {
-    metrics::describe_counter!(REQUESTS, "Requests of ZooKeeper clients that were answered");
-    metrics::describe_histogram!(
-        REQUEST_SECONDS,
-        metrics::Unit::Seconds,
-        "From a request's arrival to its reply"
-    );
-    metrics::describe_histogram!(GROUP_ENTRIES, "Records that one durable write carried");
-    metrics::describe_histogram!(GROUP_SECONDS, metrics::Unit::Seconds, "How long one durable write took");
-    metrics::describe_counter!(EXPIRED, "Sessions whose client was silent for too long");
-    metrics::describe_counter!(SNAPSHOTS, "Snapshots of the tree that were written");
-    metrics::describe_counter!(NOTIFICATIONS, "Notifications that were sent to watchers");
-    metrics::describe_counter!(DAMAGE, "Times that something kept on the disk could not be read any more");
-    metrics::describe_counter!(MENDED, "Times that damage on the disk was written anew");
-    metrics::describe_counter!(
-        STATES_DIFFER,
-        "Slots after which full servers' states differed without a majority"
-    );
-    metrics::describe_histogram!(
-        STALL_SECONDS,
-        metrics::Unit::Seconds,
-        "Times of 50 ms or more that the process stood still or waited for a processor"
-    );
-    let texts = [
-        "Connected clients",
-        "Sessions that live",
-        "Nodes of the tree",
-        "Watches that are set",
-        "Whether this server leads the cell",
-        "The last slot of the log that is applied",
-        "The newest zxid that is applied",
-    ];
-    for (name, text) in GAUGES.into_iter().zip(texts) {
-        metrics::describe_gauge!(name, text);
+    for (name, text) in METRICS {
+        metrics::describe_gauge!(*name, *text);
     }
 }
 

@@ -79,7 +79,7 @@ impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         match failure {
             Failure::Refused(sentence) | Failure::Failed(sentence) => Self::conflict(sentence),
-            Failure::Unread => Self::unavailable("the output was closed"),
+            Failure::Unread | Failure::Reported(_) => Self::unavailable("the output was closed"),
         }
     }
 }

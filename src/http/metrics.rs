@@ -33,7 +33,7 @@ pub fn render(recorder: &PrometheusHandle, data_dir: Option<&Path>) -> String {
         record_disk(dir);
     }
     recorder.run_upkeep();
-    metrics_help::complete(&(recorder.render() + &processor_time()))
+    metrics_help::complete(&(metrics_help::suffix_counters(&recorder.render()) + &processor_time()))
 }
 
 /// Memory and descriptors, as the kernel counts them.
@@ -70,7 +70,7 @@ fn record_disk(dir: &Path) {
 /// A counter with fractions, which the recorder has none of.
 fn processor_time() -> String {
     times().map_or_else(String::new, |(used, _)| {
-        format!("# TYPE process_cpu_seconds_total counter\nprocess_cpu_seconds_total {used:.2}\n\n")
+        format!("# HELP process_cpu_seconds_total CPU time of this process\n# TYPE process_cpu_seconds_total counter\nprocess_cpu_seconds_total {used:.2}\n\n")
     })
 }
 

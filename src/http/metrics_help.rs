@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 pub const MEANINGS: &[(&str, &str)] = &[
     ("loggos_agent_brokers_away", "1 while brokers take nothing"),
     ("loggos_agent_bytes_read", "Bytes of the records that inputs gave"),
+    ("loggos_agent_faults", "Current problems, which /status lists"),
     ("loggos_agent_files_lost", "Files whose rest was nowhere to be found"),
     ("loggos_agent_files_truncated", "Files that were cut while they were read"),
     ("loggos_agent_in_flight_records", "Records on their way"),
@@ -35,19 +36,24 @@ pub const MEANINGS: &[(&str, &str)] = &[
     ("loggos_broker_partitions_led", "Partitions that this broker leads"),
     ("loggos_broker_scrubbed_bytes", "Bytes of logs that were read again to find damage"),
     ("loggos_build_info", "Always 1; the label is the version that runs"),
+    ("loggos_bytes_in_total", "Bytes of the batches that producers wrote to a topic"),
+    ("loggos_bytes_out_total", "Bytes of the batches that consumers fetched from a topic"),
     ("loggos_certificate_expires_seconds", "Seconds until the certificate in a listener's keystore expires"),
+    ("loggos_client_metric", "The latest value that clients of this id have pushed (KIP-714)"),
+    ("loggos_clients", "Connections by the client library that they name"),
     ("loggos_compaction_dirty_bytes", "Bytes of compacted topics that are not compacted yet"),
     ("loggos_compaction_failed_partitions", "Replicas whose last compaction failed"),
     ("loggos_compaction_oldest_dirty_seconds", "Age of the oldest record that is not compacted yet"),
     ("loggos_compaction_passes_total", "Completed compaction passes"),
     ("loggos_compaction_read_bytes_total", "Bytes that the cleaner has read"),
     ("loggos_compaction_reclaimed_bytes_total", "Bytes that compaction has freed"),
-    ("loggos_bytes_in_total", "Bytes of the batches that producers wrote to a topic"),
-    ("loggos_bytes_out_total", "Bytes of the batches that consumers fetched from a topic"),
-    ("loggos_clients", "Connections by the client library that they name"),
     ("loggos_connections", "Connected Kafka clients"),
     ("loggos_connections_refused_total", "Kafka clients that were refused, by reason; the log names them"),
     ("loggos_disk_bytes", "The file system of the data directory: its size (total), and what is free of it"),
+    (
+        "loggos_elections_total",
+        "Elections of partition leaders by this controller: clean, unclean, or with none_left to lead",
+    ),
     ("loggos_group_commit_rounds_total", "Writes that kept committed offsets"),
     ("loggos_group_commits_refused_total", "Commits of offsets that were refused"),
     ("loggos_group_lag_records", "Offsets between a group's commits and the ends of a topic's partitions"),
@@ -60,9 +66,20 @@ pub const MEANINGS: &[(&str, &str)] = &[
     ("loggos_group_rebalances_total", "Rebalances of a group since this broker became its coordinator"),
     ("loggos_group_stuck", "1 while a group is stuck for this reason; `loggos group describe` explains it"),
     ("loggos_groups", "Consumer groups that this broker runs"),
+    (
+        "loggos_isr_changes_total",
+        "Replicas that this leader removed from an ISR (shrink) or added to one (expand)",
+    ),
+    ("loggos_journal_entries", "Entries in one write of the commit journal"),
+    (
+        "loggos_journal_used_ratio",
+        "The share of the commit journal that awaits a checkpoint; at 1, appends wait",
+    ),
+    ("loggos_journal_write_seconds", "The duration of one flushed write of the commit journal"),
     ("loggos_log_bytes", "Bytes of a topic's logs that this broker keeps"),
     ("loggos_logins_total", "Kafka clients that authenticated, by listener and mechanism"),
     ("loggos_mirror_lag_records", "Records of a partition that aren't mirrored yet"),
+    ("loggos_mirror_paused_partitions", "Partitions that are not being mirrored; /status says why"),
     ("loggos_mirror_records_total", "Records that the target has acknowledged"),
     (
         "loggos_partitions",
@@ -71,6 +88,11 @@ pub const MEANINGS: &[(&str, &str)] = &[
     ),
     ("loggos_quota_throttles_total", "Requests after which a client was over its quota"),
     ("loggos_records_in_total", "Records that were appended to partitions led here"),
+    (
+        "loggos_replica_lag_records",
+        "Records that the slowest follower lacks, summed over the partitions led here",
+    ),
+    ("loggos_replication_bytes_in_total", "Bytes that this broker has copied from leaders"),
     ("loggos_replication_bytes_out_total", "Bytes of the batches that followers fetched"),
     ("loggos_request_bytes_total", "Bytes of requests of Kafka clients and other brokers"),
     (
@@ -89,12 +111,6 @@ pub const MEANINGS: &[(&str, &str)] = &[
     ("loggos_transactional_ids_evicted_total", "Idle transactional ids that were deleted to make room"),
     ("loggos_transactions_aborted_total", "Transactions aborted by their producer or its successor"),
     ("loggos_transactions_committed_total", "Transactions committed"),
-    ("loggos_transactions_timed_out_total", "Transactions aborted at their timeout"),
-    ("loggos_transactions_unfinished", "Transactions at this coordinator that are ongoing or await markers"),
-    (
-        "loggos_transactions_unfinished_oldest_seconds",
-        "Age of the oldest unfinished transaction at this coordinator",
-    ),
     (
         "loggos_transactions_orphaned_total",
         "Transactions that a partition leader ended because no coordinator would",
@@ -102,6 +118,12 @@ pub const MEANINGS: &[(&str, &str)] = &[
     (
         "loggos_transactions_overdue",
         "Transactions open for longer than transaction.max.timeout.ms in partitions led here",
+    ),
+    ("loggos_transactions_timed_out_total", "Transactions aborted at their timeout"),
+    ("loggos_transactions_unfinished", "Transactions at this coordinator that are ongoing or await markers"),
+    (
+        "loggos_transactions_unfinished_oldest_seconds",
+        "Age of the oldest unfinished transaction at this coordinator",
     ),
     ("process_cpu_seconds_total", "Time that processors worked for this process"),
     ("process_max_fds", "Files and connections that this process may have open"),
@@ -116,6 +138,28 @@ pub fn describe() {
         // The recorder keeps one sentence for a name, whatever kind it is of.
         metrics::describe_gauge!(*name, *meaning);
     }
+}
+
+/// All names with their texts, for `loggos metrics`.
+pub fn list() -> String {
+    let all: BTreeSet<_> = MEANINGS.iter().chain(loggos_coordinator::METRICS).collect();
+    let width = all.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+    all.into_iter().map(|(name, meaning)| format!("{name:width$}  {meaning}\n")).collect()
+}
+
+/// Gives counters the suffix `_total`. A released name without it stays too, as an untyped metric.
+pub fn suffix_counters(exposition: &str) -> String {
+    let family = |text: &str| {
+        let counter = text.lines().find_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"));
+        match counter.filter(|name| !name.ends_with("_total")) {
+            Some(name) => {
+                text.replace(&format!("{name} counter"), &format!("{name} untyped"))
+                    + &text.replace(name, &format!("{name}_total"))
+            }
+            None => text.to_owned(),
+        }
+    };
+    exposition.split_inclusive("\n\n").map(family).collect()
 }
 
 /// Gives each family of an exposition its HELP line: one without a text gets its name.
@@ -148,6 +192,16 @@ mod tests {
             whole,
             given.replace("# TYPE loggos_new", "# HELP loggos_new_total new total\n# TYPE loggos_new")
         );
+    }
+
+    #[test]
+    fn a_counter_without_the_suffix_gets_both_names() {
+        let suffixed = "# TYPE ab_total counter\nab_total 2\n\n";
+        assert_eq!(
+            suffix_counters("# TYPE ab counter\nab 2\n\n"),
+            format!("# TYPE ab untyped\nab 2\n\n{suffixed}")
+        );
+        assert_eq!(suffix_counters(suffixed), suffixed);
     }
 
     #[test]

@@ -40,6 +40,11 @@ impl Readiness {
     /// From now on `/readyz` answers 503, and says why.
     pub fn wait(&self, why: &'static str) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = why;
+        crate::systemd::notify(&if why.is_empty() {
+            "READY=1\nSTATUS=ready".to_owned()
+        } else {
+            format!("STATUS={why}")
+        });
     }
 
     fn get(&self) -> &'static str {

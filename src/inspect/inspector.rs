@@ -167,12 +167,12 @@ impl Inspector {
     }
 
     /// A broker that responds.
-    pub(super) fn any_broker(&self) -> BrokerId {
+    pub fn any_broker(&self) -> BrokerId {
         self.responsive.keys().next().copied().unwrap_or(BrokerId::NONE)
     }
 
     /// A broker's facts, if it keeps any.
-    pub(super) async fn facts(&self, broker: BrokerId, query: &Query) -> Option<Facts> {
+    pub async fn facts(&self, broker: BrokerId, query: &Query) -> Option<Facts> {
         self.responsive.get(&broker)?.as_ref()?;
         facts_of(&self.ask(broker, &facts_request(query)).await?)
     }
@@ -245,11 +245,7 @@ impl Inspector {
     }
 
     /// The configs of some topics or of one broker, by the owner's name: those in `keys`, or all with their meaning.
-    pub(super) async fn configs(
-        &self,
-        owners: &[ConfigOwner],
-        keys: &[&str],
-    ) -> BTreeMap<String, Vec<Config>> {
+    pub async fn configs(&self, owners: &[ConfigOwner], keys: &[&str]) -> BTreeMap<String, Vec<Config>> {
         const TOPIC: i8 = 2;
         const BROKER: i8 = 4;
         let resources = owners.iter().map(|owner| {

@@ -17,13 +17,6 @@ mod overview;
 mod probes;
 mod topics;
 
-use loggos_client::{ClientError, Cluster};
-
 pub use groups::Scope;
 pub use inspector::{EARLIEST, Inspector, LATEST, SeenCommits, wire_text};
 pub use model::finding::{Finding, Severity};
-
-/// Everything that is wrong in a cluster, worst first.
-pub async fn findings(cluster: &Cluster) -> Result<Vec<Finding>, ClientError> {
-    Inspector::settled(cluster, async |inspector| Ok(inspector.overview().await.findings)).await
-}

@@ -82,6 +82,8 @@ pub struct Job {
     pub follow: bool,
     /// This run's name in manifests.
     pub run: String,
+    /// Counts the offsets that are read.
+    pub progress: indicatif::ProgressBar,
 }
 
 /// A partition that is ours to load.
@@ -158,6 +160,24 @@ impl Job {
         Ok(manifest.is_some_and(|manifest| manifest.next() >= goal))
     }
 
+    /// Shows a progress bar over the offsets that are left before `goals`, if there is a terminal.
+    pub async fn show_progress(&mut self, goals: &BTreeMap<TopicPartition, Offset>) -> Result<(), Failure> {
+        let bar = crate::progress::records(0);
+        if bar.is_hidden() {
+            return Ok(());
+        }
+        for (place, goal) in goals {
+            let manifest = self.root.peek(&folder_of(place)).await?;
+            let start = match (manifest, self.rewind) {
+                (Some(manifest), None) => parse(place, &manifest)?.next(),
+                (_, rewind) => self.consumer.offset(place, rewind.unwrap_or(self.start_of(place))).await?,
+            };
+            bar.inc_length(distance(start, *goal));
+        }
+        self.progress = bar;
+        Ok(())
+    }
+
     /// Loads a partition up to `goal`, or with `follow` until it's told to stop; what has come is committed then too.
     pub async fn drain(
         &self,
@@ -209,6 +229,10 @@ impl Job {
         };
         Ok(store.swap(&manifest.to_bytes()).await?.then_some((manifest, files)))
     }
+}
+
+fn distance(from: Offset, to: Offset) -> u64 {
+    u64::try_from(to.raw() - from.raw()).unwrap_or(0)
 }
 
 /// Reads a partition's manifest.
@@ -315,6 +339,7 @@ impl Drain<'_> {
             } else {
                 idle = IDLE.0;
             }
+            self.job.progress.inc(distance(position, next.min(goal)));
             position = next;
             for record in records {
                 if !self.job.follow && record.offset >= goal {

@@ -158,7 +158,7 @@ async fn load(options: &Options, source: Target, root: Root) -> Result<Vec<Loade
     };
     let age = options.follow.then(|| Duration::from_secs(options.max_seconds));
     let consumer = SimpleConsumer::with_security(config, source.security);
-    let job = Job {
+    let mut job = Job {
         subject: dataset::describe(options, &consumer, &root).await?,
         consumer,
         root,
@@ -168,6 +168,7 @@ async fn load(options: &Options, source: Target, root: Root) -> Result<Vec<Loade
         rewind: options.rewind,
         follow: options.follow,
         run: format!("{:016x}", rand::random::<u64>()),
+        progress: indicatif::ProgressBar::hidden(),
     };
     let (stop, stopped) = watch::channel(false);
     tokio::spawn(async move {
@@ -176,12 +177,16 @@ async fn load(options: &Options, source: Target, root: Root) -> Result<Vec<Loade
     });
     let topic = TopicName::new(options.topic.as_str());
     let goals = job.consumer.offsets(&topic, OffsetSpec::Latest).await?;
-    let job = Arc::new(job);
     let goals: BTreeMap<TopicPartition, Offset> = goals
         .into_iter()
         .filter(|(partition, _)| options.share.is_none_or(|share| share.has(&topic, *partition)))
         .map(|(partition, goal)| (TopicPartition { topic: topic.clone(), partition }, goal))
         .collect();
+    // A follower has no end, and a member of a group does not know its share.
+    if !options.follow && options.group.is_none() {
+        job.show_progress(&goals).await?;
+    }
+    let job = Arc::new(job);
     match &options.group {
         Some(group) => group::load(&job, group, goals, options.parallel as usize, stopped).await,
         None => alone(&job, goals, options, stopped).await,

@@ -267,6 +267,7 @@ async fn mirror(options: &Options, sources: Vec<(Target, FromFile)>, to: Target)
         signals::wait().await;
         stop.send_replace(true);
     });
+    let drawing = tokio::spawn(status.draw_progress());
     // One source that can't go on doesn't stop the others.
     let mut first = Ok(());
     while let Some(ended) = running.join_next().await {
@@ -276,6 +277,8 @@ async fn mirror(options: &Options, sources: Vec<(Target, FromFile)>, to: Target)
         }
         first = first.and(outcome);
     }
+    drawing.abort();
+    let _ = drawing.await;
     first
 }
 

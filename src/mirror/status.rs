@@ -1,11 +1,15 @@
 //! How far each partition is, as JSON at `/status` and as Prometheus metrics. Written by `copier`.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use loggos_protocol::ids::{Offset, TopicPartition};
 use metrics::{counter, gauge};
 use serde::Serialize;
-use std::sync::Mutex;
+
+/// How often the progress bar is updated.
+const DRAW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One partition's progress.
 #[derive(Clone, Debug, Serialize)]
@@ -56,6 +60,28 @@ impl Status {
         let shown = &sources[source];
         for gone in before.keys().filter(|place| !shown.contains_key(*place)) {
             lag_of(source, gone, 0);
+        }
+    }
+
+    /// Shows on a terminal how the mirror catches up with its sources. Runs until it is dropped.
+    pub async fn draw_progress(self: Arc<Self>) {
+        let bar = crate::progress::records(0);
+        let mut starts = BTreeMap::new();
+        while !bar.is_hidden() {
+            tokio::time::sleep(DRAW_INTERVAL).await;
+            let (mut copied, mut lag) = (0, 0);
+            for (source, partitions) in
+                &*self.sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+            {
+                for (partition, progress) in partitions {
+                    let start =
+                        starts.entry((source.clone(), partition.clone())).or_insert(progress.mirrored_to);
+                    copied += u64::try_from(progress.mirrored_to - *start).unwrap_or(0);
+                    lag += progress.lag.unsigned_abs();
+                }
+            }
+            bar.set_length(copied + lag);
+            bar.set_position(copied);
         }
     }
 

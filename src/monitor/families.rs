@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use loggos_broker::client_metrics::Values;
 use loggos_broker::facts::{TopicTotals, Totals};
 use loggos_protocol::facts::ClientFacts;
 
@@ -16,6 +17,8 @@ const TOPICS_MAX: usize = 1000;
 const GROUPS_MAX: usize = 2000;
 /// Client libraries with series of their own.
 const LIBRARIES_MAX: usize = 100;
+/// Series of the metrics that clients push.
+const PUSHED_MAX: usize = 5000;
 /// The label under which the remaining topics and libraries are summed.
 const OTHERS: &str = "(others)";
 
@@ -46,6 +49,13 @@ pub fn add_clients(out: &mut Exposition, clients: &[ClientFacts]) {
     }
     for ([software, version], count) in connections {
         out.add("loggos_clients", &[("software", software), ("version", version)], count);
+    }
+}
+
+pub fn add_pushed(out: &mut Exposition, clients: &BTreeMap<String, Values>) {
+    let values = clients.iter().flat_map(|(id, values)| values.iter().map(move |value| (id, value)));
+    for (id, (metric, value)) in values.take(PUSHED_MAX) {
+        out.add("loggos_client_metric", &[("client_id", id), ("metric", metric)], value);
     }
 }
 

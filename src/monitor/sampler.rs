@@ -38,6 +38,7 @@ impl Sampler {
         let mut out = Exposition::default();
         families::add_traffic(&mut out, &self.facts.totals());
         families::add_clients(&mut out, &self.facts.clients());
+        families::add_pushed(&mut out, &self.facts.pushed.by_client_id());
         out.finish(MEANINGS) + &self.group_metrics.lock()
     }
 

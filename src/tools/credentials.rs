@@ -41,7 +41,17 @@ pub struct Access {
     addresses: Value,
 }
 
+fn usual_data_dirs() -> impl Iterator<Item = PathBuf> {
+    let named = std::env::var_os("LOGGOS_DATA_DIR").filter(|name| !name.is_empty()).map(PathBuf::from);
+    named.into_iter().chain(USUAL_DATA_DIRS.map(PathBuf::from))
+}
+
 impl Credentials {
+    /// The given data directory, or the first usual one that exists.
+    pub fn data_dir(&self) -> Option<PathBuf> {
+        self.data_dir.clone().or_else(|| usual_data_dirs().find(|directory| directory.is_dir()))
+    }
+
     /// For a command that has these options under other terms.
     pub const fn of_data_dir(data_dir: Option<PathBuf>) -> Self {
         Self { client_config: None, data_dir }
@@ -76,9 +86,7 @@ impl Access {
     }
 
     fn guess() -> Option<Self> {
-        let named = std::env::var_os("LOGGOS_DATA_DIR").filter(|name| !name.is_empty()).map(PathBuf::from);
-        let mut directories = named.into_iter().chain(USUAL_DATA_DIRS.map(PathBuf::from));
-        let access = directories.find_map(|directory| Self::of_server(&directory).ok())?;
+        let access = usual_data_dirs().find_map(|directory| Self::of_server(&directory).ok())?;
         access.server.is_some().then_some(Self { is_guess: true, ..access })
     }
 

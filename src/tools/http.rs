@@ -37,6 +37,11 @@ pub struct Response {
 }
 
 impl Server {
+    /// For a command that has these options itself.
+    pub const fn new(http: Option<String>, credentials: Credentials) -> Self {
+        Self { http, credentials }
+    }
+
     /// Sends a request without a body. A refused login is a failure; any other status is a response.
     pub async fn request(&self, method: &str, path: &str) -> Result<Response, Failure> {
         let access = self.credentials.resolve()?;

@@ -18,6 +18,8 @@
 //! | `security` | `loggos security`, `loggos secret` |
 //! | `dump_log` | `loggos dump-log` |
 //! | `cell` | `loggos coordinator status, members, add, remove, transfer` |
+//! | `doctor`, `health` | `loggos doctor`, `loggos health` |
+//! | `move_progress` | the progress bar of `reassign` and `drain` |
 //! | `ends` | offsets of many partitions, each by itself |
 //! | `options`, `instant`, `table`, `json` | what several of them take and print |
 //!
@@ -32,13 +34,16 @@ mod compaction;
 mod consume;
 mod consume_group;
 mod credentials;
+mod doctor;
 mod dump_log;
 mod ends;
 mod group;
+mod health;
 mod http;
 mod input_lines;
 pub mod instant;
 mod json;
+mod move_progress;
 pub mod options;
 mod output;
 mod perf;
@@ -106,6 +111,10 @@ pub enum Tool {
     Secret(security::secret::Command),
     /// Show the batches in segment files (.log)
     DumpLog(dump_log::Options),
+    /// Check this machine and its cluster, and say what to do; exits with 1 for warnings and 2 for errors
+    Doctor(doctor::Options),
+    /// Exit with 0 if a server is ready, and with 1 otherwise
+    Health(health::Options),
     /// Stands below `loggos coordinator`
     #[command(skip)]
     Cell(cell::Command),
@@ -130,6 +139,8 @@ pub async fn run(tool: Tool) -> Result<(), Failure> {
         Tool::Security(options) => security::run(options).await,
         Tool::Secret(command) => security::secret::run(command).await,
         Tool::DumpLog(options) => dump_log::run(&options),
+        Tool::Doctor(options) => doctor::run(options).await,
+        Tool::Health(options) => health::run(&options).await,
         Tool::Cell(command) => cell::run(command).await,
     }
 }

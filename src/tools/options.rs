@@ -48,6 +48,11 @@ fn address(text: &str) -> Result<String, String> {
 }
 
 impl Bootstrap {
+    /// Who the tool is.
+    pub const fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
     /// The cluster, after a first look whether anybody is there.
     pub async fn cluster(&self) -> Result<Cluster, Failure> {
         Ok(self.connect().await?.0)

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use loggos_client::{ClientError, Delivery, Message, Producer};
 use loggos_protocol::batch::RecordHeader;
 use loggos_protocol::ids::{PartitionId, TopicName};
@@ -175,9 +175,7 @@ fn progress(files: &[PathBuf]) -> Result<ProgressBar, Failure> {
         let metadata = std::fs::metadata(file);
         total += metadata.map_err(|error| Failure::Refused(format!("{}: {error}", file.display())))?.len();
     }
-    let style = ProgressStyle::with_template("{bar:40} {bytes}/{total_bytes} {bytes_per_sec}, {eta} left");
-    // It draws on stderr, and only where that is a terminal.
-    Ok(ProgressBar::new(total).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar())))
+    Ok(crate::progress::bytes(total))
 }
 
 async fn send_lines(

@@ -11,6 +11,7 @@ use loggos_protocol::ids::{BrokerId, TopicName, TopicPartition};
 use tokio::time::sleep;
 
 use super::Failure;
+use super::move_progress::MoveProgress;
 use super::options::{Bootstrap, topic_name};
 use super::placement::{self, Placed};
 
@@ -176,11 +177,14 @@ pub(super) async fn wait(
     admin: &Admin,
     partitions: impl Iterator<Item = &TopicPartition> + Clone,
 ) -> Result<(), Failure> {
+    let mut progress = MoveProgress::new();
     loop {
-        let moving = admin.reassignments().await?;
-        if !partitions.clone().any(|partition| moving.contains_key(partition)) {
+        let mut all = admin.reassignments().await?;
+        let moving: Vec<_> = partitions.clone().filter_map(|partition| all.remove_entry(partition)).collect();
+        if moving.is_empty() {
             return Ok(());
         }
+        progress.update(admin, &moving).await;
         sleep(PAUSE).await;
     }
 }

@@ -22,7 +22,8 @@ pub(super) fn handle(
     request: ApiVersionsRequest,
 ) -> ApiVersionsResponse {
     client.set_software(&request.client_software_name, &request.client_software_version);
-    let keys = SERVED.iter().filter_map(|key| api::of(*key)).map(|api| {
+    let offered = SERVED.iter().filter(|key| super::telemetry::is_offered(context, &request, **key));
+    let keys = offered.filter_map(|key| api::of(*key)).map(|api| {
         ApiVersion::default()
             .with_api_key(api.key as i16)
             .with_min_version(api.advertised_min)

@@ -1,5 +1,7 @@
 //! DescribeConfigs: each config with its value in force, where it comes from, and what else was said (KIP-226).
 
+use std::sync::Arc;
+
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
@@ -38,16 +40,23 @@ const GROUP_CONFIGS: [(&str, &str); 2] = [
     ("consumer.session.timeout.ms", "group.consumer.session.timeout.ms"),
 ];
 
-pub(super) fn handle(
-    context: &Context,
+pub(super) async fn handle(
+    context: Arc<Context>,
     client: Reached,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
-    let results = request.resources.iter().map(|resource| {
+    let mut results = Vec::new();
+    for resource in &request.resources {
         let answer = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
-        match describe(context, client, resource) {
+        let entries = match resource.resource_type {
+            CLIENT_METRICS => {
+                super::telemetry::describe(&context, &resource.resource_name).await.map(of_subscription)
+            }
+            _ => describe(&context, client, resource),
+        };
+        results.push(match entries {
             Ok(told) => {
                 let wanted = |told: &ConfigEntry| match &resource.configuration_keys {
                     Some(names) if !names.is_empty() => names.iter().any(|name| name.as_str() == told.name),
@@ -59,9 +68,9 @@ pub(super) fn handle(
             Err(error) => {
                 answer.with_error_code(error.code.raw()).with_error_message(Some(names::text(&error.message)))
             }
-        }
-    });
-    DescribeConfigsResponse::default().with_results(results.collect())
+        });
+    }
+    DescribeConfigsResponse::default().with_results(results)
 }
 
 /// One config entry of the response.
@@ -131,11 +140,24 @@ fn describe(
 pub(super) fn without_configs(resource_type: i8) -> String {
     match resource_type {
         BROKER_LOGGER => "What a broker logs is said by its option --log.".to_owned(),
-        CLIENT_METRICS => "Clients' metrics are not gathered here.".to_owned(),
+        CLIENT_METRICS => "Use IncrementalAlterConfigs for client metrics subscriptions.".to_owned(),
         GROUP => "Groups have no configs of their own here: group.consumer.* of the brokers hold for all."
             .to_owned(),
         other => format!("Unsupported resource type: {other}"),
     }
+}
+
+fn of_subscription(start: Configs) -> Vec<ConfigEntry> {
+    let stored = BrokerConfigs { start, ..BrokerConfigs::default() };
+    let entry = |key| {
+        let mut candidates = stored.broker(key);
+        candidates
+            .iter_mut()
+            .filter(|one| one.source != Source::Default)
+            .for_each(|one| one.source = Source::Subscription);
+        ConfigEntry::of_broker(key, candidates)
+    };
+    crate::client_metrics::subscription::KEYS.iter().map(entry).collect()
 }
 
 fn of_topic(own: &Configs, brokers: &BrokerConfigs) -> Vec<ConfigEntry> {

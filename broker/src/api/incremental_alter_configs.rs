@@ -10,7 +10,7 @@ use loggos_protocol::kafka::messages::incremental_alter_configs_response::AlterC
 use loggos_protocol::kafka::messages::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
-use super::describe_configs::{BROKER, TOPIC, without_configs};
+use super::describe_configs::{BROKER, CLIENT_METRICS, TOPIC, without_configs};
 use super::{Context, names, told};
 use crate::config::change::Change;
 use crate::controller::{AdminError, Entity};
@@ -49,6 +49,9 @@ async fn alter(
     let lacks_value = |config: &AlterableConfig| config.value.is_none() && config.config_operation != DELETE;
     check_names(resource.configs.iter().map(|config| (config.name.as_str(), lacks_value(config))))?;
     let changes: Vec<_> = resource.configs.iter().map(change).collect::<Result<_, _>>()?;
+    if resource.resource_type == CLIENT_METRICS {
+        return super::telemetry::alter(context, &resource.resource_name, &changes, validate_only).await;
+    }
     let entity = entity(context, resource.resource_type, resource.resource_name.as_str())?;
     let of = entity.of();
     let change = |configs| Ok(of.change(configs, changes.iter().copied())?);

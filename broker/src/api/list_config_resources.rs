@@ -1,4 +1,6 @@
-//! ListConfigResources: the topics and brokers, which are what has configs of its own here (KIP-1142).
+//! ListConfigResources: topics, brokers and client metrics subscriptions (KIP-1142).
+
+use std::sync::Arc;
 
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::list_config_resources_response::ConfigResource;
@@ -9,8 +11,8 @@ use super::{Context, names};
 
 const TYPES: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
 
-pub(super) fn handle(
-    context: &Context,
+pub(super) async fn handle(
+    context: Arc<Context>,
     version: i16,
     request: ListConfigResourcesRequest,
 ) -> ListConfigResourcesResponse {
@@ -33,6 +35,12 @@ pub(super) fn handle(
     }
     if wanted.contains(&TOPIC) {
         resources.extend(view.topics.keys().map(|name| resource(TOPIC, name.as_str())));
+    }
+    if wanted.contains(&CLIENT_METRICS) {
+        let Ok(stored) = context.facts.pushed.reload().await else {
+            return response.with_error_code(ErrorCode::REQUEST_TIMED_OUT.raw());
+        };
+        resources.extend(stored.keys().map(|name| resource(CLIENT_METRICS, name)));
     }
     response.with_config_resources(resources)
 }

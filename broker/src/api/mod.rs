@@ -60,6 +60,7 @@ mod produce;
 mod produce_transaction;
 mod replicas;
 mod sync_group;
+mod telemetry;
 mod throttling;
 mod transactional;
 mod txn_offset_commit;
@@ -152,6 +153,8 @@ pub const SERVED: &[ApiKey] = &[
     ApiKey::ListTransactions,
     ApiKey::ConsumerGroupHeartbeat,
     ApiKey::ConsumerGroupDescribe,
+    ApiKey::GetTelemetrySubscriptions,
+    ApiKey::PushTelemetry,
     ApiKey::ListConfigResources,
     ApiKey::DescribeTopicPartitions,
 ];
@@ -389,7 +392,9 @@ fn dispatch(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Call<'_>)
         ApiKey::OffsetForLeaderEpoch => {
             at_once(&request, |body| offset_for_leader_epoch::handle(&context, body))
         }
-        ApiKey::DescribeConfigs => at_once(&request, |body| describe_configs::handle(&context, client, body)),
+        ApiKey::DescribeConfigs => {
+            in_time(request, move |body| describe_configs::handle(context, client, body))
+        }
         ApiKey::DescribeAcls => in_time(request, move |body| acls::describe(context, body)),
         ApiKey::CreateAcls => in_time(request, move |body| acls::create(context, body)),
         ApiKey::DeleteAcls => in_time(request, move |body| acls::delete(context, body)),
@@ -427,8 +432,14 @@ fn dispatch(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Call<'_>)
         ApiKey::DescribeQuorum => {
             in_time(request, move |body| describe_quorum::handle(context, version, body))
         }
+        ApiKey::GetTelemetrySubscriptions => in_time(request, |body| {
+            telemetry::subscriptions(context, telemetry::client(sessions, &origin), body)
+        }),
+        ApiKey::PushTelemetry => {
+            in_time(request, |body| telemetry::push(context, telemetry::client(sessions, &origin), body))
+        }
         ApiKey::ListConfigResources => {
-            at_once(&request, |body| list_config_resources::handle(&context, version, body))
+            in_time(request, move |body| list_config_resources::handle(context, version, body))
         }
         ApiKey::DescribeTopicPartitions => {
             at_once(&request, |body| describe_topic_partitions::handle(&context, request.access, body))

@@ -42,6 +42,8 @@ const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
 /// Where a value comes from; the numbers are Kafka's `ConfigSource`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
+    /// Set in a subscription to clients' metrics.
+    Subscription,
     /// The topic's own.
     Topic,
     /// The registry's for this broker.
@@ -63,6 +65,7 @@ impl Source {
             Self::AllBrokers => 3,
             Self::Start => 4,
             Self::Default => 5,
+            Self::Subscription => 7,
         }
     }
 }

@@ -125,7 +125,13 @@ impl Controller {
         if !due.is_empty() {
             let partitions = due.iter().filter(|one| one.state.state.leader != BrokerId::NONE).count();
             let without = due.len() - partitions;
+            let unclean = due.iter().filter(|one| is_unclean(view, &one.state)).count();
             self.set_states(due, fence).await?;
+            for (outcome, count) in
+                [("clean", partitions - unclean), ("unclean", unclean), ("none_left", without)]
+            {
+                metrics::counter!("loggos_elections_total", "outcome" => outcome).increment(count as u64);
+            }
             tracing::info!(partitions, without, "leaders elected");
         }
         for topic in topics() {
@@ -239,6 +245,14 @@ struct Due {
     state: NewState,
     /// Further preconditions of the write.
     checks: Vec<Op>,
+}
+
+/// Whether the new leader may lack acknowledged records.
+fn is_unclean(view: &View, new: &NewState) -> bool {
+    let leader = new.state.leader;
+    let before = view.topics.get(&new.topic).and_then(|topic| topic.partitions.get(&new.partition));
+    let before = before.filter(|before| before.state_version.is_some() && leader != BrokerId::NONE);
+    before.is_some_and(|before| !before.isr.contains(&leader) && !before.awaited.contains_key(&leader))
 }
 
 /// The elections that a topic's partitions need.

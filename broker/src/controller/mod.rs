@@ -292,14 +292,23 @@ impl Admin {
         change: impl Fn(Configs) -> Result<Configs, AdminError>,
         validate_only: bool,
     ) -> Result<Option<Configs>, AdminError> {
-        let path = entity.path();
+        self.change_configs_at(&entity.path(), change, validate_only).await
+    }
+
+    /// The same for the configs in the node at `path`.
+    pub(crate) async fn change_configs_at(
+        &self,
+        path: &str,
+        change: impl Fn(Configs) -> Result<Configs, AdminError>,
+        validate_only: bool,
+    ) -> Result<Option<Configs>, AdminError> {
         for _ in 0..ATTEMPTS {
-            let (before, version) = self.registry.configs_at(&path).await?;
+            let (before, version) = self.registry.configs_at(path).await?;
             let after = change(before.clone())?;
             if validate_only || (after == before && version.is_some()) {
                 return Ok(None);
             }
-            match self.registry.set_configs(&path, &after, version).await {
+            match self.registry.set_configs(path, &after, version).await {
                 Ok(()) => return Ok(Some(after)),
                 Err(RegistryError::Conflict) => {}
                 Err(error) => return Err(error.into()),

@@ -44,6 +44,12 @@ impl Client {
         self.0.lock().facts.user = principal;
     }
 
+    /// That library's name and version.
+    pub(crate) fn software(&self) -> (String, String) {
+        let facts = &self.0.lock().facts;
+        (facts.software.clone(), facts.version.clone())
+    }
+
     /// Notes a consumer's fetch, with the offsets that may have changed.
     pub(crate) fn fetches(
         &self,

@@ -30,6 +30,7 @@ use parking_lot::Mutex;
 use self::clients::Clients;
 use self::history::Sample;
 use self::meter::Meter;
+use crate::client_metrics::ClientMetrics;
 use crate::group::ownership::table::Groups;
 use crate::metadata::Metadata;
 use crate::partition::Table;
@@ -55,6 +56,8 @@ pub struct Lag {
 /// One broker's facts.
 pub struct Collector {
     pub(crate) clients: Clients,
+    /// The metrics that clients push.
+    pub pushed: ClientMetrics,
     metadata: Metadata,
     table: Arc<Table>,
     groups: Arc<Groups>,
@@ -70,6 +73,7 @@ impl Collector {
     pub(crate) fn new(metadata: Metadata, table: Arc<Table>, groups: Arc<Groups>) -> Self {
         Self {
             clients: Clients::default(),
+            pushed: ClientMetrics::new(groups.registry.clone()),
             metadata,
             table,
             groups,
@@ -111,7 +115,12 @@ impl Collector {
 
     /// The connected clients.
     pub fn clients(&self) -> Vec<ClientFacts> {
-        self.clients.facts()
+        let mut clients = self.clients.facts();
+        let mut pushed = self.pushed.by_name();
+        for client in &mut clients {
+            client.metrics = pushed.remove(&client.name).unwrap_or_default();
+        }
+        clients
     }
 
     /// Takes a sample. Brokers pass the same times, so that their samples can be added. Waits for the disk.

@@ -43,7 +43,7 @@ impl Collector {
         if may(Resource::CLUSTER) {
             let (version, connections) = (env!("CARGO_PKG_VERSION").to_owned(), self.clients.open().len());
             facts.broker = Some(BrokerFacts { version, started: self.started, connections });
-            facts.clients = (query.clients && self.shows_clients()).then(|| self.clients.facts());
+            facts.clients = (query.clients && self.shows_clients()).then(|| self.clients());
         }
         facts.leaderless = self.leaderless.lock().clone().into_iter().collect();
         facts.leaderless.retain(|(partition, _)| may(Resource::topic(partition.topic.as_str())));

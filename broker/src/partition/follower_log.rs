@@ -27,6 +27,8 @@ impl Partition {
     pub fn copy(&self, batches: &[Batch], epoch: LeaderEpoch, now: Timestamp) -> Result<(), LogError> {
         let _turn = self.follows(epoch)?;
         let copied = self.log.append_as_follower(batches, now);
+        let bytes: usize = batches.iter().map(Batch::len).sum();
+        metrics::counter!("loggos_replication_bytes_in_total").increment(bytes as u64);
         // With the disk full some of it may have gone in.
         let end = self.log.log_end();
         self.progress.change(|replication| replication.appended(end, clock::moment()));

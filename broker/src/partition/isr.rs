@@ -105,6 +105,13 @@ async fn write(registry: &Registry, table: &Table, due: Vec<Due>) {
         table.learn(&taken);
         tracing::info!(partitions = taken.len(), "ISR changed");
     }
+    for one in with(Fate::Written) {
+        let (before, after) = (&one.unchanged.state.isr, &one.state.state.isr);
+        for (change, has, lacks) in [("shrink", before, after), ("expand", after, before)] {
+            let replicas = has.iter().filter(|replica| !lacks.contains(replica)).count();
+            metrics::counter!("loggos_isr_changes_total", "change" => change).increment(replicas as u64);
+        }
+    }
     for one in &taken {
         tracing::debug!(topic = %one.topic, partition = %one.partition, isr = ?one.state.isr, "ISR changed");
     }

@@ -171,6 +171,11 @@ impl Partition {
         Offset::new(self.progress.high_watermark.load(Ordering::Acquire)).max(self.log.log_start())
     }
 
+    /// How many records the slowest follower has yet to flush.
+    pub fn replica_lag(&self) -> i64 {
+        self.progress.replication.lock().replica_lag()
+    }
+
     /// The replicas in sync that have everything before `offset`, furthest first.
     pub fn holders_of(&self, offset: Offset) -> Vec<BrokerId> {
         self.progress.replication.lock().holders_of(offset)

@@ -303,6 +303,15 @@ impl Replication {
         }
     }
 
+    /// How many records the slowest follower has yet to flush; 0 where we do not lead.
+    pub fn replica_lag(&self) -> i64 {
+        let followers = self.role.replicas.iter().filter(|replica| self.leads() && **replica != self.me);
+        // One that has not fetched in this epoch lacks at least this epoch's records.
+        let flushed =
+            followers.map(|id| self.followers.get(id).map_or(self.epoch_start, |known| known.flushed));
+        flushed.min().map_or(0, |flushed| (self.own_end.raw() - flushed.raw()).max(0))
+    }
+
     /// The replicas in sync that have flushed everything before `offset`, furthest first: who may serve a consumer
     /// from there (KIP-392).
     pub fn holders_of(&self, offset: Offset) -> Vec<BrokerId> {

@@ -63,11 +63,11 @@ fn compress_xerial(plain: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Undoes [`compress`]; data that isn't compressed is shared, not copied.
+/// Decompresses `packed`; data that isn't compressed is shared, not copied.
 ///
 /// # Errors
 /// `Decompress` for bytes that the codec can't read, `Bomb` once more than `limit` bytes come out.
-pub(super) fn decompress(codec: Compression, packed: &Bytes, limit: usize) -> Result<Bytes, BatchError> {
+pub fn decompress(codec: Compression, packed: &Bytes, limit: usize) -> Result<Bytes, BatchError> {
     match codec {
         Compression::None => Ok(packed.clone()),
         Compression::Gzip => {

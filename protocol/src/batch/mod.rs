@@ -27,6 +27,7 @@ use bytes::Bytes;
 
 pub use crate::error::{BatchError, InvalidBatch};
 pub use builder::{BatchBuilder, BatchOptions, BatchProducer, RecordView};
+pub use codec::decompress;
 pub use header::{
     Attributes, BatchHeader, CRC_START, Compression, HEADER_LEN, LENGTH_PREFIX, MAGIC, TimestampType,
 };

@@ -39,6 +39,8 @@ pub const CLUSTER_ID: &str = "/cluster/id";
 pub const TOPIC_CONFIGS: &str = "/config/topics";
 /// Brokers' configs.
 pub const BROKER_CONFIGS: &str = "/config/brokers";
+/// Subscriptions to clients' metrics.
+pub const CLIENT_METRICS_CONFIGS: &str = "/config/client-metrics";
 /// Where changes of configs are announced.
 pub const CONFIG_CHANGES: &str = "/config/changes";
 /// Topics that are to go.
@@ -53,7 +55,7 @@ pub const TRANSACTIONS: &str = "/transactions";
 pub const ALL_BROKERS: &str = "<default>";
 
 /// Nodes that a cluster has from its beginning.
-pub const ROOTS: [&str; 16] = [
+pub const ROOTS: [&str; 17] = [
     "/brokers",
     BROKER_IDS,
     TOPICS,
@@ -62,6 +64,7 @@ pub const ROOTS: [&str; 16] = [
     "/config",
     TOPIC_CONFIGS,
     BROKER_CONFIGS,
+    CLIENT_METRICS_CONFIGS,
     "/config/clients",
     "/config/users",
     "/config/ips",
@@ -118,6 +121,16 @@ pub fn broker_config(id: Option<BrokerId>) -> String {
         Some(id) => format!("{BROKER_CONFIGS}/{id}"),
         None => format!("{BROKER_CONFIGS}/{ALL_BROKERS}"),
     }
+}
+
+/// A subscription to clients' metrics; the name is encoded like a group's.
+pub fn client_metrics_config(name: &str) -> String {
+    format!("{CLIENT_METRICS_CONFIGS}/{}", encoded(name))
+}
+
+/// The subscription that a node of that name is of.
+pub fn client_metrics_of(name: &str) -> Option<String> {
+    decoded(name)
 }
 
 /// A topic that is to go.

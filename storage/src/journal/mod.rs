@@ -23,8 +23,8 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -178,6 +178,9 @@ impl JournalError {
 /// not wait for anything.
 pub type Done = Box<dyn FnOnce(Result<Lsn, JournalError>) + Send>;
 
+/// Is told the number of entries and the duration of each write.
+pub type Observer = Box<dyn Fn(usize, std::time::Duration) + Send + Sync>;
+
 /// The handle of a journal; closing waits for what was appended.
 pub struct Journal {
     shared: Arc<Shared>,
@@ -196,6 +199,7 @@ struct Shared {
     wake: Condvar,
     pending_bytes_max: usize,
     crowded: AtomicBool,
+    observer: OnceLock<Observer>,
 }
 
 #[derive(Default)]
@@ -245,6 +249,7 @@ impl Journal {
             wake: Condvar::new(),
             pending_bytes_max: options.pending_bytes_max,
             crowded: AtomicBool::new(false),
+            observer: OnceLock::new(),
         });
         if options.inline {
             let inline = Some(Mutex::new(writer));
@@ -256,6 +261,11 @@ impl Journal {
             .spawn(move || writer.run(&theirs))
             .map_err(|source| JournalError::io("start the writer of", dir, source))?;
         Ok(Self { shared, thread: Mutex::new(Some(thread)), inline: None, reader, direct, limit })
+    }
+
+    /// Has the writer's thread call `observer` after each write. Only the first observer counts.
+    pub fn observe(&self, observer: Observer) {
+        self.shared.observer.get_or_init(|| observer);
     }
 
     /// Appends `entries` as one: all of them become durable together, and `done` is told. Never waits for the disk

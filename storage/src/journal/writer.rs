@@ -59,12 +59,17 @@ impl Writer {
             let group = self.take_group(&mut queue);
             let released = queue.released;
             drop(queue);
+            let began = Instant::now();
             let mut result = self.write(&group, released);
             while let Ok(None) = result {
                 result = self.wait_for_space(shared).and_then(|released| self.write(&group, released));
             }
             let result = result.map(|end| end.unwrap_or_default());
+            let (entries, took) = (group.iter().map(|append| append.entries.len()).sum(), began.elapsed());
             self.finish(shared, group, result);
+            if let Some(observer) = shared.observer.get() {
+                observer(entries, took);
+            }
         }
     }
 

@@ -616,6 +616,18 @@ fn tools(client: &mut Client, server: &Server) {
     );
 }
 
+fn telemetry(client: &mut Client) {
+    let terms = client.call(0, &GetTelemetrySubscriptionsRequest::default());
+    client.sweep(
+        |_| GetTelemetrySubscriptionsRequest::default(),
+        |_, answer| assert!(!answer.requested_metrics.is_empty()),
+    );
+    let push = PushTelemetryRequest::default()
+        .with_client_instance_id(terms.client_instance_id)
+        .with_subscription_id(terms.subscription_id);
+    client.sweep(|_| push.clone(), |_, answer| assert_eq!(answer.error_code, 0));
+}
+
 #[test]
 fn every_advertised_version_is_answered() {
     let server = Server::start(&[]);
@@ -638,6 +650,7 @@ fn every_advertised_version_is_answered() {
     cluster(&mut client);
     markers(&mut client);
     moves(&mut client);
+    telemetry(&mut client);
     tools(&mut client, &server);
     crate::transactions::versions::sweep(&mut client, &server);
     let advertised: std::collections::BTreeSet<i16> =

@@ -576,7 +576,6 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("a broker's listener.security.protocol.map", "there is one listener"),
     ("a broker's broker.id", "no number stands for none"),
     ("a group's ", "groups have no configs of their own"),
-    ("configs of \"\", a resource of type 16", "clients' metrics aren't gathered"),
     (
         "topic, set cleanup.policy Some(\"compact, delete\"), subtract",
         "Kafka misses the word behind the blank",

@@ -38,9 +38,18 @@ impl Scratch {
 
     /// The same, with stderr elsewhere than in the log.
     pub fn start_with_stderr(&self, line: &str, stderr: Option<File>) -> Running {
+        self.spawn(&mut Command::new(binary()), line, stderr)
+    }
+
+    /// The same, with an environment variable.
+    pub fn start_with_variable(&self, line: &str, name: &str, value: &str) -> Running {
+        self.spawn(Command::new(binary()).env(name, value), line, None)
+    }
+
+    fn spawn(&self, command: &mut Command, line: &str, stderr: Option<File>) -> Running {
         let log = NamedTempFile::new().expect("a file");
         let output = || log.as_file().try_clone().expect("a descriptor");
-        let child = Command::new(binary())
+        let child = command
             .args(line.split_whitespace())
             .current_dir(self.0.path())
             .env("PATH", format!("{}:{}", self.0.path().display(), std::env::var("PATH").unwrap_or_default()))

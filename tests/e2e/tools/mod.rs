@@ -2,6 +2,8 @@
 
 mod command_line;
 mod config_files;
+mod doctor;
 mod kafka_tools;
+mod monitoring;
 mod operations;
 mod produce;

@@ -275,6 +275,12 @@ pub const BROKER_KEYS: &[Key] = &[
         "Checkpoint interval; a half-full journal also triggers one.",
     )
     .only(Set::AtStart),
+    Key::new(
+        "loggos.client.metrics.enable",
+        Kind::Boolean,
+        "true",
+        "Whether new connections are asked to push their metrics.",
+    ),
     Key::new("loggos.expose", EXPOSE, "flushed", "Default loggos.expose of topics."),
     Key::new(
         "loggos.facts.clients.enable",
@@ -402,6 +408,12 @@ pub const BROKER_KEYS: &[Key] = &[
     Key::new("socket.request.max.bytes", Kind::Int(at_least(1)), "104857600", "The largest request."),
     Key::new("super.users", Kind::Text, "", "Principals that ACLs do not apply to, as User:a;User:b.")
         .only(Set::AtStart),
+    Key::new(
+        "telemetry.max.bytes",
+        Kind::Int(at_least(1)),
+        "1048576",
+        "The largest push of a client's metrics, uncompressed.",
+    ),
     Key::new(
         "transaction.max.timeout.ms",
         Kind::Int(at_least(1)),

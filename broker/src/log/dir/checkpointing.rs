@@ -99,9 +99,13 @@ impl Inner {
 
     /// Whether the journal is half full, or somebody waits for room in it.
     pub(super) fn needs_room(&self) -> bool {
+        self.journal_used() > 0.5 || self.commit.journal().is_starving()
+    }
+
+    pub(super) fn journal_used(&self) -> f64 {
         let journal = self.commit.journal();
         let used = journal.durable_end().position().saturating_sub(journal.released().position());
-        used > self.options.journal_bytes / 2 || journal.is_starving()
+        used as f64 / self.options.journal_bytes as f64
     }
 
     /// Has the segments written early: what the checkpoint then syncs is little, and the journal's writes needn't

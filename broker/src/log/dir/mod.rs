@@ -185,6 +185,11 @@ impl LogDir {
         &self.inner.path
     }
 
+    /// The share of the journal that awaits a checkpoint, from 0 to 1.
+    pub fn journal_used(&self) -> f64 {
+        self.inner.journal_used()
+    }
+
     /// The journal's backpressure, for the connections of producers.
     pub fn backpressure(&self) -> Backpressure {
         Backpressure(Arc::clone(&self.inner.commit))
@@ -261,7 +266,14 @@ fn open_journal(
         inline: options.inline,
         ..JournalOptions::default()
     };
-    Ok(Journal::open(Arc::clone(disk), &path.join(JOURNAL), journal_options, from, visit)?)
+    let journal = Journal::open(Arc::clone(disk), &path.join(JOURNAL), journal_options, from, visit)?;
+    let (sizes, times) =
+        (metrics::histogram!("loggos_journal_entries"), metrics::histogram!("loggos_journal_write_seconds"));
+    journal.observe(Box::new(move |entries, took| {
+        sizes.record(entries as f64);
+        times.record(took);
+    }));
+    Ok(journal)
 }
 
 impl Inner {

@@ -1,0 +1,123 @@
+//! GetTelemetrySubscriptions and PushTelemetry (KIP-714), and changes to subscriptions.
+
+use std::sync::Arc;
+
+use loggos_protocol::batch::{BatchError, Compression, decompress};
+use loggos_protocol::kafka::messages::{
+    ApiVersionsRequest, GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse,
+    PushTelemetryRequest, PushTelemetryResponse,
+};
+use loggos_protocol::kafka::{ApiKey, ErrorCode};
+use loggos_protocol::registry::path;
+use uuid::Uuid;
+
+use super::{Context, Origin, Sessions, names};
+use crate::client_metrics::subscription::{self, Client, Terms};
+use crate::client_metrics::{self, Push};
+use crate::config::Configs;
+use crate::config::change::Change;
+use crate::controller::AdminError;
+
+/// The sender of a request; the body supplies its instance id.
+pub(super) fn client(sessions: &Sessions, origin: &Origin) -> Client {
+    let (software_name, software_version) = sessions.client.software();
+    let client_id = origin.client_id.as_deref().unwrap_or_default().to_owned();
+    Client { instance_id: Uuid::nil(), client_id, software_name, software_version, address: origin.address }
+}
+
+/// Whether ApiVersions offers `key` to the client that sent `request`.
+pub(super) fn is_offered(context: &Context, request: &ApiVersionsRequest, key: ApiKey) -> bool {
+    !matches!(key, ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry)
+        || (context.table.configs().flag("loggos.client.metrics.enable")
+            && client_metrics::can_push(&request.client_software_name, &request.client_software_version))
+}
+
+fn max_bytes(context: &Context) -> i32 {
+    i32::try_from(context.table.configs().number("telemetry.max.bytes")).unwrap_or(i32::MAX)
+}
+
+pub(super) async fn subscriptions(
+    context: Arc<Context>,
+    client: Client,
+    request: GetTelemetrySubscriptionsRequest,
+) -> GetTelemetrySubscriptionsResponse {
+    let instance_id = Some(request.client_instance_id).filter(|id| !id.is_nil()).unwrap_or_else(Uuid::new_v4);
+    let terms = Terms::of(&Client { instance_id, ..client }, &context.facts.pushed.subscriptions().await);
+    GetTelemetrySubscriptionsResponse::default()
+        .with_client_instance_id(instance_id)
+        .with_subscription_id(terms.id())
+        // The other codecs would make a Java client load a native library that it may not have.
+        .with_accepted_compression_types(vec![Compression::Gzip.code().cast_signed()])
+        .with_push_interval_ms(i32::try_from(terms.interval.as_millis()).unwrap_or(i32::MAX))
+        .with_telemetry_max_bytes(max_bytes(&context))
+        .with_delta_temporality(false)
+        .with_requested_metrics(terms.metrics.iter().map(|prefix| names::text(prefix)).collect())
+}
+
+pub(super) async fn push(
+    context: Arc<Context>,
+    client: Client,
+    request: PushTelemetryRequest,
+) -> PushTelemetryResponse {
+    let client = Client { instance_id: request.client_instance_id, ..client };
+    let terms = Terms::of(&client, &context.facts.pushed.subscriptions().await);
+    let code = accept(&context, &client, &terms, &request).err().unwrap_or(ErrorCode::NONE);
+    PushTelemetryResponse::default().with_error_code(code.raw())
+}
+
+fn accept(
+    context: &Context,
+    client: &Client,
+    terms: &Terms,
+    request: &PushTelemetryRequest,
+) -> Result<(), ErrorCode> {
+    let telemetry = &context.facts.pushed;
+    let push = Push { subscription_id: request.subscription_id, terminating: request.terminating };
+    telemetry.instances().admit(telemetry.now(), client.instance_id, terms, push)?;
+    let codec = Compression::from_code(request.compression_type.cast_unsigned());
+    let codec = codec.ok_or(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE)?;
+    let limit = usize::try_from(max_bytes(context)).unwrap_or_default();
+    let payload = match request.metrics.len() {
+        0 => request.metrics.clone(),
+        length if length > limit => return Err(ErrorCode::TELEMETRY_TOO_LARGE),
+        _ => decompress(codec, &request.metrics, limit).map_err(|error| match error {
+            // INVALID_RECORD would make the client stop for good.
+            BatchError::Bomb { .. } => ErrorCode::TELEMETRY_TOO_LARGE,
+            _ => ErrorCode::INVALID_RECORD,
+        })?,
+    };
+    let metrics = client_metrics::decode(&payload, |name| terms.includes(name))
+        .map_err(|_| ErrorCode::INVALID_RECORD)?;
+    telemetry.instances().store(client, metrics);
+    Ok(())
+}
+
+/// A subscription's configs; none if it does not exist.
+pub(super) async fn describe(context: &Context, name: &str) -> Result<Configs, AdminError> {
+    check_name(name)?;
+    Ok(context.facts.pushed.reload().await?.remove(name).unwrap_or_default())
+}
+
+/// Creates, changes or deletes a subscription.
+pub(super) async fn alter(
+    context: &Context,
+    name: &str,
+    changes: &[(&str, Change<'_>)],
+    validate_only: bool,
+) -> Result<(), AdminError> {
+    check_name(name)?;
+    let change = |configs| Ok(subscription::alter(configs, changes)?);
+    context.admin.change_configs_at(&path::client_metrics_config(name), change, validate_only).await?;
+    context.facts.pushed.reload().await?;
+    Ok(())
+}
+
+fn check_name(name: &str) -> Result<(), AdminError> {
+    match name {
+        "" => Err(AdminError::new(
+            ErrorCode::INVALID_REQUEST,
+            "Client metrics subscription name must not be empty",
+        )),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,86 @@
+# Alerts for Loggos. `loggos generate alerts --console URL` prints them with links to your console.
+groups:
+  - name: loggos
+    rules:
+      - alert: LoggosNoLeader
+        expr: max by (job) (loggos_partitions{state="no_leader"}) > 0
+        for: 30s
+        labels: {severity: page}
+        annotations:
+          summary: '{{ $value }} partitions have no leader. Start the brokers that hold them.'
+          console: 'http://127.0.0.1:9644/ui/'
+      - alert: LoggosUnderMinIsr
+        expr: sum by (job) (loggos_partitions{state="under_min_isr"}) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: '{{ $value }} partitions have too few in-sync replicas to accept acks=all.'
+          console: 'http://127.0.0.1:9644/ui/topics'
+      - alert: LoggosUnderReplicated
+        expr: sum by (job) (loggos_partitions{state="under_replicated"}) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: '{{ $value }} partitions have a replica that is out of sync.'
+          console: 'http://127.0.0.1:9644/ui/topics'
+      - alert: LoggosGroupStuck
+        expr: max by (job, group, reason) (loggos_group_stuck) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Group {{ $labels.group }} is stuck ({{ $labels.reason }}).'
+          console: 'http://127.0.0.1:9644/ui/groups/{{ $labels.group | urlquery | reReplaceAll "[+]" "%20" }}'
+      - alert: LoggosGroupBehind
+        expr: max by (job, group, topic) (loggos_group_lag_seconds) > 600
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Group {{ $labels.group }} is more than 10 minutes behind on {{ $labels.topic }}.'
+          console: 'http://127.0.0.1:9644/ui/groups/{{ $labels.group | urlquery | reReplaceAll "[+]" "%20" }}'
+      - alert: LoggosDiskFull
+        expr: predict_linear(loggos_disk_bytes{kind="free"}[6h], 86400) <= 0
+        for: 30m
+        labels: {severity: page}
+        annotations:
+          summary: 'The disk of {{ $labels.instance }} will be full within a day. Lower the retention or add space.'
+          console: 'http://127.0.0.1:9644/ui/brokers'
+      - alert: LoggosLogDirOffline
+        expr: loggos_broker_log_dir_offline > 0
+        labels: {severity: page}
+        annotations:
+          summary: 'A write or sync failed on {{ $labels.instance }}. Check its disk, then restart it.'
+          console: 'http://127.0.0.1:9644/ui/brokers'
+      - alert: LoggosCellWithoutLeader
+        expr: sum by (job) (loggos_coordinator_leading) != 1
+        for: 15s
+        labels: {severity: page}
+        annotations:
+          summary: 'The coordination servers have no leader. Start a majority of them.'
+          console: 'http://127.0.0.1:9644/ui/cell'
+      - alert: LoggosAckSlow
+        expr: histogram_quantile(0.99, sum by (job, le) (rate(loggos_request_seconds_bucket{api="Produce"}[5m]))) > 0.1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'More than 1% of produce requests take over 100 ms. Run loggos doctor on the brokers.'
+          console: 'http://127.0.0.1:9644/ui/brokers'
+      - alert: LoggosBrokerAway
+        expr: up{job=~".*loggos.*"} == 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: 'Server {{ $labels.instance }} does not answer.'
+          console: 'http://127.0.0.1:9644/ui/brokers'
+      - alert: LoggosCompactionFailed
+        expr: sum by (job) (loggos_compaction_failed_partitions) > 0
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: '{{ $value }} replicas cannot be compacted. The log and loggos topic describe have the reason.'
+          console: 'http://127.0.0.1:9644/ui/topics'
+      - alert: LoggosCertificateExpires
+        expr: loggos_certificate_expires_seconds < 7 * 86400
+        labels: {severity: ticket}
+        annotations:
+          summary: 'A certificate of {{ $labels.instance }} expires within a week. Replace its files.'
+          console: 'http://127.0.0.1:9644/ui/brokers'

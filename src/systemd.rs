@@ -1,0 +1,58 @@
+//! Running as a systemd service: readiness notifications, and log priorities for the journal.
+
+use std::io::{self, Write};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+use tracing::{Level, Metadata};
+use tracing_subscriber::fmt::MakeWriter;
+
+/// Sends `state` as sd_notify(3) does, if the unit has `Type=notify`.
+pub fn notify(state: &str) {
+    let Ok(path) = std::env::var("NOTIFY_SOCKET") else { return };
+    let send = || {
+        let address = match path.strip_prefix('@') {
+            Some(name) => SocketAddr::from_abstract_name(name)?,
+            None => SocketAddr::from_pathname(&path)?,
+        };
+        UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address)
+    };
+    if let Err(error) = send() {
+        tracing::warn!(%error, "can't notify systemd; it will show an outdated state");
+    }
+}
+
+/// Standard error. When that is the journal, each line begins with its syslog priority.
+pub struct Stderr {
+    is_journal: bool,
+}
+
+impl Stderr {
+    /// Finds out where standard error leads. The variable alone does not tell, since child processes inherit it.
+    pub fn detect() -> Self {
+        let stream = rustix::fs::fstat(io::stderr()).map(|stat| format!("{}:{}", stat.st_dev, stat.st_ino));
+        Self { is_journal: std::env::var("JOURNAL_STREAM").is_ok_and(|journal| Ok(journal) == stream) }
+    }
+}
+
+impl MakeWriter<'_> for Stderr {
+    type Writer = io::StderrLock<'static>;
+
+    fn make_writer(&self) -> Self::Writer {
+        io::stderr().lock()
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Self::Writer {
+        let mut stderr = self.make_writer();
+        if self.is_journal {
+            // If this write fails, so does that of the line.
+            let _ = stderr.write_all(match *event.level() {
+                Level::ERROR => b"<3>",
+                Level::WARN => b"<4>",
+                Level::INFO => b"<6>",
+                _ => b"<7>",
+            });
+        }
+        stderr
+    }
+}

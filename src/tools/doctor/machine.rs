@@ -1,0 +1,188 @@
+//! Checks of the machine that `loggos doctor` runs on: limits, free space and the disk's latency.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use indicatif::HumanBytes;
+
+use super::check::Check;
+
+const DESCRIPTORS_MIN: u64 = 16_384;
+const MEMORY_MIN: u64 = 256 << 20;
+/// The default size of the journal.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+const FREE_PERCENT_MIN: u64 = 10;
+/// The timed writes: how many, how large, and for how long at most.
+const WRITES: usize = 100;
+const WRITE_BYTES: usize = 4096;
+const WRITES_DEADLINE: Duration = Duration::from_secs(5);
+/// A median above this shows in every acknowledgement.
+const WRITE_TIME_MAX: Duration = Duration::from_millis(10);
+/// File systems that do not keep what is flushed to them, by their magic numbers.
+const VOLATILE: [(u32, &str); 3] = [
+    (0x0102_1994, "tmpfs, which a reboot empties"),
+    (0x8584_58f6, "ramfs, which a reboot empties"),
+    (0x794c_7630, "a container's own file system, which is deleted with the container"),
+];
+
+/// What was measured.
+#[derive(Debug)]
+pub struct Machine {
+    directory: PathBuf,
+    descriptors: Option<u64>,
+    memory_limit: Option<u64>,
+    file_system: u32,
+    total_bytes: u64,
+    free_bytes: u64,
+    /// The median time of a flushed write.
+    write_time: Result<Duration, String>,
+}
+
+impl Machine {
+    /// Measures the file system of `directory`, and the limits of the server that runs on it, or else our own.
+    pub fn measure(directory: &Path) -> io::Result<Self> {
+        let disk = rustix::fs::statvfs(directory)?;
+        let process = server_process(directory).unwrap_or_else(|| "/proc/self".into());
+        Ok(Self {
+            directory: directory.to_owned(),
+            descriptors: descriptor_limit(&process),
+            memory_limit: memory_limit(&process),
+            file_system: rustix::fs::statfs(directory)?.f_type as u32,
+            total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+            free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+            write_time: time_writes(directory).map_err(|error| error.to_string()),
+        })
+    }
+
+    /// Judges the measurements.
+    pub fn checks(&self) -> Vec<Check> {
+        let (directory, free) = (self.directory.display(), self.free_bytes);
+        let space = Check::ok(
+            "disk_space",
+            format!("{directory} has {} of {} free", HumanBytes(free), HumanBytes(self.total_bytes)),
+        );
+        let more_space = "add space, or lower retention.ms or retention.bytes with `loggos topic alter`";
+        let is_tight = free < self.total_bytes / 100 * FREE_PERCENT_MIN;
+        let mut checks = vec![space.warn_if(is_tight, more_space).fail_if(free < FREE_BYTES_MIN, more_space)];
+        checks.push(match &self.write_time {
+            Ok(median) => Check::ok(
+                "disk_latency",
+                format!("a flushed write takes {:.2} ms", median.as_secs_f64() * 1e3),
+            )
+            .warn_if(
+                *median > WRITE_TIME_MAX,
+                "every acknowledgement waits that long; put --data-dir on a faster disk",
+            ),
+            Err(error) => Check::warning(
+                "disk_latency",
+                format!("can't write in {directory}: {error}"),
+                "run this as the server's user, or name another --data-dir",
+            ),
+        });
+        checks.extend(VOLATILE.iter().find(|(magic, _)| *magic == self.file_system).map(|(_, name)| {
+            Check::warning(
+                "file_system",
+                format!("{directory} is on {name}"),
+                "put --data-dir on a disk or a volume",
+            )
+        }));
+        checks.extend(self.descriptors.map(|limit| {
+            Check::ok("descriptors", format!("{limit} files and connections may be open")).warn_if(
+                limit < DESCRIPTORS_MIN,
+                "raise the hard limit with LimitNOFILE=1048576 or --ulimit nofile=1048576",
+            )
+        }));
+        checks.extend(self.memory_limit.map(|limit| {
+            Check::ok("memory", format!("memory is limited to {}", HumanBytes(limit)))
+                .warn_if(limit < MEMORY_MIN, "the limit includes the page cache; raise it to 256 MiB or more")
+        }));
+        checks
+    }
+}
+
+/// The `/proc` entry of the server that last started on `directory`, if it still runs.
+fn server_process(directory: &Path) -> Option<PathBuf> {
+    let addresses: serde_json::Value =
+        serde_json::from_slice(&fs::read(directory.join("addresses.json")).ok()?).ok()?;
+    let process = PathBuf::from(format!("/proc/{}", addresses["pid"].as_u64()?));
+    fs::read_to_string(process.join("comm")).ok()?.starts_with("loggos").then_some(process)
+}
+
+fn descriptor_limit(process: &Path) -> Option<u64> {
+    let limits = fs::read_to_string(process.join("limits")).ok()?;
+    limits
+        .lines()
+        .find_map(|line| line.strip_prefix("Max open files"))?
+        .split_whitespace()
+        .nth(1)?
+        .parse()
+        .ok()
+}
+
+/// The lowest limit of the process's control group (version 2) and its ancestors.
+fn memory_limit(process: &Path) -> Option<u64> {
+    let groups = fs::read_to_string(process.join("cgroup")).ok()?;
+    let group = Path::new("/sys/fs/cgroup").join(groups.lines().find_map(|line| line.strip_prefix("0::/"))?);
+    group
+        .ancestors()
+        .filter_map(|group| fs::read_to_string(group.join("memory.max")).ok()?.trim().parse().ok())
+        .min()
+}
+
+/// Overwrites and flushes blocks one by one, as the journal does.
+fn time_writes(directory: &Path) -> io::Result<Duration> {
+    let path = directory.join(format!(".doctor-{}", std::process::id()));
+    let file = File::create_new(&path)?;
+    fs::remove_file(path)?;
+    file.write_all_at(&vec![0; WRITES * WRITE_BYTES], 0)?;
+    file.sync_all()?;
+    let (started, mut times) = (Instant::now(), Vec::new());
+    while times.len() < WRITES && started.elapsed() < WRITES_DEADLINE {
+        let before = Instant::now();
+        file.write_all_at(&[1; WRITE_BYTES], (times.len() * WRITE_BYTES) as u64)?;
+        file.sync_data()?;
+        times.push(before.elapsed());
+    }
+    times.sort();
+    Ok(times.get(times.len() / 2).copied().unwrap_or(WRITES_DEADLINE))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::check::Status;
+    use super::*;
+
+    fn healthy() -> Machine {
+        Machine {
+            directory: "data".into(),
+            descriptors: Some(1 << 20),
+            memory_limit: Some(1 << 30),
+            file_system: 0xef53,
+            total_bytes: 100 << 30,
+            free_bytes: 50 << 30,
+            write_time: Ok(Duration::from_micros(200)),
+        }
+    }
+
+    #[test]
+    fn each_shortage_fails_only_its_own_check() {
+        for (machine, name, status) in [
+            (Machine { descriptors: Some(1024), ..healthy() }, "descriptors", Status::Warning),
+            (Machine { memory_limit: Some(64 << 20), ..healthy() }, "memory", Status::Warning),
+            (Machine { file_system: VOLATILE[0].0, ..healthy() }, "file_system", Status::Warning),
+            (Machine { free_bytes: 5 << 30, ..healthy() }, "disk_space", Status::Warning),
+            (Machine { free_bytes: 0, ..healthy() }, "disk_space", Status::Error),
+            (
+                Machine { write_time: Ok(Duration::from_millis(30)), ..healthy() },
+                "disk_latency",
+                Status::Warning,
+            ),
+        ] {
+            let failed = machine.checks().into_iter().filter(|check| check.status != Status::Ok);
+            assert_eq!(failed.map(|check| (check.name, check.status)).collect::<Vec<_>>(), [(name, status)]);
+        }
+    }
+}

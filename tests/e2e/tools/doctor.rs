@@ -1,0 +1,130 @@
+//! `loggos doctor`, `health` and `generate`: the commands of an installation.
+
+use std::os::unix::net::UnixDatagram;
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::support::process::{Server, binary, free_port, loggos, loggos_ok};
+use crate::support::scratch::Scratch;
+use crate::support::wire::Client;
+
+/// The exit code, and each check that failed.
+fn doctor(server: &Server) -> (Option<i32>, Vec<String>) {
+    let output = loggos(&["doctor", "--json", "--data-dir", &server.data_dir().to_string_lossy()]);
+    let checks: Vec<Value> = serde_json::from_slice(&output.stdout).expect("JSON");
+    let failed =
+        checks.iter().filter(|check| check["status"] != "ok").filter_map(|check| check["name"].as_str());
+    // These depend on the machine that runs the test.
+    let is_local =
+        |name: &str| name.starts_with("disk_") || ["descriptors", "file_system", "memory"].contains(&name);
+    (output.status.code(), failed.filter(|name| !is_local(name)).map(str::to_owned).collect())
+}
+
+#[test]
+fn doctor_names_risky_topics_and_a_stopped_server() {
+    let (mut first, _second) = Server::pair(&["--session-timeout-ms", "10000"]);
+    assert_eq!(doctor(&first).1, [""; 0]);
+    let (scratch, at) = (Scratch::new(), format!("--bootstrap {}", first.bootstrap()));
+    scratch.ok(&format!("topic create risky --replication-factor 1 --config loggos.expose=appended {at}"));
+    assert_eq!(doctor(&first), (Some(1), vec!["one_replica".to_owned(), "unflushed".to_owned()]));
+
+    scratch.produce(&format!("risky {at}"), "confidential\n");
+    scratch.run(
+        &format!("doctor {at} --http {} --bundle bundle.json", first.addresses().http),
+        1,
+        &["risky"],
+    );
+    let bundle = std::fs::read_to_string(scratch.path("bundle.json")).expect("a bundle");
+    assert!(
+        bundle.contains("loggos_build_info")
+            && bundle.contains("appended")
+            && !bundle.contains("confidential")
+    );
+
+    // The remedies, as they are printed.
+    scratch.ok(&format!("topic alter risky --config loggos.expose=flushed {at}"));
+    scratch.ok(&format!("topic reassign risky --replication-factor 2 {at}"));
+    assert_eq!(doctor(&first).1, [""; 0]);
+    first.kill();
+    assert_eq!(doctor(&first), (Some(2), vec!["cluster".to_owned()]));
+}
+
+#[test]
+fn health_and_systemd_hear_what_a_server_is_waiting_for() {
+    let scratch = Scratch::new();
+    let systemd = UnixDatagram::bind(scratch.path("notify")).expect("a socket");
+    systemd.set_read_timeout(Some(std::time::Duration::from_secs(60))).expect("a timeout");
+    let mut ensemble = Server::start(&[]);
+    let coordinator = ensemble.addresses().coordinator.expect("a combined server").to_string();
+    ensemble.kill();
+    let http = format!("127.0.0.1:{}", free_port());
+    let health = format!("health --timeout-ms 60000 --http {http}");
+    scratch.run(&health, 1, &["does not answer"]);
+
+    let serve = format!("serve --listen 127.0.0.1:0 --http-listen {http} --coordinator {coordinator}");
+    let _broker = scratch.start_with_variable(&serve, "NOTIFY_SOCKET", "notify");
+    let next_state = || {
+        let mut state = [0; 256];
+        let length = systemd.recv(&mut state).expect("a notification");
+        String::from_utf8_lossy(&state[..length]).into_owned()
+    };
+    assert!(next_state().starts_with("STATUS="));
+    scratch.run(&health, 1, &["not ready"]);
+    scratch.ok(&format!("{health} --live"));
+    ensemble.restart();
+    while !next_state().starts_with("READY=1") {}
+    scratch.run(&health, 0, &["ready"]);
+}
+
+#[test]
+fn the_generated_config_holds_the_defaults() {
+    let scratch = Scratch::new();
+    let text = loggos_ok(&["generate", "config"]);
+    let active =
+        text.lines().map(|line| if line.starts_with("# ") { line } else { line.trim_start_matches('#') });
+    scratch.write("loggos.toml", active.collect::<Vec<_>>().join("\n"));
+    assert_eq!(
+        loggos_ok(&["serve", "--dump-config", "--config", &scratch.path("loggos.toml").to_string_lossy()]),
+        loggos_ok(&["serve", "--dump-config", "--set", "num.partitions=1"])
+    );
+    scratch.ok("generate man pages");
+    assert!(
+        std::fs::read_to_string(scratch.path("pages/loggos-topic-create.1"))
+            .expect("a page")
+            .contains("partitions")
+    );
+}
+
+#[test]
+fn bash_completes_commands_topics_and_groups() {
+    let server = Server::start(&["--broker-id", "1"]);
+    let mut client = Client::connect(&server);
+    client.create("orders", &[1], &[]);
+    loggos_ok(&[
+        "group",
+        "reset-offsets",
+        "bill $HOME",
+        "--topic",
+        "orders",
+        "--to-earliest",
+        "--execute",
+        "--bootstrap",
+        &server.bootstrap(),
+    ]);
+    let script = r#"source <("$BINARY" generate completions bash); COMP_WORDS=($COMP_LINE); COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
+        timeout() { "${@:2}"; }; loggos() { "$BINARY" "$@"; }
+        _loggos_names loggos "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"; echo "${COMPREPLY[*]}""#;
+    for (line, expected) in [
+        ("loggos doc", "doctor"),
+        ("loggos consume or", "orders"),
+        ("loggos group describe b", r"bill\ \$HOME"),
+    ] {
+        let mut bash = Command::new("bash");
+        bash.args(["-c", script])
+            .env("BINARY", binary())
+            .env("COMP_LINE", line)
+            .env("LOGGOS_BOOTSTRAP", server.bootstrap());
+        assert_eq!(String::from_utf8_lossy(&bash.output().expect("bash runs").stdout).trim(), expected);
+    }
+}

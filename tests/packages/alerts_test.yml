@@ -1,0 +1,106 @@
+# For `promtool test rules`: a cluster is healthy for nine minutes, and then everything goes wrong.
+rule_files: [../../packaging/monitoring/alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'loggos_partitions{state="no_leader",job="loggos",instance="a"}', values: 0x9 2x120}
+      - {series: 'loggos_partitions{state="under_min_isr",job="loggos",instance="a"}', values: 0x9 2x120}
+      - {series: 'loggos_partitions{state="under_replicated",job="loggos",instance="a"}', values: 0x9 2x120}
+      - {series: 'loggos_group_stuck{group="billing",reason="not_committing",job="loggos",instance="a"}', values: _x10 1x120}
+      - {series: 'loggos_group_lag_seconds{group="billing",topic="orders",job="loggos",instance="a"}', values: 0+60x120}
+      - {series: 'loggos_disk_bytes{kind="free",job="loggos",instance="a"}', values: 1000x9 1000-5x120}
+      - {series: 'loggos_broker_log_dir_offline{job="loggos",instance="a"}', values: 0x9 1x120}
+      - {series: 'loggos_coordinator_leading{job="loggos",instance="a"}', values: 1x9 0x120}
+      - {series: 'loggos_request_seconds_bucket{api="Produce",le="0.1",job="loggos",instance="a"}', values: 0+100x9 990+90x120}
+      - {series: 'loggos_request_seconds_bucket{api="Produce",le="1",job="loggos",instance="a"}', values: 0+100x130}
+      - {series: 'loggos_request_seconds_bucket{api="Produce",le="+Inf",job="loggos",instance="a"}', values: 0+100x130}
+      - {series: 'up{job="loggos",instance="a"}', values: 1x9 0x120}
+      - {series: 'loggos_compaction_failed_partitions{job="loggos",instance="a"}', values: 0x9 1x120}
+      - {series: 'loggos_certificate_expires_seconds{job="loggos",instance="a"}', values: 606000-60x120}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+    alert_rule_test:
+      - alertname: LoggosNoLeader
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page}
+            exp_annotations:
+              summary: 2 partitions have no leader. Start the brokers that hold them.
+              console: http://127.0.0.1:9644/ui/
+      - alertname: LoggosUnderMinIsr
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page}
+            exp_annotations:
+              summary: 2 partitions have too few in-sync replicas to accept acks=all.
+              console: http://127.0.0.1:9644/ui/topics
+      - alertname: LoggosUnderReplicated
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket}
+            exp_annotations:
+              summary: 2 partitions have a replica that is out of sync.
+              console: http://127.0.0.1:9644/ui/topics
+      - alertname: LoggosGroupStuck
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, group: billing, reason: not_committing}
+            exp_annotations:
+              summary: Group billing is stuck (not_committing).
+              console: http://127.0.0.1:9644/ui/groups/billing
+      - alertname: LoggosGroupBehind
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, group: billing, topic: orders}
+            exp_annotations:
+              summary: Group billing is more than 10 minutes behind on orders.
+              console: http://127.0.0.1:9644/ui/groups/billing
+      - alertname: LoggosDiskFull
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page, kind: free, instance: a}
+            exp_annotations:
+              summary: The disk of a will be full within a day. Lower the retention or add space.
+              console: http://127.0.0.1:9644/ui/brokers
+      - alertname: LoggosLogDirOffline
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page, instance: a}
+            exp_annotations:
+              summary: A write or sync failed on a. Check its disk, then restart it.
+              console: http://127.0.0.1:9644/ui/brokers
+      - alertname: LoggosCellWithoutLeader
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page}
+            exp_annotations:
+              summary: The coordination servers have no leader. Start a majority of them.
+              console: http://127.0.0.1:9644/ui/cell
+      - alertname: LoggosAckSlow
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket}
+            exp_annotations:
+              summary: More than 1% of produce requests take over 100 ms. Run loggos doctor on the brokers.
+              console: http://127.0.0.1:9644/ui/brokers
+      - alertname: LoggosBrokerAway
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page, instance: a}
+            exp_annotations:
+              summary: Server a does not answer.
+              console: http://127.0.0.1:9644/ui/brokers
+      - alertname: LoggosCompactionFailed
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket}
+            exp_annotations:
+              summary: 1 replicas cannot be compacted. The log and loggos topic describe have the reason.
+              console: http://127.0.0.1:9644/ui/topics
+      - alertname: LoggosCertificateExpires
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, instance: a}
+            exp_annotations:
+              summary: A certificate of a expires within a week. Replace its files.
+              console: http://127.0.0.1:9644/ui/brokers
