@@ -42,6 +42,15 @@ build:
 dist:
 	$(CARGO) build --profile dist --locked --bin loggos
 
+# The Debian package, in target/debian.
+.PHONY: deb packages
+deb: dist
+	packaging/debian/build $${CARGO_TARGET_DIR:-target}/dist/loggos $${CARGO_TARGET_DIR:-target}/debian
+
+# Installs, upgrades and removes the package, the image and the Kubernetes pods (podman, as root).
+packages: build
+	tests/packages/run
+
 # The simulations with many seeds: journal and log crashes, groups, replicas, the coordinator's
 # ensemble.
 sim:
