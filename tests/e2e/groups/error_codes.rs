@@ -209,3 +209,13 @@ fn a_commit_that_crosses_a_heartbeat_counts_for_the_partitions_held_since() {
     assert_eq!(committed(&mut client, "c"), 7);
     assert_eq!(commit(&mut client, "c", ("me", 3), "", "there"), 113, "an epoch that is still to come");
 }
+
+#[test]
+fn the_offsets_of_a_new_group_are_served_while_unused_groups_are_dropped() {
+    let server = Server::start(&STEADY);
+    let mut client = Client::connect(&server);
+    let request = OffsetFetchRequest::default().with_group_id(group("new")).with_topics(None);
+    for _ in 0..500 {
+        assert_eq!(client.call(7, &request).error_code, 0);
+    }
+}

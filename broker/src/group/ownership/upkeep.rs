@@ -87,7 +87,9 @@ impl Groups {
     /// Forgets a group that there is nothing to know of, unless somebody is on the way to it.
     fn drop_unused(&self, id: &GroupId, cell: Cell) {
         let mut cells = self.cells.lock();
-        let unused = cell.try_lock().is_ok_and(|group| group.as_ref().is_none_or(Group::is_void));
+        // A request that waits for the registry holds only the offsets, and would fail if their group were dropped.
+        let is_idle = |group: &Group| group.is_void() && Arc::strong_count(&group.committed) == 1;
+        let unused = cell.try_lock().is_ok_and(|group| group.as_ref().is_none_or(is_idle));
         // The table's and ours.
         if unused && Arc::strong_count(&cell) <= 2 {
             cells.remove(id);
