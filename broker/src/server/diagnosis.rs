@@ -12,9 +12,6 @@ use crate::refusal_log::{Kind, Reason};
 /// The first bytes of HTTP requests.
 const METHODS: [&[u8]; 9] = [b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI "];
 
-/// The API keys of transactions: AddPartitionsToTxn to TxnOffsetCommit.
-const TRANSACTIONS: std::ops::RangeInclusive<i16> = 24..=28;
-
 /// Another protocol than Kafka's, as the first bytes of a connection show it.
 pub(super) fn foreign(first: &[u8]) -> Option<Reason> {
     let first = first.first_chunk::<PREFIX_LEN>()?;
@@ -56,11 +53,7 @@ pub(super) fn request(frame: &[u8], error: &WireError) -> Reason {
         WireError::UnknownKey { key } => {
             let name =
                 ApiKey::try_from(*key).map_or_else(|_| format!("API key {key}"), |key| format!("{key:?}"));
-            let remedy = if TRANSACTIONS.contains(key) {
-                "there are no transactions yet, let it have no transactional.id"
-            } else {
-                "let it use what ApiVersions offers"
-            };
+            let remedy = "let it use what ApiVersions offers";
             Reason::new(Kind::Request, format_args!("it asks for {name}, which isn't served"), remedy)
         }
         WireError::UnsupportedVersion { key, version, .. } => {

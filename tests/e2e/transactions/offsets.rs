@@ -87,6 +87,16 @@ fn deletions_remove_pending_offsets() {
 }
 
 #[test]
+fn a_group_that_does_not_exist_takes_markers_and_fetches_without_errors() {
+    let server = server(&[]);
+    let mut raw = RawProducer::start(&server, "a");
+    assert_eq!([raw.add_group(3, "unused"), raw.end(3, ABORT)], [OK; 2]);
+    raw.wait_for_state("CompleteAbort");
+    // Some of these overlap the removal of the unused group from the broker's memory.
+    (0..300).for_each(|_| assert_eq!(offset(&server, "unused", true), Ok(-1)));
+}
+
+#[test]
 fn members_and_partitions_are_checked() {
     let server = server(&["--set", "group.initial.rebalance.delay.ms=0"]);
     let mut raw = RawProducer::start(&server, "a");

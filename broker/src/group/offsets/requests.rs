@@ -169,6 +169,10 @@ impl Groups {
     pub(super) async fn be_sure(&self, id: &GroupId, committed: &Arc<Committed>) -> Result<(), ErrorCode> {
         let before = committed.fence.version();
         let stands = self.registry.group_version(id).await.map_err(|error| code_of(&error))?;
+        // A group without a node has no offsets, whoever runs it, and may leave our memory at any moment.
+        if before.is_none() && stands.is_none() {
+            return Ok(());
+        }
         // In between our own rebalances may have moved it.
         if !committed.is_unsure() && stands >= before && stands <= committed.fence.version() {
             return Ok(());
