@@ -177,9 +177,9 @@ impl Driver {
         let (client, value) = (connect(address).await?, vec![b'x'; load.bytes]);
         let folder = format!("/load-{}", rand::random::<u64>());
         client.create(&folder, &[], &LASTING).await?;
-        for slot in 0..load.depth * load.work.parts() {
-            client.create(&format!("{folder}/{slot}"), &value, &LASTING).await?;
-        }
+        let paths: Vec<_> =
+            (0..load.depth * load.work.parts()).map(|node| format!("{folder}/{node}")).collect();
+        futures::future::try_join_all(paths.iter().map(|path| client.create(path, &value, &LASTING))).await?;
         Ok(Self { client, folder, work: load.work, value, begun: AtomicU64::new(0) })
     }
 
