@@ -148,7 +148,7 @@ mod tests {
         assert!(old.text.contains("CreateTopics in version 0"), "{}", old.text);
         let unserved = |key| request(&[], &WireError::UnknownKey { key });
 
-        assert!(unserved(24).text.contains("transaction"));
+        assert!(unserved(76).text.contains("ShareGroupHeartbeat"));
         let mut zookeeper = vec![0; 45];
         zookeeper[27] = 16;
         assert!(said(&zookeeper).text.contains("ZooKeeper"));
