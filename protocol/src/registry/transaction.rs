@@ -203,6 +203,9 @@ pub struct TransactionRecord {
     /// What that producer was before its last epoch bump, while it may not have heard of the bump.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<Producer>,
+    /// Whether a timeout caused that bump.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub timed_out: bool,
     /// How long a transaction may stay ongoing.
     pub timeout_ms: i32,
     /// The number of the latest transaction. It tells transactions of one epoch apart.
@@ -225,6 +228,7 @@ impl TransactionRecord {
             version: 1,
             producer,
             previous: None,
+            timed_out: false,
             timeout_ms,
             number: 0,
             state: TransactionState::Empty,

@@ -142,11 +142,7 @@ fn a_transaction_that_never_ends_is_aborted() {
     raw.wait_for_state("CompleteAbort");
     server.logs(&["timed out", "slow"]);
     assert_eq!([raw.add(3), raw.end(4, COMMIT), raw.end(4, ABORT)], [FENCED; 3]);
-    assert_eq!(
-        [raw.end(5, COMMIT), raw.end(5, ABORT), raw.add(3)],
-        [WRONG_STATE, OK, OK],
-        "version 2 continues"
-    );
+    assert_eq!([raw.end(5, COMMIT), raw.end(5, ABORT), raw.add(3)], [FENCED, OK, OK], "version 2 continues");
 }
 
 #[test]

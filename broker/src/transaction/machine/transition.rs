@@ -67,6 +67,7 @@ impl Transition<'_> {
     /// Aborts the ongoing transaction. Its producer can learn the new epoch and continue.
     pub(super) fn time_out(&mut self, record: &mut TransactionRecord) -> Result<(), Denied> {
         let fence = self.bump(record, Some(record.producer))?;
+        record.timed_out = true;
         decide(record, fence, Outcome::Abort);
         Ok(())
     }
@@ -168,7 +169,7 @@ impl Transition<'_> {
         let fence = Producer { id: record.producer.id, epoch: ProducerEpoch::new(epoch) };
         // No client gets the last epoch, because nothing could fence it.
         record.producer = if epoch == i16::MAX { self.new_producer()? } else { fence };
-        record.previous = previous;
+        (record.previous, record.timed_out) = (previous, false);
         Ok(fence)
     }
 
@@ -186,7 +187,8 @@ fn decide(record: &mut TransactionRecord, producer: Producer, outcome: Outcome) 
 fn end_after_bump(record: &TransactionRecord, outcome: Outcome, protocol: Protocol) -> Result<(), ErrorCode> {
     match (protocol, record.state.outcome()) {
         (Protocol::V2, Some(decided)) if decided == outcome => Ok(()),
-        (Protocol::V2, Some(_)) => Err(ErrorCode::INVALID_TXN_STATE),
+        // After a timeout the producer is told that it is fenced, from which Kafka Streams recovers.
+        (Protocol::V2, Some(_)) if !record.timed_out => Err(ErrorCode::INVALID_TXN_STATE),
         // Flink repeats a commit through a new client, which speaks version 1 until it is initialized.
         (Protocol::V1, Some(Outcome::Commit)) if outcome == Outcome::Commit => Ok(()),
         _ => Err(ErrorCode::PRODUCER_FENCED),
