@@ -30,6 +30,11 @@ test: setup
 	LOGGOS_CHAOS_SEED=$${LOGGOS_CHAOS_SEED:-1} LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-180} \
 	$(CARGO) test --workspace --test e2e -- --ignored --show-output chaos_of_three
 
+# Compiles the tests without running them.
+.PHONY: build-tests
+build-tests:
+	$(CARGO) test --workspace --no-run
+
 # Mends what can be mended by a tool.
 fix:
 	$(CARGO) fmt --all
