@@ -18,7 +18,8 @@ use crate::bootstrap::Listening;
 use crate::client_log::ClientLog;
 use crate::config::CoordinatorOptions;
 use crate::driver::{
-    self, INPUTS_MAX, Inbox, PEER_EVENTS_MAX, PolicyFeed, QUESTIONS_MAX, Replica, Start, config_text,
+    self, INPUTS_MAX, Inbox, PEER_EVENTS_MAX, PolicyFeed, QUESTIONS_MAX, Replica, Restored, Start,
+    config_text,
 };
 use crate::error::{CoordinatorError, DriverError, LedgerError};
 use crate::ledger::{Identity, IdentityFile, Ledger, refuse_old_layout};
@@ -369,7 +370,10 @@ fn restore(
         uncertain_above: memory.uncertain_above,
     };
     let engine = Engine::new(identity.of_engine(), recovered, settings, Mutations::NONE, rand::random());
-    Ok((ledger, Replica::new(options, trust, identity.of_engine(), engine, tree, applied, configs)))
+    Ok((
+        ledger,
+        Replica::new(options, trust, identity.of_engine(), engine, Restored { tree, applied, configs }),
+    ))
 }
 
 /// A server of its own may have moved to other ports since it was made: nobody else has to be told.

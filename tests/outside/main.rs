@@ -63,7 +63,7 @@ async fn publish() -> String {
     package(&repository.join("empty"), json!({ "workspace": {} }), "lib.rs", "");
     git(&repository, &repository, "init").await;
     git(&repository, &repository, "add empty").await;
-    git(&repository, Path::new(ROOT), "add Cargo.toml src/main.rs protocol client").await;
+    git(&repository, Path::new(ROOT), "add Cargo.toml src/main.rs protocol trust client").await;
     git(&repository, &repository, "commit -m sources").await;
     // Offline, Cargo refuses even a local clone. Fetching a package without dependencies clones it and needs no network.
     let url = format!("file://{}", repository.display());
@@ -115,7 +115,7 @@ async fn build() -> BTreeMap<String, String> {
 
     let ours: Value = toml::from_str(include_str!("../../Cargo.toml")).expect("TOML");
     let mut dev = ours["profile"]["dev"].clone();
-    for name in ["loggos-protocol", "loggos-registry", "loggos-client"] {
+    for name in ["loggos-protocol", "loggos-trust", "loggos-registry", "loggos-client"] {
         dev["package"][name] = json!({ "opt-level": 0, "incremental": false });
     }
     let manifest = json!({

@@ -118,7 +118,8 @@ impl Log {
     }
 
     /// Drops index entries, once the aborted records before `offset` are durably removed from the log.
-    pub fn forget_aborted_before(&self, offset: Offset) {
+    #[cfg(test)]
+    pub(super) fn forget_aborted_before(&self, offset: Offset) {
         let mut writer = self.writer.lock();
         self.producers.lock().forget_aborted_before(offset);
         writer.changes += 1;

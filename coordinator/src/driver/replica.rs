@@ -35,6 +35,13 @@ pub(crate) struct Replica {
     started: Instant,
 }
 
+/// The state machines as a start has restored them.
+pub(crate) struct Restored {
+    pub tree: Tree,
+    pub applied: Slot,
+    pub configs: ConfigHistory,
+}
+
 impl Replica {
     /// A replica as restored from disk, without a leader.
     pub fn new(
@@ -42,9 +49,7 @@ impl Replica {
         trust: Trust,
         identity: Identity,
         engine: Engine,
-        tree: Tree,
-        applied: Slot,
-        configs: ConfigHistory,
+        Restored { tree, applied, configs }: Restored,
     ) -> Self {
         let (view, started) = (LeaderView::default(), Instant::now());
         Self {

@@ -20,7 +20,7 @@ const ANY_PORTS: &str =
 fn wait_until_ready(data_dir: &std::path::Path, count: usize) {
     eventually("all servers are ready", || {
         std::thread::sleep(Duration::from_millis(200));
-        let status = loggos(&["security", "--data-dir", data_dir.to_str().unwrap()]).stdout;
+        let status = loggos(&["security", "--data-dir", &data_dir.to_string_lossy()]).stdout;
         String::from_utf8_lossy(&status).lines().filter(|line| line.ends_with(" ready")).count() == count
     });
 }
@@ -31,9 +31,11 @@ fn says(server: &Running, words: &str) {
 
 /// What a peer port answers to a plain connection with these frames after its hello.
 fn peer_answer(address: &str, channel: u8, frames: &[u8]) -> String {
-    let mut socket = TcpStream::connect(address).unwrap();
-    socket.set_read_timeout(Some(DEADLINE)).unwrap();
-    socket.write_all(&[b"\0\0\0\x23lgpeer02", &[channel][..], &[0; 26], frames].concat()).unwrap();
+    let mut socket = TcpStream::connect(address).expect("the port is open");
+    socket.set_read_timeout(Some(DEADLINE)).expect("a timeout");
+    socket
+        .write_all(&[b"\0\0\0\x23lgpeer02", &[channel][..], &[0; 26], frames].concat())
+        .expect("the port reads");
     let mut answer = Vec::new();
     let _ = socket.read_to_end(&mut answer);
     String::from_utf8_lossy(&answer).into_owned()

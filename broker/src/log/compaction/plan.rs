@@ -151,7 +151,7 @@ mod tests {
 
     /// Segments of 1 MiB and 10 offsets at the times 0, 100, 200 and 300.
     fn planner(first_dirty: i64) -> Planner {
-        let segment = |n| {
+        let segment = |n: i64| {
             let time = Timestamp::new(n * 100);
             SegmentFacts {
                 base: Offset::new(n * 10),
