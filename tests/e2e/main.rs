@@ -14,6 +14,7 @@ mod console;
 mod groups;
 mod partition_transactions;
 mod replication;
+mod secured_clients;
 mod shipping;
 mod support;
 mod tools;

@@ -1,0 +1,9 @@
+//! Clients of a secured cluster: the files that they bring, `loggos user`, our own clients, and third-party ones.
+
+mod fixture;
+mod keystores;
+mod own_clients;
+mod shipping;
+mod third_party;
+mod token_endpoint;
+mod user_command;

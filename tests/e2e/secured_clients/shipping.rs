@@ -1,0 +1,38 @@
+//! The agent, the mirror and the load, each with one client config and the permissions that the guide names.
+
+use super::fixture::Fixture;
+use crate::support::process::{STEADY, Server, eventually};
+use crate::support::scratch::{Scratch, records, values};
+
+#[test]
+fn records_are_shipped_mirrored_both_ways_and_loaded() {
+    let (site, plain) = (Fixture::start(Scratch::new(), ""), Server::start(&STEADY));
+    let (dir, plain) = (&site.dir, plain.bootstrap());
+    dir.ok("user create agent --produce logs");
+    dir.ok("user create source --mirror-from logs");
+    dir.ok("user create target --mirror-to back.*");
+    dir.ok("user create load --consume back.replies");
+    dir.write("app.log", "one\ntwo\n");
+
+    dir.ok("agent app.log --once --http-listen 127.0.0.1:0 --client-config agent.properties");
+    dir.ok(&format!("mirror --once --from-config source.properties --to {plain}"));
+    assert_eq!(values(&records(&plain, "logs", 2)), ["one", "two"]);
+    dir.produce(&format!("replies --bootstrap {plain}"), "three\nfour\n");
+    dir.ok(&format!("mirror --once --from {plain} --to-config target.properties --prefix back."));
+    site.run_as("load.properties", "load back.replies --to files", 0, "2 records");
+    dir.run(&format!("mirror --once --from {} --to {plain}", site.server.bootstrap()), 1, &["SASL_SSL"]);
+}
+
+#[test]
+fn an_agent_keeps_its_records_until_it_is_let_in() {
+    let site = Fixture::start(Scratch::new(), "").with_app().with_variants();
+    site.dir.write("app.log", "kept\n");
+    site.dir.write("agent.toml", "client-config = 'wrong-password.conf'\ntopic = 'logs'");
+    let agent = site.dir.start("agent app.log --http-listen 127.0.0.1:0 --config agent.toml");
+    eventually("it names the login", || agent.said().contains("SASL_AUTHENTICATION_FAILED"));
+    site.dir.write("wrong-password.conf", site.read("app.conf"));
+    eventually("it names the ACL", || agent.said().contains("TOPIC_AUTHORIZATION_FAILED"));
+    site.dir.ok("acl allow app write,create topic logs");
+    let consumer = site.dir.start("consume logs --from beginning");
+    eventually("the line arrives", || consumer.said().contains("kept"));
+}
