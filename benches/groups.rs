@@ -105,7 +105,7 @@ impl Kind {
         // Loggos lacks the configs with which Kafka bounds these settings.
         let (ours, theirs) = (&settings[..2], &settings[..]);
         let start = |kind, settings, coordinator: Option<&str>| {
-            Broker::start_with(kind, &options.peers, Extra { settings, coordinator })
+            Broker::start_with(kind, &options.peers, Extra { settings, coordinator, ..Extra::default() })
         };
         Ok(match self {
             Self::Loggos => {

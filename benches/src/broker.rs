@@ -48,6 +48,8 @@ pub struct Extra<'a> {
     pub settings: &'a [(&'a str, &'a str)],
     /// Another ensemble than its own, where it can have one.
     pub coordinator: Option<&'a str>,
+    /// Listeners beside the plain one, each as `,NAME://HOST:PORT`.
+    pub listeners: &'a str,
 }
 
 /// A running broker.
@@ -71,15 +73,15 @@ impl Broker {
     /// Starts one that is not as it comes.
     pub fn start_with(kind: &Kind, peers: &Path, extra: Extra<'_>) -> io::Result<Self> {
         let dir = TempDir::with_prefix("loggos-bench-")?;
-        let port = free_port()?;
-        let bootstrap = format!("127.0.0.1:{port}");
+        let bootstrap = format!("127.0.0.1:{}", free_port()?);
+        let listeners = format!("PLAINTEXT://{bootstrap}{}", extra.listeners);
         let lines: String = extra.settings.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
         let mut command = match kind {
-            Kind::Loggos => loggos(dir.path(), &bootstrap, extra.coordinator, &[]),
-            Kind::LoggosUnflushed => loggos(dir.path(), &bootstrap, extra.coordinator, &UNFLUSHED),
-            Kind::Kafka => kafka(dir.path(), port, peers, &lines)?,
+            Kind::Loggos => loggos(dir.path(), &listeners, extra.coordinator, &[]),
+            Kind::LoggosUnflushed => loggos(dir.path(), &listeners, extra.coordinator, &UNFLUSHED),
+            Kind::Kafka => kafka(dir.path(), &listeners, peers, &lines)?,
             Kind::KafkaFlushed => {
-                kafka(dir.path(), port, peers, &format!("log.flush.interval.messages=1\n{lines}"))?
+                kafka(dir.path(), &listeners, peers, &format!("log.flush.interval.messages=1\n{lines}"))?
             }
         };
         if matches!(kind, Kind::Loggos | Kind::LoggosUnflushed) {
@@ -157,7 +159,7 @@ pub(crate) const UNFLUSHED: [&str; 6] = [
 
 /// A port that nobody has, below those that the system gives to whoever asks for any. Otherwise a connection that asks
 /// whether the server is up could be given that very port: it would meet itself, and keep the server out.
-pub(crate) fn free_port() -> io::Result<u16> {
+pub fn free_port() -> io::Result<u16> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let taken = || io::Error::other("no port is free between 30,000 and 32,000");
     (0..2_000)
@@ -178,9 +180,13 @@ pub fn loggos_binary() -> PathBuf {
     )
 }
 
-fn loggos(dir: &Path, listen: &str, coordinator: Option<&str>, more: &[&str]) -> Command {
+fn loggos(dir: &Path, listeners: &str, coordinator: Option<&str>, more: &[&str]) -> Command {
     let mut command = Command::new(loggos_binary());
-    command.args(["serve", "--listen", listen, "--data-dir"]).arg(dir.join("data"));
+    command.args(["serve", "--data-dir"]).arg(dir.join("data"));
+    match listeners.contains(',') {
+        true => command.args(["--set", &format!("listeners={listeners}")]),
+        false => command.args(["--listen", listeners.trim_start_matches("PLAINTEXT://")]),
+    };
     match coordinator {
         Some(ensemble) => command.args(["--coordinator", ensemble]),
         None => command.args(["--coordinator-listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"]),
@@ -189,7 +195,7 @@ fn loggos(dir: &Path, listen: &str, coordinator: Option<&str>, more: &[&str]) ->
     command
 }
 
-fn kafka(dir: &Path, port: u16, peers: &Path, more: &str) -> io::Result<Command> {
+fn kafka(dir: &Path, listeners: &str, peers: &Path, more: &str) -> io::Result<Command> {
     let controller = free_port()?;
     let properties = dir.join("server.properties");
     let data = dir.join("data").display().to_string();
@@ -197,8 +203,8 @@ fn kafka(dir: &Path, port: u16, peers: &Path, more: &str) -> io::Result<Command>
         &properties,
         format!(
             "process.roles=broker,controller\nnode.id=1\n\
-             listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}\n\
-             advertised.listeners=PLAINTEXT://127.0.0.1:{port}\ncontroller.listener.names=CONTROLLER\n\
+             listeners={listeners},CONTROLLER://127.0.0.1:{controller}\n\
+             advertised.listeners={listeners}\ncontroller.listener.names=CONTROLLER\n\
              controller.quorum.voters=1@127.0.0.1:{controller}\nlog.dirs={data}\n\
              offsets.topic.replication.factor=1\ntransaction.state.log.replication.factor=1\n\
              transaction.state.log.min.isr=1\nshare.coordinator.state.topic.replication.factor=1\n\
