@@ -32,7 +32,7 @@ use serde::{Deserialize, Deserializer, de};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-pub use self::plan::Share;
+pub use self::plan::{ORIGINS_GROUP, Share};
 use self::plan::{Selection, whole};
 use self::recreated::OnRecreated;
 use self::source::{Source, reading};

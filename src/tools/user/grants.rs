@@ -6,6 +6,7 @@ use loggos_protocol::acl::{
     Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourcePattern, ResourceType, WILDCARD,
 };
 
+use crate::mirror::ORIGINS_GROUP;
 use crate::tools::options::topic_name;
 
 /// The permissions to grant.
@@ -26,6 +27,14 @@ pub struct Grants {
     /// May use these transactional ids
     #[arg(long, value_name = "ID", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
     transactional_id: Vec<String>,
+
+    /// May run `loggos mirror` with these topics as its source
+    #[arg(long, value_name = "TOPIC", value_delimiter = ',', value_parser = topic_pattern)]
+    mirror_from: Vec<String>,
+
+    /// May run `loggos mirror` with these topics as its target, which allows everything on them
+    #[arg(long, value_name = "TOPIC", value_delimiter = ',', value_parser = topic_pattern)]
+    mirror_to: Vec<String>,
 
     /// May do everything
     #[arg(long)]
@@ -48,7 +57,8 @@ fn topic_pattern(text: &str) -> Result<String, String> {
 /// The group to put into a user's file, if its ACLs allow exactly one.
 pub fn only_group(acls: &[Acl]) -> Option<String> {
     let allowed = acls.iter().filter(|acl| acl.entry.permission == Permission::Allow).map(|acl| &acl.pattern);
-    let mut groups = allowed.filter(|pattern| pattern.resource_type == ResourceType::Group);
+    let mut groups = allowed
+        .filter(|pattern| pattern.resource_type == ResourceType::Group && pattern.name != ORIGINS_GROUP);
     let first =
         groups.next().filter(|group| group.pattern_type == PatternType::Literal && group.name != WILDCARD)?;
     groups.all(|group| group == first).then(|| first.name.clone())
@@ -66,7 +76,7 @@ impl Grants {
 
     /// The ACLs.
     pub fn acls(&self, user: &str) -> Vec<Acl> {
-        use Operation::{All, Create, Describe, Read, Write};
+        use Operation::{All, Create, Describe, DescribeConfigs, Read, Write};
         use ResourceType::{Cluster, Group, Topic, TransactionalId};
         let (principal, mut acls) = (format!("User:{user}"), Vec::new());
         let mut allow = |operation, kind, names: &[String]| {
@@ -81,6 +91,15 @@ impl Grants {
         allow(Read, Topic, &self.consume);
         allow(Read, Group, &self.groups(user));
         allow(Write, TransactionalId, &self.transactional_id);
+        if !self.mirror_from.is_empty() {
+            allow(Read, Topic, &self.mirror_from);
+            allow(DescribeConfigs, Topic, &self.mirror_from);
+            allow(Describe, Group, &[ORIGINS_GROUP.to_owned()]);
+        }
+        if !self.mirror_to.is_empty() {
+            allow(All, Topic, &self.mirror_to);
+            allow(Read, Group, &[ORIGINS_GROUP.to_owned()]);
+        }
         if self.metrics {
             allow(Describe, Cluster, &[CLUSTER_NAME.to_owned()]);
         }
@@ -106,6 +125,8 @@ impl Grants {
             clause("read topic", &self.consume),
             clause("use group", &self.groups(user)),
             clause("use transactional id", &self.transactional_id),
+            clause("mirror from topic", &self.mirror_from),
+            clause("mirror to topic", &self.mirror_to),
             self.metrics.then(|| "describe the cluster and read its metrics".to_owned()),
         ];
         match clauses.into_iter().flatten().collect::<Vec<_>>().as_slice() {
