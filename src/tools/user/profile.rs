@@ -10,6 +10,10 @@ use serde_json::json;
 
 const MECHANISM: &str = "SCRAM-SHA-512";
 const JAVA_PACKAGE: &str = "org.apache.kafka.common.security";
+/// The extensions of the PEM files.
+const AUTHORITY: &str = "ca.pem";
+const CERTIFICATE: &str = "crt.pem";
+const KEY: &str = "key.pem";
 
 /// A family of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -21,7 +25,7 @@ pub enum Format {
     Librdkafka,
     /// NAME.env, with KAFKA_* variables
     Env,
-    /// NAME.scrape.yml, for Prometheus' scrape_config_files
+    /// NAME.scrape.yml, for Prometheus
     Prometheus,
 }
 
@@ -72,29 +76,24 @@ type Lines = Vec<(&'static str, String)>;
 impl Profile {
     /// The file at `path`, followed by those that it refers to.
     pub fn files(&self, format: Format, path: &Path) -> Result<Vec<File>, String> {
-        let mut files = Vec::new();
+        let mut files = if format == Format::Java { Vec::new() } else { self.pem_files(path) };
         let (lines, purpose): (Vec<String>, _) = match format {
             Format::Java => (
                 self.java().iter().map(|(key, value)| format!("{key}={}", escape(value))).collect(),
                 "addresses, certificate and login, for Java clients, kafka-*.sh and --client-config",
             ),
             Format::Librdkafka => (
-                self.librdkafka(path, &mut files)
-                    .iter()
-                    .map(|(key, value)| format!("{key}={value}"))
-                    .collect(),
+                self.librdkafka(path).iter().map(|(key, value)| format!("{key}={value}")).collect(),
                 "addresses and login, for kcat -F and other librdkafka clients",
             ),
             Format::Env => (
-                self.librdkafka(path, &mut files)
+                self.librdkafka(path)
                     .iter()
                     .map(|(key, value)| variable(key, value))
                     .collect::<Result<_, _>>()?,
                 "addresses and login, as environment variables",
             ),
-            Format::Prometheus => {
-                (vec![self.prometheus()], "list it under scrape_config_files in prometheus.yml")
-            }
+            Format::Prometheus => (vec![self.prometheus(path)], "a scrape job for Prometheus"),
         };
         let text = format!(
             "# The credentials of User:{}. Keep this file private.\n{}\n",
@@ -154,12 +153,24 @@ impl Profile {
         lines
     }
 
-    /// These formats have no values of several lines, so PEM goes into `files` beside `path`.
-    fn librdkafka(&self, path: &Path, files: &mut Vec<File>) -> Lines {
-        let mut beside = |extension, text: &str, purpose| {
-            files.push(File { path: path.with_extension(extension), text: text.into(), purpose });
-            path.with_extension(extension).display().to_string()
+    /// The PEM files beside `path`, for the formats that can't hold them.
+    fn pem_files(&self, path: &Path) -> Vec<File> {
+        let file = |extension, text: &str, purpose| File {
+            path: beside(path, extension).into(),
+            text: text.into(),
+            purpose,
         };
+        let mut files = Vec::from_iter(
+            self.authority.as_deref().map(|pem| file(AUTHORITY, pem, "the certificate authority to trust")),
+        );
+        if let Login::Certificate { chain, key } = &self.login {
+            files.push(file(CERTIFICATE, chain, "the user's certificate, valid for a year"));
+            files.push(file(KEY, key.expose(), "the user's private key"));
+        }
+        files
+    }
+
+    fn librdkafka(&self, path: &Path) -> Lines {
         let mut lines = self.shared();
         match &self.login {
             Login::Password(password) => {
@@ -168,12 +179,9 @@ impl Profile {
                     ("sasl.password", password.expose().to_owned()),
                 ]);
             }
-            Login::Certificate { chain, key } => lines.extend([
-                (
-                    "ssl.certificate.location",
-                    beside("crt.pem", chain, "the user's certificate, valid for a year"),
-                ),
-                ("ssl.key.location", beside("key.pem", key.expose(), "the user's private key")),
+            Login::Certificate { .. } => lines.extend([
+                ("ssl.certificate.location", beside(path, CERTIFICATE)),
+                ("ssl.key.location", beside(path, KEY)),
             ]),
             Login::OAuth { client_id, secret, .. } => lines.extend([
                 ("sasl.oauthbearer.method", "oidc".to_owned()),
@@ -181,14 +189,14 @@ impl Profile {
                 ("sasl.oauthbearer.client.secret", secret.expose().to_owned()),
             ]),
         }
-        if let Some(pem) = &self.authority {
-            lines.push(("ssl.ca.location", beside("ca.pem", pem, "the certificate authority to trust")));
+        if self.authority.is_some() {
+            lines.push(("ssl.ca.location", beside(path, AUTHORITY)));
         }
         lines
     }
 
     /// JSON, which is YAML too.
-    fn prometheus(&self) -> String {
+    fn prometheus(&self, path: &Path) -> String {
         let hosts = self.brokers.iter().filter_map(|broker| broker.rsplit_once(':'));
         let targets: Vec<String> = hosts.map(|(host, _)| format!("{host}:{}", self.http_port)).collect();
         let scheme = if self.is_tls { "https" } else { "http" };
@@ -198,19 +206,24 @@ impl Profile {
             Login::Password(password) => {
                 job["basic_auth"] = json!({ "username": self.user, "password": password.expose() })
             }
-            Login::Certificate { chain, key } => {
-                job["tls_config"] = json!({ "cert": chain, "key": key.expose() })
+            Login::Certificate { .. } => {
+                job["tls_config"] =
+                    json!({ "cert_file": beside(path, CERTIFICATE), "key_file": beside(path, KEY) });
             }
             Login::OAuth { url, client_id, secret } => {
                 job["oauth2"] =
                     json!({ "token_url": url, "client_id": client_id, "client_secret": secret.expose() });
             }
         }
-        if let Some(pem) = &self.authority {
-            job["tls_config"]["ca"] = json!(pem);
+        if self.authority.is_some() {
+            job["tls_config"]["ca_file"] = json!(beside(path, AUTHORITY));
         }
         format!("{:#}", json!({ "scrape_configs": [job] }))
     }
+}
+
+fn beside(path: &Path, extension: &str) -> String {
+    path.with_extension(extension).display().to_string()
 }
 
 /// Quotes only where a shell needs it, because `docker run --env-file` keeps quotes.
