@@ -301,6 +301,9 @@ impl Cluster {
         ErrorCode::new(response.error_code)
             .ok()
             .map_err(|code| ClientError::refused("asking for metadata", code))?;
+        if is_withheld(&response) {
+            return Err(ClientError::login_required(&self.inner.config.bootstrap.join(",")));
+        }
         let mut current = self.inner.metadata.lock();
         let mut updated = current.updated(&response, topics);
         if let Some(redirect) = self.inner.redirect.get() {
@@ -496,6 +499,14 @@ impl Cluster {
         let doubled = config.retry_backoff.saturating_mul(1 << failures.saturating_sub(1).min(16));
         doubled.min(config.retry_backoff_max).mul_f64(rand::random_range(0.8..1.2))
     }
+}
+
+/// Whether this is what Loggos tells a client that has not logged in. It must not pass for an empty cluster.
+fn is_withheld(response: &messages::MetadataResponse) -> bool {
+    let denied = ErrorCode::TOPIC_AUTHORIZATION_FAILED.raw();
+    response.cluster_id.is_none()
+        && response.controller_id.0 < 0
+        && response.topics.iter().all(|topic| topic.error_code == denied)
 }
 
 /// A topic's name as the message structs carry it.

@@ -87,6 +87,10 @@ impl Brokers {
                     "it does not exist and the brokers do not create it ({code}); records wait until you run \
                      `loggos topic create {topic}`"
                 ),
+                ErrorCode::TOPIC_AUTHORIZATION_FAILED => format!(
+                    "this user may not write or create it ({code}); records wait until you run \
+                     `loggos acl allow USER write,create topic {topic}`"
+                ),
                 _ => format!("the brokers can't create or serve it ({code}); records wait"),
             };
             self.status.faults.report(&subject(topic), reason);

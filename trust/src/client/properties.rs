@@ -145,7 +145,7 @@ fn unescape(value: &str) -> Option<String> {
     Some(String::from_utf16_lossy(&units))
 }
 
-fn unquote(text: &str) -> &str {
+pub(super) fn unquote(text: &str) -> &str {
     let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
     inside('"').or_else(|| inside('\'')).unwrap_or(text)
 }

@@ -6,7 +6,7 @@ use rustls::ClientConfig;
 use tokio::net::TcpStream;
 
 use super::login::Sasl;
-use super::properties::Properties;
+use super::properties::{Properties, unquote};
 use super::tls;
 use super::token::{Grant, TokenEndpoint, TokenSource};
 use crate::jaas::{self, LoginModule};
@@ -88,7 +88,11 @@ fn sasl(properties: &Properties) -> Result<Sasl, String> {
         return Ok(Sasl::with_token(options.token_source()?, options.extensions()?));
     }
     let user = options.require(&["sasl.username"], "username")?;
-    Ok(Sasl::with_password(mechanism, user, options.require(&["sasl.password"], "password")?))
+    let password = options.require(&["sasl.password"], "password")?;
+    if unquote(password) != password {
+        tracing::warn!("the quotes around the password in the client config count as part of it");
+    }
+    Ok(Sasl::with_password(mechanism, user, password))
 }
 
 impl LoginOptions<'_> {

@@ -19,6 +19,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_LIMIT: u64 = 1 << 20;
 /// A token is replaced after this share of its lifetime, so that a re-authentication always gets a new one.
 const REFRESH_SHARE: f64 = 0.5;
+/// How long a login waits for a new token while the current one is valid.
+const REFRESH_PATIENCE: Duration = Duration::from_secs(1);
 /// The pause after a failed request.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Assumed if the issuer does not send `expires_in`.
@@ -42,7 +44,7 @@ impl TokenSource {
                 text.map(|token| token.trim().into())
                     .map_err(|error| format!("no token in {}: {error}", path.display()))
             }
-            Self::Endpoint(endpoint) => Arc::clone(endpoint).token().await,
+            Self::Endpoint(endpoint) => endpoint.token().await,
         }
     }
 
@@ -85,22 +87,31 @@ struct Cache {
 impl TokenEndpoint {
     pub fn new(grant: Grant) -> Self {
         let now = Instant::now();
-        let cache = Cache { token: Err(String::new()), refresh_at: now, expires_at: now };
+        let cache =
+            Cache { token: Err("the issuer has not answered".to_owned()), refresh_at: now, expires_at: now };
         Self { grant, cache: Mutex::new(cache), requesting: Arc::default() }
     }
 
-    async fn token(self: Arc<Self>) -> Result<Password, String> {
+    async fn token(self: &Arc<Self>) -> Result<Password, String> {
+        let is_valid = self.cache.lock().expires_at > Instant::now() + REFRESH_PATIENCE;
+        let patience = if is_valid { REFRESH_PATIENCE } else { 2 * REQUEST_TIMEOUT };
+        // After a timeout, the cache has the best answer that there is.
+        let _ = tokio::time::timeout(patience, self.refresh_if_due()).await;
+        self.cache.lock().token.clone()
+    }
+
+    async fn refresh_if_due(self: &Arc<Self>) {
         let turn = Arc::clone(&self.requesting).lock_owned().await;
         if self.cache.lock().refresh_at <= Instant::now() {
-            let endpoint = Arc::clone(&self);
+            let endpoint = Arc::clone(self);
             // The task outlives a caller that times out, so the next attempt finds a slow issuer's token.
             let refresh = tokio::task::spawn_blocking(move || {
                 endpoint.refresh();
                 drop(turn);
             });
-            refresh.await.map_err(|error| error.to_string())?;
+            // It fails only when the runtime stops.
+            let _ = refresh.await;
         }
-        self.cache.lock().token.clone()
     }
 
     fn refresh(&self) {
@@ -146,5 +157,26 @@ impl Grant {
         let seconds =
             body["expires_in"].to_string().trim_matches('"').parse().unwrap_or(DEFAULT_LIFETIME_SECONDS);
         Ok((token.into(), Duration::from_secs(seconds.into())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_token_serves_until_it_expires_while_the_issuer_is_away() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let url = format!("http://{}/token", silent.local_addr().expect("an address"));
+        let grant =
+            Grant { url, client_id: "a".into(), client_secret: "b".into(), scope: None, roots: Vec::new() };
+        let (endpoint, now) = (Arc::new(TokenEndpoint::new(grant)), Instant::now());
+        *endpoint.cache.lock() =
+            Cache { token: Ok("old".into()), refresh_at: now, expires_at: now + Duration::from_secs(3600) };
+        assert_eq!(endpoint.token().await, Ok("old".into()));
+
+        endpoint.cache.lock().expires_at = now;
+        drop(silent);
+        assert!(endpoint.token().await.is_err_and(|error| error.contains("no token from")));
     }
 }
