@@ -1,0 +1,18 @@
+//! Nothing passes as a sealed secret or record without the key: peers send the first, and an open tree holds the others.
+#![no_main]
+
+use std::sync::LazyLock;
+
+use libfuzzer_sys::fuzz_target;
+use loggos_trust::{ClusterSecret, ExchangeKey, Policy, RegistryUser};
+
+static SECRET: LazyLock<ClusterSecret> = LazyLock::new(ClusterSecret::generate);
+static KEY: LazyLock<ExchangeKey> = LazyLock::new(ExchangeKey::generate);
+
+fuzz_target!(|data: &[u8]| {
+    let _ = ClusterSecret::parse(data);
+    assert!(Policy::open(data, &SECRET).is_none());
+    assert!(RegistryUser::open(data, &SECRET, "/user").is_none());
+    let (sender, sealed) = data.split_at(data.len().min(KEY.public().len()));
+    assert!(KEY.open(sender, sealed).is_none());
+});
