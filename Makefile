@@ -74,7 +74,7 @@ interop: setup build
 	tests/interop/conformance --release
 	$(CARGO) test -p loggos --features cloud --test e2e -- object
 	LOGGOS_BINARY=$${LOGGOS_BINARY:-$${CARGO_TARGET_DIR:-target}/release/loggos} \
-	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture real_input apache_kafka_
+	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture real_input apache_kafka_ interop_
 
 # Hundreds of kills under load, power cuts on loop devices, twenty minutes each of three and of five servers that lose each
 # other in network namespaces (root), and ten of groups that lose servers and members. Then figures: how long clients wait
