@@ -21,7 +21,7 @@ pub struct Options {
     bootstrap: Bootstrap,
 
     /// Where the console listens. It has no login: every visitor acts with this command's credentials
-    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:9645", value_parser = endpoints::listen)]
+    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:9640", value_parser = endpoints::listen)]
     http_listen: SocketAddr,
 
     /// Host names under which browsers reach it, such as a proxy's
