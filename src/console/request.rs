@@ -120,9 +120,9 @@ impl Request {
         Ok(Inspector::begin(&cluster, BROKER_PATIENCE, Arc::clone(&self.console.seen)).await?)
     }
 
-    /// An admin client as the user.
+    /// An admin client as the user, with connections of its own: a slow change must not hold up pages.
     pub fn admin(&self) -> Result<Admin> {
-        Ok(Admin::new(self.console.shared_cluster(&self.user).map_err(Error::unavailable)?))
+        Ok(Admin::new(self.console.backend.connect(&self.user).map_err(Error::unavailable)?))
     }
 
     /// A consumer as the user, with connections of its own. All access to records begins here.

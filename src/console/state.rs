@@ -101,7 +101,6 @@ pub fn cluster_config(bootstrap: Vec<String>) -> ClusterConfig {
     ClusterConfig {
         bootstrap,
         client_id: "loggos-console".to_owned(),
-        request_timeout: Duration::from_secs(10),
         // A page must not wait out the back-off of a broker that is down.
         retry_backoff: Duration::from_millis(25),
         retry_backoff_max: Duration::from_millis(100),

@@ -240,6 +240,7 @@ pub fn serve_status(
 /// Serves a console that has no server beside it; the error is a sentence.
 pub async fn serve_console(listener: TcpListener, routes: ConsoleRoutes, names: Names) -> Result<(), String> {
     let shared = Shared::new(None)?;
+    shared.guard.started(None);
     shared.add_console(routes, Arc::new(names));
     shared.start(Role { routes: Router::new(), pages: &[], troubles: Vec::new });
     answer(listener, shared, std::future::pending()).await.map_err(|error| error.to_string())

@@ -69,10 +69,10 @@ impl Inspector {
                 Some(record) => {
                     return Some(NextRecord::Found { offset: record.offset, timestamp: record.timestamp });
                 }
-                None if fetched.next >= fetched.high_watermark => return Some(NextRecord::None),
-                // An open transaction hides what follows.
-                None if fetched.next == from[0].offset => isolation = Isolation::ReadUncommitted,
-                None => from[0].offset = fetched.next,
+                None if fetched.next > from[0].offset => from[0].offset = fetched.next,
+                // This is the end, unless an open transaction hides what follows.
+                None if isolation == Isolation::ReadCommitted => isolation = Isolation::ReadUncommitted,
+                None => return (fetched.next >= fetched.high_watermark).then_some(NextRecord::None),
             }
         }
         None

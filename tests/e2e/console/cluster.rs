@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use super::fixture::{Api, QUICK, column, fill, start};
+use super::fixture::{Api, QUICK, column, fill, standalone, start};
 use crate::support::combined_cluster;
 use crate::support::process::{STEADY, Server, eventually, free_port};
 use crate::support::wire::Client;
@@ -110,4 +110,14 @@ fn it_works_where_the_advertised_address_is_a_mapped_port() {
     api.post("topics/t/records", json!({ "value": "hello" }));
     assert_eq!(api.text("/api/topics/t/records/0/0/value"), "hello");
     assert_eq!(api.get("brokers")["brokers"][0]["address"], outside);
+}
+
+#[test]
+fn the_standalone_console_has_the_brokers_facts() {
+    let (server, _) = start(&["--console", "off"]);
+    let (_console, api) = standalone(server.bootstrap());
+    api.topic("t", 1, 3);
+    api.commit("g", "t", 1);
+    api.finding("now", "no_members", "2 records waiting");
+    api.wait("groups/g", |group| group["history"]["lag"] != json!([]));
 }

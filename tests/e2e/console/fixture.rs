@@ -1,5 +1,7 @@
 //! A client of the console's API, and librdkafka clients that give it something to show.
 
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -10,7 +12,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{ClientConfig, Message, Offset, TopicPartitionList};
 use serde_json::{Value, json};
 
-use crate::support::process::{DEADLINE, STEADY, Server};
+use crate::support::process::{DEADLINE, STEADY, Server, binary, child_log};
 
 /// Groups count as stuck after two seconds.
 pub const QUICK: [&str; 2] =
@@ -21,6 +23,31 @@ pub fn start(extra: &[&str]) -> (Server, Api) {
     let server = Server::start(&[&STEADY, &QUICK, extra].concat());
     let api = Api::of(&server);
     (server, api)
+}
+
+/// `loggos console` for a cluster.
+pub fn standalone(bootstrap: String) -> (Running, Api) {
+    let arguments = ["console", "--http-listen", "127.0.0.1:0", "--bootstrap", &bootstrap];
+    let mut console = Running(
+        Command::new(binary()).args(arguments).stdout(Stdio::piped()).stderr(child_log()).spawn().unwrap(),
+    );
+    let greeting = BufReader::new(console.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let api = Api {
+        url: greeting.trim_start_matches("console at ").trim_end_matches('/').to_owned(),
+        bootstrap,
+        ca_file: None,
+    };
+    (console, api)
+}
+
+/// A process that ends with its test.
+pub struct Running(pub Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }
 
 /// A console, and the Kafka address of its cluster.

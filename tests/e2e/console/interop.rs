@@ -1,7 +1,7 @@
 //! The console in Chromium, with Java's consumer, on Apache Kafka, and at scale.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Instant;
 
 use loggos_client::{Admin, Cluster, ClusterConfig, Offset, PartitionId, TopicPartition};
@@ -9,21 +9,11 @@ use rdkafka::producer::{BaseRecord, Producer};
 use serde_json::json;
 
 use super::fixture::Behaviour::{BlocksAt, Healthy};
-use super::fixture::{Api, start};
+use super::fixture::{Api, Running, standalone, start};
 use super::{records, stuck_groups};
 use crate::support::apache_kafka::Kafka;
 use crate::support::paths::{peers, root};
-use crate::support::process::{DEADLINE, STEADY, Server, binary, child_log, have};
-
-/// A process that ends with its test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+use crate::support::process::{DEADLINE, STEADY, Server, child_log, have};
 
 fn java() -> Command {
     let mut java = Command::new("java");
@@ -91,16 +81,7 @@ fn apache_kafka_is_shown_by_the_standalone_console() {
     crate::support::process::eventually("Kafka serves", || {
         crate::support::process::loggos(&["topic", "list", "--bootstrap", &bootstrap]).status.success()
     });
-    let arguments = ["console", "--http-listen", "127.0.0.1:0", "--bootstrap", &bootstrap];
-    let mut console = Running(
-        Command::new(binary()).args(arguments).stdout(Stdio::piped()).stderr(child_log()).spawn().unwrap(),
-    );
-    let greeting = BufReader::new(console.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
-    let api = Api {
-        url: greeting.trim_start_matches("console at ").trim_end_matches('/').to_owned(),
-        bootstrap,
-        ca_file: None,
-    };
+    let (_console, api) = standalone(bootstrap);
     records::search_orders(&api);
     stuck_groups::skip_a_poison_record(&api, || {
         for page in [
