@@ -13,7 +13,7 @@ use clap::Parser;
 use futures::executor::block_on;
 use loggos_benches::broker::{Broker, Extra, Kind, loggos_binary};
 use loggos_benches::kernel::cpu_time;
-use loggos_benches::load::{Latencies, PATIENCE, latencies};
+use loggos_benches::load::{Latencies, PATIENCE, Shape, create_topic, latencies};
 use loggos_benches::table::{Figures, in_turn};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -62,7 +62,9 @@ fn main() {
 
 fn measure(broker: &Broker, topic: &str, megabytes: usize, figures: &mut Figures) -> Outcome {
     let segment_bytes = (megabytes * 1_000_000 / 8).max(1 << 20);
-    topic_command(broker, &format!("create {topic} --partitions 1 --config segment.bytes={segment_bytes}"))?;
+    let shape = Shape { topic: topic.to_owned(), partitions: 1, record_bytes: VALUE.len(), linger_ms: 0 };
+    create_topic(&broker.bootstrap, &shape)?;
+    topic_command(broker, &format!("alter {topic} --config segment.bytes={segment_bytes}"))?;
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", &broker.bootstrap).set("acks", "all");
     fill(&config, topic, megabytes * 1_000_000 / VALUE.len())?;
