@@ -123,10 +123,16 @@ impl World {
         let cleaned = replica.clean(bounds, self.rng.random_bool(0.3), &mut |_| {});
         replica.disk.set_faults(Faults::default());
         if fault == 0 {
-            if self.rng.random_bool(0.3) {
+            let loses_checkpoint = self.rng.random_bool(0.3);
+            if loses_checkpoint {
                 replica.disk.rot(&Path::new(DIR).join("checkpoint"), 5);
             }
+            let is_behind = replica.log.log_end() < self.model.end;
             *replica = replica.after_crash(self.rng.random())?;
+            // Without a checkpoint, appends from before a repair may not fit the emptied log. It is repaired again.
+            if loses_checkpoint && is_behind && replica.log.is_damaged() {
+                replica.log.cut_damage(Offset::ZERO)?;
+            }
         } else if !matches!(cleaned, Err(LogError::Full { .. })) {
             cleaned?;
         }
