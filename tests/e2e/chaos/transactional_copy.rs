@@ -78,6 +78,8 @@ impl Workload {
             .set("isolation.level", "read_committed")
             .set("enable.auto.commit", "false");
         config.set("auto.offset.reset", "earliest").set("session.timeout.ms", "10000");
+        // A copier that hangs in its client library must not hold up a rebalance for minutes.
+        config.set("max.poll.interval.ms", "20000");
         config.create_with_context(Rebalanced::default()).expect("a consumer")
     }
 
@@ -182,6 +184,13 @@ fn write(
     Ok(transaction)
 }
 
+/// What could hold the copy back.
+fn status(bootstrap: &str) -> String {
+    let commands =
+        [&["transaction", "list"][..], &["transaction", "find-hanging"], &["group", "describe", GROUP]];
+    commands.map(|command| loggos_ok(&[command, &["--bootstrap", bootstrap]].concat())).concat()
+}
+
 #[test]
 #[ignore = "minutes of faults: make chaos"]
 fn a_transactional_copy_is_exact_under_faults() {
@@ -199,20 +208,29 @@ fn a_transactional_copy_is_exact_under_faults() {
         work.seen.lock().unwrap().len() as u64
     };
     let by_java = || work.seen.lock().unwrap().values().filter(|transaction| *transaction == "java").count();
-    eventually("the copiers work", || copied() > 0 && (java.is_none() || by_java() > 0));
+    let wait_until = |what: &str, is_done: &dyn Fn() -> bool| {
+        let deadline = Instant::now() + PATIENCE;
+        while !is_done() {
+            assert!(
+                Instant::now() < deadline,
+                "{what}: stalled at {} copies\n{}",
+                copied(),
+                status(&bootstrap)
+            );
+            thread::sleep(POLL);
+        }
+    };
+    wait_until("the copiers work", &|| copied() > 0 && (java.is_none() || by_java() > 0));
     // Every other fault is left out, so that the rest meet transactions in full flow.
     let faults: Vec<_> = planned_faults(3).1.into_iter().step_by(2).collect();
     world.run(&faults, &copied);
 
     work.stop_feeding.store(true, SeqCst);
     feeder.join().unwrap();
-    let (fed, deadline) = (work.fed.load(SeqCst), Instant::now() + PATIENCE);
-    while copied() < fed {
-        assert!(Instant::now() < deadline, "only {} of {fed} inputs were copied", copied());
-        thread::sleep(POLL);
-    }
+    let fed = work.fed.load(SeqCst);
+    wait_until("all input is copied", &|| copied() >= fed);
     work.stop_copying.store(true, SeqCst);
-    copiers.into_iter().for_each(|copier| copier.join().unwrap());
+    copiers.into_iter().filter(JoinHandle::is_finished).for_each(|copier| copier.join().unwrap());
     assert!(java.is_none_or(|mut child| child.wait().unwrap().success()));
     let producer = work.plain_producer();
     (0..PARTITIONS).for_each(|index| {

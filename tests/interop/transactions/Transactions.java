@@ -153,7 +153,8 @@ public class Transactions {
 
     static KafkaConsumer<String, String> consumer(String group) {
         Map<String, Object> configs = Map.of("bootstrap.servers", bootstrap, "group.id", group, "enable.auto.commit", false,
-            "isolation.level", "read_committed", "auto.offset.reset", "earliest", "session.timeout.ms", 10_000);
+            "isolation.level", "read_committed", "auto.offset.reset", "earliest", "session.timeout.ms", 10_000,
+            "max.poll.interval.ms", 20_000);
         return new KafkaConsumer<>(configs, new StringDeserializer(), new StringDeserializer());
     }
 
