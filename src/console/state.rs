@@ -9,6 +9,7 @@ use axum::http::Extensions;
 use loggos_broker::security::Principal;
 use loggos_client::{Cluster, ClusterConfig};
 use loggos_coordinator::Operator;
+use loggos_protocol::facts::Points;
 use loggos_trust::Trust;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -90,6 +91,8 @@ pub struct Console {
     pub is_on_loopback: bool,
     pub cell: Cell,
     pub seen: SeenCommits,
+    /// The bytes that moves lacked when pages last showed them.
+    pub move_history: Mutex<Points>,
     pub searches: Arc<Semaphore>,
     pub tails: Arc<Semaphore>,
     pub requests: Semaphore,
@@ -117,6 +120,7 @@ impl Console {
             is_on_loopback: address.ip().is_loopback(),
             cell,
             seen: SeenCommits::default(),
+            move_history: Mutex::default(),
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
             tails: Arc::new(Semaphore::new(TAILS_MAX)),
             requests: Semaphore::new(REQUESTS_MAX),

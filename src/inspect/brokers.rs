@@ -1,14 +1,18 @@
 //! Collects brokers with their disks and traffic, and the clients that are connected to them.
 
+use std::collections::BTreeMap;
+
 use loggos_client::ClientError;
 use loggos_client::admin::ConfigOwner;
 use loggos_protocol::facts::{ClientFacts, Points, Query, Series};
-use loggos_protocol::ids::{BrokerId, TopicPartition};
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::ListPartitionReassignmentsRequest;
 
 use super::inspector::Inspector;
 use super::model::broker::{self, Broker, BrokerSummary, Replica};
 use super::model::config;
+use super::model::moves::Moves;
 
 /// The history from which the day of a full disk is predicted.
 const FORECAST_HOURS: u32 = 24;
@@ -68,6 +72,34 @@ impl Inspector {
         let series = vec![Series::BytesIn(None), Series::BytesOut(None), Series::DiskUsed];
         let facts = self.facts(id, &Query { series, hours, ..Query::default() }).await;
         facts.and_then(|facts| facts.history.try_into().ok()).unwrap_or_default()
+    }
+
+    /// The reassignments that are under way, if there are any.
+    pub async fn moves(&self) -> Option<Moves> {
+        let request = ListPartitionReassignmentsRequest::default().with_topics(None);
+        let response =
+            self.ask(self.any_broker(), &request).await.filter(|response| !response.topics.is_empty())?;
+        let mut sizes = BTreeMap::<TopicPartition, BTreeMap<i32, i64>>::new();
+        for (broker, dirs) in self.log_dirs().await {
+            for (partition, size) in dirs.replicas {
+                sizes.entry(partition).or_default().insert(broker.raw(), size);
+            }
+        }
+        let mut moves = Moves::default();
+        for topic in &response.topics {
+            for moving in &topic.partitions {
+                let partition =
+                    TopicPartition::new(topic.name.as_str(), PartitionId::new(moving.partition_index));
+                let sizes = sizes.remove(&partition).unwrap_or_default();
+                let full = sizes.values().copied().max().unwrap_or(0);
+                moves.partitions += 1;
+                for broker in &moving.adding_replicas {
+                    moves.bytes += full;
+                    moves.missing_bytes += full - sizes.get(&broker.0).unwrap_or(&0);
+                }
+            }
+        }
+        Some(moves)
     }
 
     /// The connected clients; `None` if no broker shows them.

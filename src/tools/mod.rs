@@ -19,7 +19,6 @@
 //! | `dump_log` | `loggos dump-log` |
 //! | `cell` | `loggos coordinator status, members, add, remove, transfer` |
 //! | `doctor`, `health` | `loggos doctor`, `loggos health` |
-//! | `move_progress` | the progress bar of `reassign` and `drain` |
 //! | `ends` | offsets of many partitions, each by itself |
 //! | `options`, `instant`, `table`, `json` | what several of them take and print |
 //!
@@ -43,7 +42,6 @@ mod http;
 mod input_lines;
 pub mod instant;
 mod json;
-mod move_progress;
 pub mod options;
 mod output;
 mod perf;

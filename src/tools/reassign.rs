@@ -6,14 +6,15 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::Args;
+use indicatif::ProgressBar;
 use loggos_client::admin::{Admin, ConfigChange, ConfigOwner, Outcome, Reassignment};
 use loggos_protocol::ids::{BrokerId, TopicName, TopicPartition};
 use tokio::time::sleep;
 
 use super::Failure;
-use super::move_progress::MoveProgress;
 use super::options::{Bootstrap, topic_name};
 use super::placement::{self, Placed};
+use crate::inspect::Inspector;
 
 /// Between two looks at how far it is.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -177,16 +178,27 @@ pub(super) async fn wait(
     admin: &Admin,
     partitions: impl Iterator<Item = &TopicPartition> + Clone,
 ) -> Result<(), Failure> {
-    let mut progress = MoveProgress::new();
+    let bar = crate::progress::bytes(0);
     loop {
-        let mut all = admin.reassignments().await?;
-        let moving: Vec<_> = partitions.clone().filter_map(|partition| all.remove_entry(partition)).collect();
-        if moving.is_empty() {
+        let moving = admin.reassignments().await?;
+        if !partitions.clone().any(|partition| moving.contains_key(partition)) {
             return Ok(());
         }
-        progress.update(admin, &moving).await;
+        if !bar.is_hidden() {
+            draw(&bar, admin).await;
+        }
         sleep(PAUSE).await;
     }
+}
+
+/// Shows the progress of all moves, since they share the brokers. A finished one stays in the total.
+async fn draw(bar: &ProgressBar, admin: &Admin) {
+    let Ok(inspector) = Inspector::begin(admin.cluster(), PAUSE, Default::default()).await else { return };
+    let Some(moves) = inspector.moves().await else { return };
+    let total = bar.length().unwrap_or(0).max(moves.bytes.unsigned_abs());
+    bar.set_length(total);
+    bar.set_position(total.saturating_sub(moves.missing_bytes.unsigned_abs()));
+    bar.set_message(format!("({} moving)", moves.partitions));
 }
 
 /// The configs set for a throttled move, to be removed afterwards.

@@ -11,14 +11,18 @@ use crate::console::widgets::Column::{Number, Text};
 use crate::console::widgets::{self, Paging, badge, button, known, rate, size, stat};
 use crate::console::{chart, layout};
 use crate::inspect::model::broker::{BrokerSummary, Disk, Replica};
+use crate::inspect::model::moves::Moves;
 use crate::inspect::model::{health, humanize};
 use crate::inspect::{Finding, Severity};
 
 pub async fn list(request: &Request) -> Result<Response> {
     let inspector = request.inspect().await?;
-    let brokers = inspector.brokers().await;
+    let (brokers, mut moves) = tokio::join!(inspector.brokers(), inspector.moves());
+    if let Some(moves) = &mut moves {
+        moves.forecast(&mut request.console.move_history.lock(), inspector.now);
+    }
     if request.is_api {
-        return Ok(layout::api(request, json!({ "brokers": brokers }), &inspector.missing()));
+        return Ok(layout::api(request, json!({ "brokers": brokers, "moves": moves }), &inspector.missing()));
     }
     let columns = [
         Text("Broker"),
@@ -35,9 +39,24 @@ pub async fn list(request: &Request) -> Result<Response> {
     let body = html! {
         h1 { "Brokers " small { (brokers.len()) } }
         .actions { (button(request, &Link::to("elect"), "Elect preferred leaders")) }
+        @if let Some(moves) = &moves { (move_progress(moves, inspector.now)) }
         (widgets::table(request, &columns, html! { @for broker in &brokers { (row(broker, inspector.now)) } }))
     };
     Ok(layout::live(request, "Brokers", &inspector.missing(), body))
+}
+
+fn move_progress(moves: &Moves, now: Timestamp) -> Markup {
+    html! {
+        dl.stats {
+            div {
+                dt { "Moving " (humanize::count(moves.partitions, "partition")) }
+                dd { progress aria-label="Copied" max=(moves.bytes.max(1)) value=(moves.bytes - moves.missing_bytes) {} }
+            }
+            (stat("Left to copy", size(Some(moves.missing_bytes))))
+            (stat("Rate", rate(moves.bytes_per_second)))
+            (stat("Done in", known(moves.done_at.map(|at| humanize::elapsed(now, at)))))
+        }
+    }
 }
 
 fn row(broker: &BrokerSummary, now: Timestamp) -> Markup {

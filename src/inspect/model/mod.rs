@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `topic`, `group`, `broker`, `config` | the models, whose field names are those of `/api` and `--json` |
+//! | `topic`, `group`, `broker`, `config`, `moves` | the models, whose field names are those of `/api` and `--json` |
 //! | `finding` | a problem with its remedy |
 //! | `stuck` | why a group makes no progress |
 //! | `health` | the problems of partitions and brokers |
@@ -14,6 +14,7 @@ pub mod finding;
 pub mod group;
 pub mod health;
 pub mod humanize;
+pub mod moves;
 pub mod stuck;
 pub mod topic;
 

@@ -2,12 +2,16 @@
 
 use std::time::Instant;
 
+use loggos_protocol::kafka::messages::AlterPartitionReassignmentsRequest;
+use loggos_protocol::kafka::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
 use serde_json::{Value, json};
 
 use super::fixture::{Api, QUICK, column, fill, standalone, start};
 use crate::support::combined_cluster;
 use crate::support::process::{STEADY, Server, eventually, free_port};
-use crate::support::wire::Client;
+use crate::support::wire::{Client, name};
 
 const PAGES: [&str; 11] = [
     "now",
@@ -100,6 +104,24 @@ fn replicas_and_leaders_are_moved_and_an_unclean_election_is_confirmed() {
     api.expect_status(409, "topics/t/elect-unclean", json!({}));
     api.post("topics/t/elect-unclean", json!({ "confirm": "t" }));
     wait_for("leader", json!(3));
+}
+
+#[test]
+fn a_move_shows_what_is_left_to_copy() {
+    let (first, second) = Server::pair(&["--session-timeout-ms", "60000"]);
+    let api = Api::of(&first);
+    api.wait("brokers", |model| column(&model["brokers"], "responds") == json!([true, true]));
+    let mut client = Client::connect(&first);
+    client.create("t", &[1], &[]);
+    fill(&api.producer(&[]), "t", 0..3);
+    second.pause();
+    let partition = ReassignablePartition::default().with_replicas(Some(vec![1.into(), 2.into()]));
+    let topic = ReassignableTopic::default().with_name(name("t")).with_partitions(vec![partition]);
+    client.call(0, &AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]));
+    api.wait("brokers", |model| model["moves"]["missing_bytes"].as_i64() > Some(0));
+    api.wait_text("/ui/brokers", |html| html.contains("Moving 1 partition"));
+    second.resume();
+    api.wait("brokers", |model| model["moves"].is_null());
 }
 
 #[test]

@@ -1,0 +1,59 @@
+//! The progress of replica moves.
+
+use loggos_protocol::facts::Points;
+use loggos_protocol::ids::Timestamp;
+use serde::Serialize;
+
+use super::broker::slope;
+use super::humanize::elapsed_ms;
+
+/// The rate is that of so long a past.
+const WINDOW_MS: i64 = 60_000;
+/// The least time between two samples.
+const SAMPLE_INTERVAL_MS: i64 = 1000;
+
+/// Some reassignments that are under way.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Moves {
+    pub partitions: usize,
+    /// The size that their new replicas must reach.
+    pub bytes: i64,
+    /// What those still lack.
+    pub missing_bytes: i64,
+    /// How fast that shrinks; `None` at first, and while it does not.
+    pub bytes_per_second: Option<f64>,
+    pub done_at: Option<Timestamp>,
+}
+
+impl Moves {
+    /// Adds a sample to `history`, and sets the rate and the end from it.
+    pub fn forecast(&mut self, history: &mut Points, now: Timestamp) {
+        history.retain(|(at, _)| (0..WINDOW_MS).contains(&elapsed_ms(*at, now)));
+        let missing = self.missing_bytes as f64;
+        if history.last().is_none_or(|(at, _)| elapsed_ms(*at, now) >= SAMPLE_INTERVAL_MS) {
+            history.push((now, missing));
+        }
+        self.bytes_per_second =
+            slope(history, SAMPLE_INTERVAL_MS).map(|growth| -growth).filter(|rate| *rate >= 1.0);
+        self.done_at = self
+            .bytes_per_second
+            .map(|rate| Timestamp::new(now.raw().saturating_add((1000.0 * missing / rate) as i64)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_move_that_gains_has_an_end() {
+        let mut history = Points::new();
+        for (at, missing_bytes, done_at) in
+            [(0, 1000, None), (2000, 800, Some(10_000)), (70_000, 800, None), (72_000, 900, None)]
+        {
+            let mut moves = Moves { missing_bytes, ..Moves::default() };
+            moves.forecast(&mut history, Timestamp::new(at));
+            assert_eq!(moves.done_at, done_at.map(Timestamp::new), "at {at}");
+        }
+    }
+}
