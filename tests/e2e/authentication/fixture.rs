@@ -53,7 +53,7 @@ pub fn authenticate(client: &mut Client, message: impl Into<Bytes>) -> SaslAuthe
 
 /// Whether the broker tells this client of itself.
 pub fn is_served(client: &mut Client) -> bool {
-    client.try_call(9, &MetadataRequest::default()).is_ok_and(|answer| !answer.brokers.is_empty())
+    client.try_call(9, &MetadataRequest::default()).is_ok_and(|answer| answer.cluster_id.is_some())
 }
 
 pub fn delete_user(user: &str) -> AlterUserScramCredentialsRequest {

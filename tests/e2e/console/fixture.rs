@@ -29,9 +29,15 @@ pub fn start(extra: &[&str]) -> (Server, Api) {
 pub fn standalone(bootstrap: String) -> (Running, Api) {
     let arguments = ["console", "--http-listen", "127.0.0.1:0", "--bootstrap", &bootstrap];
     let mut console = Running(
-        Command::new(binary()).args(arguments).stdout(Stdio::piped()).stderr(child_log()).spawn().unwrap(),
+        Command::new(binary())
+            .args(arguments)
+            .stdout(Stdio::piped())
+            .stderr(child_log())
+            .spawn()
+            .expect("the binary starts"),
     );
-    let greeting = BufReader::new(console.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let mut lines = BufReader::new(console.0.stdout.take().expect("a pipe")).lines();
+    let greeting = lines.next().and_then(Result::ok).expect("the console prints its address");
     let api = Api {
         url: greeting.trim_start_matches("console at ").trim_end_matches('/').to_owned(),
         bootstrap,

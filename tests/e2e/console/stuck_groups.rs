@@ -159,6 +159,8 @@ fn lag_is_exact_survives_a_restart_and_ends_with_its_group() {
         producer.send(BaseRecord::<(), _>::to("old").payload("x").timestamp(at)).unwrap();
     }
     producer.flush(DEADLINE).unwrap();
+    // When it reconnects after the restart, it would create the deleted topic again.
+    drop(producer);
     api.commit(r#"a/..#"@\"#, "old", 1);
     let seconds = api.get(GROUP)["lag_seconds"].as_i64().unwrap();
     assert!((7200..=7200 + (now() - written) / 1000).contains(&seconds), "{seconds}");

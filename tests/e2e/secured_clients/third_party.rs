@@ -72,7 +72,7 @@ impl Client {
             .env("ROUND_SECONDS", self.seconds.to_string())
             .env("NODE_PATH", peers().join("node/node_modules"));
         let (_, said) = run_in(&site.dir, &mut command);
-        println!("{said}\n{}", site.server.said());
+        eprintln!("{said}\n{}", site.server.said());
         for (file, words) in cases {
             assert!(
                 said.lines().any(|line| line.starts_with(&file) && line.contains(words)),

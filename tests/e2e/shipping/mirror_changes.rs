@@ -77,5 +77,6 @@ async fn retention_on_either_side_stops_nothing_and_a_loss_is_logged() {
     dir.produce(&orders, "lost\nb");
     delete_before(&from, 2).await;
     dir.run(&once, 0, &["before they were mirrored"]);
-    assert_eq!(records(&to, "orders", 2)[1]["value"], "b");
+    let copy = &records(&to, "orders", 1)[0];
+    assert_eq!((copy["offset"].as_i64(), copy["value"].as_str()), (Some(2), Some("b")));
 }
