@@ -4,7 +4,7 @@
 /^failures:$/ { section = "failed"; excerpt = 0 }
 /^---- .* stdout ----$/ { test = $2; counted = 0; excerpt = (section == "failed") ? 60 : 0 }
 /^test result:/ { section = ""; passed += $4; failed += $6 }
-/^make test failed$/ { broken = 1 }
+/^make .* failed/ { broken = 1 }
 section == "passed" && /^skipped: / && !counted++ { skipped++; reasons = reasons test " " $0 "\n" }
 excerpt-- > 0 { reasons = reasons substr($0, 1, 600) "\n" }
 section != "passed" { print; fflush() }
