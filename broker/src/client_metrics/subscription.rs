@@ -80,6 +80,12 @@ pub(crate) struct Terms {
     pub interval: Duration,
 }
 
+impl Default for Terms {
+    fn default() -> Self {
+        Self { metrics: DEFAULT_METRICS.map(str::to_owned).into(), interval: DEFAULT_INTERVAL }
+    }
+}
+
 impl Terms {
     /// The union of the subscriptions that match `client`, at the shortest of their intervals.
     pub fn of(client: &Client, subscriptions: &[Subscription]) -> Self {
@@ -96,8 +102,13 @@ impl Terms {
         Self { metrics, interval: matching().map(|terms| terms.interval).min().unwrap_or(UNMATCHED_INTERVAL) }
     }
 
-    /// The subscription id. It is derived, so that any broker accepts a client's push.
+    /// The subscription id. It is derived, so that any broker accepts a client's push. The default's is 0: with any other,
+    /// every librdkafka client logs a line that users take for an error.
     pub fn id(&self) -> i32 {
+        self.checksum() ^ Self::default().checksum()
+    }
+
+    fn checksum(&self) -> i32 {
         let prefixes: Vec<&str> = self.metrics.iter().map(String::as_str).collect();
         crc32fast::hash(format!("{},{}", self.interval.as_millis(), prefixes.join(",")).as_bytes())
             .cast_signed()
@@ -139,8 +150,7 @@ fn parse(configs: &Configs) -> Result<Subscription, Refusal> {
 /// The valid ones of the stored subscriptions, or the default if none is stored.
 pub(super) fn parse_all(stored: &BTreeMap<String, Configs>) -> Vec<Subscription> {
     if stored.is_empty() {
-        let terms = Terms { metrics: DEFAULT_METRICS.map(str::to_owned).into(), interval: DEFAULT_INTERVAL };
-        return vec![Subscription { conditions: Vec::new(), terms }];
+        return vec![Subscription { conditions: Vec::new(), terms: Terms::default() }];
     }
     stored.values().filter_map(|configs| parse(configs).ok()).collect()
 }
@@ -202,6 +212,12 @@ pub(super) mod tests {
         assert_eq!(asked(1), ("a.b.c.".to_owned(), 500));
         assert_eq!(asked(2), ("*".to_owned(), 300_000));
         assert_eq!(asked(11), ("a.b.".to_owned(), 900_000), "a pattern matches the whole value");
+    }
+
+    #[test]
+    fn only_the_default_has_the_id_zero() {
+        assert_eq!(Terms::of(&client(1), &parse_all(&BTreeMap::new())).id(), 0);
+        assert_ne!(Terms::of(&client(1), &[]).id(), 0);
     }
 
     #[test]
