@@ -100,7 +100,7 @@ impl Survey {
         checks.extend(self.voters.map(|voters| {
             Check::ok(
                 "voters",
-                format!("the quorum has {}, and can lose {}", count(voters, "voter"), (voters - 1) / 2),
+                format!("the quorum has {}, and needs {}", count(voters, "voter"), voters / 2 + 1),
             )
             .warn_if(
                 voters % 2 == 0,
