@@ -572,8 +572,9 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("a topic's flush.messages", "what is acknowledged is on disk"),
     ("a broker's log.flush.interval.messages", "what is acknowledged is on disk"),
     ("a broker's group.initial.rebalance.delay.ms", "a group's first member needn't wait"),
-    ("a broker's inter.broker.listener.name", "there is one listener"),
-    ("a broker's listener.security.protocol.map", "there is one listener"),
+    ("a broker's inter.broker.listener.name", "only the listeners in use are named"),
+    ("a broker's listener.security.protocol.map", "only the listeners in use are named"),
+    ("a broker's log.cleaner.dedupe.buffer.size", "the broker has tens of MiB in all"),
     ("a broker's broker.id", "no number stands for none"),
     ("a group's ", "groups have no configs of their own"),
     (
