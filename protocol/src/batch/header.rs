@@ -350,7 +350,10 @@ impl BatchHeader {
     /// The CRC-32C that this header and the bytes after it give.
     pub fn checksum(&self, payload: &[u8]) -> u32 {
         let head = self.encode();
-        crc32c::crc32c_append(crc32c::crc32c(&head[CRC_START..]), payload)
+        let mut crc = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
+        crc.update(&head[CRC_START..]);
+        crc.update(payload);
+        crc.finalize() as u32
     }
 }
 

@@ -224,7 +224,7 @@ pub fn offset(id: &GroupId, topic: &TopicName, partition: PartitionId) -> String
 
 /// The bucket of a transactional id, `00` to `ff`. Buckets keep child lists short, and are the unit that brokers share out.
 pub fn transaction_bucket(id: &TransactionalId) -> String {
-    format!("{:02x}", crc32c::crc32c(id.as_str().as_bytes()) & 0xff)
+    format!("{:02x}", crc_fast::crc32_iscsi(id.as_str().as_bytes()) & 0xff)
 }
 
 /// The parent of a bucket's transactional ids.
