@@ -16,6 +16,7 @@ use tokio::sync::{Mutex, watch};
 
 use super::Reached;
 use super::replicas::Topic;
+use super::request_order::RequestOrder;
 use crate::facts::clients::Client;
 use crate::group::Presence;
 use crate::partition::Partition;
@@ -211,6 +212,7 @@ pub struct Sessions {
     identity: parking_lot::Mutex<Arc<Identity>>,
     pub(super) throttle: parking_lot::Mutex<Throttle>,
     pub(super) client: Arc<Client>,
+    pub(super) order: RequestOrder,
     /// When the connection was accepted.
     pub(super) accepted: Instant,
 }
@@ -227,6 +229,7 @@ impl Sessions {
             identity: parking_lot::Mutex::default(),
             throttle: parking_lot::Mutex::default(),
             client: Arc::default(),
+            order: RequestOrder::default(),
         }
     }
 

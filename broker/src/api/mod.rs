@@ -2,7 +2,8 @@
 //!
 //! A handler has two halves. The first runs at once, in the order of the connection's requests: it decodes, and
 //! appends where there is something to append. The second, if there is one, is a future: it waits for the disk, the
-//! registry or more records, while later requests begin. Called by `server::connection`.
+//! registry or more records, while later requests begin. It starts when the earlier requests are answered, or sooner
+//! as `request_order` allows. Called by `server::connection`.
 
 mod acls;
 mod add_offsets_to_txn;
@@ -59,6 +60,7 @@ mod origin;
 mod produce;
 mod produce_transaction;
 mod replicas;
+mod request_order;
 mod sync_group;
 mod telemetry;
 mod throttling;
@@ -71,6 +73,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use loggos_protocol::ids::{BrokerId, Offset, TopicName};
 use loggos_protocol::kafka::fetch_response::{Part, Records};
 use loggos_protocol::kafka::{
@@ -322,7 +325,7 @@ where
 {
     let (body, responder) = request.admit::<T>()?;
     let work = handler(body);
-    Ok(Answer::later(async move { responder.reply(work.await) }))
+    Ok(Answer::later(work.map(|response| responder.reply(response))))
 }
 
 /// How long an administrator's request may take.
@@ -352,7 +355,9 @@ pub async fn begin(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Re
     loop {
         let call = Call::new(context, &request, &access, &throttle, is_final);
         match throttling::timed(&throttle, || dispatch(context, sessions, call)) {
-            Ok(answer) => return throttling::timed_answer(throttle, answer),
+            Ok(answer) => {
+                return sessions.order.schedule(header.key(), throttling::timed_answer(throttle, answer));
+            }
             Err(Stopped::With(outcome)) => return Answer::Now(outcome),
             Err(Stopped::Recheck) => is_final = true,
         }
@@ -461,10 +466,9 @@ fn begin_group(
         ApiKey::SyncGroup => in_time(request, move |body| sync_group::handle(context, version, body)),
         ApiKey::Heartbeat => in_time(request, move |body| heartbeat::handle(context, origin, body)),
         ApiKey::LeaveGroup => in_time(request, move |body| leave_group::handle(context, version, body)),
-        ApiKey::OffsetCommit => {
-            let presence = sessions.presence();
-            in_time(request, move |body| offset_commit::handle(context, (origin, presence), body))
-        }
+        ApiKey::OffsetCommit => in_time(request, |body| {
+            offset_commit::handle(context, origin, sessions.presence(), sessions.order.take_turn(), body)
+        }),
         ApiKey::OffsetFetch => in_time(request, move |body| offset_fetch::handle(context, version, body)),
         ApiKey::ConsumerGroupHeartbeat => {
             in_time(request, move |body| consumer_group_heartbeat::handle(context, version, origin, body))

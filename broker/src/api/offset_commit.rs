@@ -12,6 +12,7 @@ use loggos_protocol::kafka::messages::offset_commit_response::{
 use loggos_protocol::kafka::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use loggos_protocol::registry::group::OffsetRecord;
 
+use super::request_order::Turn;
 use super::{Context, Origin, names};
 use crate::group::event::Caller;
 use crate::group::ownership::table::Groups;
@@ -20,7 +21,9 @@ use crate::metadata::TopicView;
 
 pub(super) async fn handle(
     context: Arc<Context>,
-    (origin, presence): (Origin, Presence),
+    origin: Origin,
+    presence: Presence,
+    turn: Turn,
     request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
     let group = GroupId::new(request.group_id.0.as_str());
@@ -29,24 +32,15 @@ pub(super) async fn handle(
         instance: request.group_instance_id.as_ref().map(ToString::to_string),
         generation: Generation::new(request.generation_id_or_member_epoch),
     };
-    let view = context.metadata.view();
-    let longest = usize::try_from(context.table.configs().number("offset.metadata.max.bytes")).unwrap_or(0);
-    let mut offsets = Offsets::new();
-    let mut refused: BTreeMap<(usize, i32), ErrorCode> = BTreeMap::new();
-    for (at, topic) in request.topics.iter().enumerate() {
-        let found = view.topics.get(&names::topic(&topic.name));
-        for partition in &topic.partitions {
-            match checked(found.map(AsRef::as_ref), partition, longest) {
-                Ok(((name, id), record)) => {
-                    offsets.insert((name, id), record);
-                }
-                Err(code) => {
-                    refused.insert((at, partition.partition_index), code);
-                }
-            }
-        }
-    }
-    let done = context.groups.commit(&group, &caller, presence, offsets).await;
+    let mut refused = Refusals::new();
+    let accepting = || {
+        let offsets = valid_offsets(&context, &request, &mut refused);
+        context.groups.accept_commit(&group, &caller, presence, offsets)
+    };
+    let done = match turn.run(accepting).await.unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT)) {
+        Ok(accepted) => accepted.durable().await,
+        Err(code) => Err(code),
+    };
     let topics = request.topics.iter().enumerate().map(|(at, topic)| {
         let partitions = topic.partitions.iter().map(|partition| {
             let own = refused.get(&(at, partition.partition_index)).copied();
@@ -66,6 +60,29 @@ pub(super) async fn handle(
             .with_partitions(partitions.collect())
     });
     OffsetCommitResponse::default().with_topics(topics.collect())
+}
+
+/// Errors by the topic's position in the request, and the partition.
+type Refusals = BTreeMap<(usize, i32), ErrorCode>;
+
+fn valid_offsets(context: &Context, request: &OffsetCommitRequest, refused: &mut Refusals) -> Offsets {
+    let view = context.metadata.view();
+    let longest = usize::try_from(context.table.configs().number("offset.metadata.max.bytes")).unwrap_or(0);
+    let mut offsets = Offsets::new();
+    for (at, topic) in request.topics.iter().enumerate() {
+        let found = view.topics.get(&names::topic(&topic.name));
+        for partition in &topic.partitions {
+            match checked(found.map(AsRef::as_ref), partition, longest) {
+                Ok((place, record)) => {
+                    offsets.insert(place, record);
+                }
+                Err(code) => {
+                    refused.insert((at, partition.partition_index), code);
+                }
+            }
+        }
+    }
+    offsets
 }
 
 pub(super) type Checked = ((loggos_protocol::ids::TopicName, PartitionId), OffsetRecord);

@@ -5,7 +5,7 @@ use loggos_protocol::kafka::messages::*;
 use crate::support::process::{STEADY, Server, eventually, loggos_ok};
 use crate::support::wire::{Client, name, text};
 
-fn group(id: &str) -> GroupId {
+pub fn group(id: &str) -> GroupId {
     GroupId(text(id))
 }
 
@@ -23,7 +23,7 @@ fn join(id: &str, member: &str, protocol: &str) -> JoinGroupRequest {
 }
 
 /// Joins, and takes what it gives itself; its id and generation.
-fn member(client: &mut Client, id: &str) -> (String, i32) {
+pub fn member(client: &mut Client, id: &str) -> (String, i32) {
     let first = client.call(9, &join(id, "", "range"));
     assert_eq!(first.error_code, 79, "come again with an id");
     let joined = client.call(9, &join(id, &first.member_id, "range"));
@@ -44,11 +44,16 @@ fn commit(client: &mut Client, id: &str, who: (&str, i32), note: &str, topic: &s
     code(&client.call(9, &commit_of(id, who, (1, note), topic)))
 }
 
-fn code(answer: &OffsetCommitResponse) -> i16 {
+pub fn code(answer: &OffsetCommitResponse) -> i16 {
     answer.topics[0].partitions[0].error_code
 }
 
-fn commit_of(id: &str, who: (&str, i32), (offset, note): (i64, &str), topic: &str) -> OffsetCommitRequest {
+pub fn commit_of(
+    id: &str,
+    who: (&str, i32),
+    (offset, note): (i64, &str),
+    topic: &str,
+) -> OffsetCommitRequest {
     let partition = offset_commit_request::OffsetCommitRequestPartition::default()
         .with_committed_offset(offset)
         .with_committed_metadata(Some(text(note)));
@@ -62,7 +67,7 @@ fn commit_of(id: &str, who: (&str, i32), (offset, note): (i64, &str), topic: &st
         .with_topics(vec![topic])
 }
 
-fn committed(client: &mut Client, id: &str) -> i64 {
+pub fn committed(client: &mut Client, id: &str) -> i64 {
     let asked = offset_fetch_request::OffsetFetchRequestGroup::default().with_group_id(group(id));
     let request = OffsetFetchRequest::default().with_groups(vec![asked.with_topics(None)]);
     client.call(8, &request).groups[0].topics[0].partitions[0].committed_offset

@@ -4,6 +4,7 @@ mod broker_run;
 mod error_codes;
 mod member_run;
 mod paused_broker;
+mod pipelined_commits;
 mod rust_consumer;
 mod takeover;
 mod third_party_clients;

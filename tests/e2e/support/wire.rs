@@ -70,10 +70,19 @@ impl Client {
 
     /// Takes the answer to what was sent last.
     pub fn receive<T: KafkaRequest>(&mut self, version: i16) -> std::io::Result<T::Response> {
+        self.receive_pipelined::<T>(version, 0)
+    }
+
+    /// Takes the answer to a request behind which `later` others were sent.
+    pub fn receive_pipelined<T: KafkaRequest>(
+        &mut self,
+        version: i16,
+        later: i32,
+    ) -> std::io::Result<T::Response> {
         let answer = self.frame()?;
         let (id, response) = decode_response::<T>(Bytes::from(answer), version)
             .unwrap_or_else(|error| panic!("key {} version {version}: {error}", T::KEY));
-        assert_eq!(id, self.correlation_id);
+        assert_eq!(id, self.correlation_id - later);
         self.called.insert(T::KEY);
         Ok(response)
     }

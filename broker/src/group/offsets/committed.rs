@@ -1,6 +1,7 @@
 //! This broker's cache of a group's committed offsets: those in the registry, and the commits in flight.
 //! Shared by the group's requests and by the committer, which doesn't wait for the group's own lock.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -10,7 +11,6 @@ use loggos_protocol::ids::TopicName;
 use loggos_protocol::registry::group::{OffsetRecord, TransactionKey};
 use loggos_registry::{GroupFence, Place};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 /// Committed offsets by partition.
 pub type Offsets = BTreeMap<Place, OffsetRecord>;
@@ -24,7 +24,7 @@ pub(crate) struct Committed {
     /// Counts the offsets of all groups of this broker.
     held: Arc<AtomicUsize>,
     /// Offsets that are on their way.
-    under_way: watch::Sender<usize>,
+    under_way: AtomicUsize,
     /// Whether what stands in the registry may differ from this: it is to be read again.
     unsure: AtomicBool,
 }
@@ -54,16 +54,19 @@ impl Kept {
         self.progress.get(place).copied().unwrap_or(Commit::new(record.offset, record.timestamp))
     }
 
-    fn note_progress(&mut self, place: &Place, new: &OffsetRecord) {
-        let Some(mut commit) = self.offsets.get(place).map(|old| self.commit(place, old)) else { return };
-        commit.update(new.offset, new.timestamp);
-        self.progress.insert(place.clone(), commit);
+    /// Returns whether it is the partition's first record.
+    fn store(&mut self, place: &Place, new: OffsetRecord) -> bool {
+        let (offset, timestamp) = (new.offset, new.timestamp);
+        let Some(old) = self.offsets.insert(place.clone(), new) else { return true };
+        let progress = self.progress.entry(place.clone()).or_insert(Commit::new(old.offset, old.timestamp));
+        progress.update(offset, timestamp);
+        false
     }
 }
 
 impl Expecting {
     pub(crate) fn new(committed: &Arc<Committed>) -> Self {
-        committed.under_way.send_modify(|count| *count += 1);
+        committed.under_way.fetch_add(1, Ordering::AcqRel);
         Self(Arc::clone(committed))
     }
 }
@@ -76,7 +79,7 @@ impl Clone for Expecting {
 
 impl Drop for Expecting {
     fn drop(&mut self) {
-        self.0.under_way.send_modify(|count| *count -= 1);
+        self.0.under_way.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
@@ -100,7 +103,7 @@ impl Committed {
             fence,
             held,
             kept: Mutex::new(Kept { offsets, topics, ..Kept::default() }),
-            under_way: watch::Sender::new(0),
+            under_way: AtomicUsize::new(0),
             unsure: AtomicBool::new(false),
         }
     }
@@ -126,6 +129,11 @@ impl Committed {
     /// One of them.
     pub(crate) fn get(&self, place: &Place) -> Option<OffsetRecord> {
         self.kept.lock().offsets.get(place).cloned()
+    }
+
+    /// Whether a partition has a node.
+    pub(crate) fn contains(&self, place: &Place) -> bool {
+        self.kept.lock().offsets.contains_key(place)
     }
 
     /// Whether a topic has a node for its offsets.
@@ -166,14 +174,15 @@ impl Committed {
     /// A commit was written, or a deletion: whether it was the topic's last offset.
     pub(crate) fn written(&self, place: &Place, value: Option<OffsetRecord>) -> bool {
         let mut kept = self.kept.lock();
-        if kept.coming.get(place) == Some(&value) {
-            kept.coming.remove(place);
+        if let Entry::Occupied(coming) = kept.coming.entry(place.clone())
+            && *coming.get() == value
+        {
+            coming.remove();
         }
         match value {
             Some(value) => {
                 kept.topics.insert(place.0.clone());
-                kept.note_progress(place, &value);
-                if kept.offsets.insert(place.clone(), value).is_none() {
+                if kept.store(place, value) {
                     self.held.fetch_add(1, Ordering::Relaxed);
                 }
                 false
@@ -203,13 +212,7 @@ impl Committed {
 
     /// Whether nothing is on its way.
     pub(crate) fn is_quiet(&self) -> bool {
-        *self.under_way.borrow() == 0
-    }
-
-    /// Waits until nothing is on its way.
-    pub(crate) async fn settled(&self) {
-        // The sender lives as long as `self`.
-        let _ = self.under_way.subscribe().wait_for(|count| *count == 0).await;
+        self.under_way.load(Ordering::Acquire) == 0
     }
 }
 

@@ -13,7 +13,7 @@ use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{CommitPart, Registry, RegistryError, RoundFailure};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 
 use super::committed::{Committed, Expecting};
 use super::round::{Commits, Part, Ticket};
@@ -29,6 +29,8 @@ pub(crate) struct Committer {
     answers: Mutex<HashMap<Ticket, oneshot::Sender<Result<(), ErrorCode>>>>,
     next: AtomicU64,
     wake: Notify,
+    /// The number of parts that were written or have failed.
+    finished: watch::Sender<u64>,
 }
 
 /// One offset in flight.
@@ -42,6 +44,7 @@ impl Committer {
             answers: Mutex::default(),
             next: AtomicU64::new(0),
             wake: Notify::new(),
+            finished: watch::Sender::new(0),
         }
     }
 
@@ -68,6 +71,13 @@ impl Committer {
         Ok(answer)
     }
 
+    /// Waits until everything submitted so far is written or has failed.
+    pub(crate) async fn barrier(&self) {
+        let queued = self.commits.lock().queued();
+        // The sender lives as long as `self`.
+        let _ = self.finished.subscribe().wait_for(|finished| *finished >= queued).await;
+    }
+
     /// Writes rounds until the task is ended.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
@@ -77,9 +87,11 @@ impl Committer {
                 if round.is_empty() {
                     break;
                 }
+                let parts = round.len() as u64;
                 metrics::counter!("loggos_group_commit_rounds_total").increment(1);
-                metrics::counter!("loggos_group_offsets_written_total").increment(round.len() as u64);
+                metrics::counter!("loggos_group_offsets_written_total").increment(parts);
                 self.write(round).await;
+                self.finished.send_modify(|finished| *finished += parts);
             }
         }
     }
@@ -130,16 +142,13 @@ impl Committer {
     fn drop_unfit(&self, parts: &mut Vec<InFlight>) {
         let is_fit =
             |part: &InFlight| !part.committed.is_unsure() && part.committed.fence.version().is_some();
-        let (fit, lost): (Vec<_>, Vec<_>) = std::mem::take(parts).into_iter().partition(is_fit);
-        self.fail(lost, ErrorCode::NOT_COORDINATOR);
+        self.fail(parts.extract_if(.., |part| !is_fit(part)).collect(), ErrorCode::NOT_COORDINATOR);
         // An absent offset needs no deletion.
-        let is_void = |part: &InFlight| part.value.is_none() && part.committed.get(&part.place).is_none();
-        let (void, rest): (Vec<_>, Vec<_>) = fit.into_iter().partition(is_void);
-        for part in void {
+        let is_void = |part: &InFlight| part.value.is_none() && !part.committed.contains(&part.place);
+        for part in parts.extract_if(.., |part| is_void(part)) {
             part.committed.written(&part.place, None);
             self.answer(&part.tickets, Ok(()));
         }
-        *parts = rest;
     }
 
     async fn kept(&self, parts: Vec<InFlight>) {
@@ -190,7 +199,7 @@ fn wire_parts(parts: &[InFlight]) -> Vec<CommitPart> {
             version,
             place: part.place.clone(),
             data: part.value.as_ref().map(Record::to_bytes),
-            exists: committed.get(&part.place).is_some(),
+            exists: committed.contains(&part.place),
             first_of_topic: !committed.has_topic(topic) && made.insert((group.clone(), topic.clone())),
         }
     });

@@ -11,6 +11,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_registry::Place;
 use loggos_registry::clock;
+use tokio::sync::oneshot;
 
 use super::committed::{Committed, Offsets};
 use super::presence::Presence;
@@ -25,6 +26,23 @@ use crate::metadata::View;
 const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
 /// How long a fetch of offsets waits for commits that are on their way.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A commit that no later one can overtake.
+pub(crate) struct AcceptedCommit {
+    stale: BTreeSet<Place>,
+    /// `None` if there is nothing to write.
+    written: Option<oneshot::Receiver<Result<(), ErrorCode>>>,
+}
+
+impl AcceptedCommit {
+    /// Waits for the write, and returns as [`Groups::commit`].
+    pub(crate) async fn durable(self) -> Result<BTreeSet<Place>, ErrorCode> {
+        if let Some(written) = self.written {
+            written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)??;
+        }
+        Ok(self.stale)
+    }
+}
 
 impl Groups {
     /// Commits offsets for a member, or for a consumer without a group; returns when they are durable. Gives the
@@ -41,9 +59,20 @@ impl Groups {
         &self,
         id: &GroupId,
         caller: &Caller,
-        mut presence: Presence,
+        presence: Presence,
         offsets: Offsets,
     ) -> Result<BTreeSet<Place>, ErrorCode> {
+        self.accept_commit(id, caller, presence, offsets).await?.durable().await
+    }
+
+    /// The first half of [`Groups::commit`]: validates the commit and queues it.
+    pub(crate) async fn accept_commit(
+        &self,
+        id: &GroupId,
+        caller: &Caller,
+        mut presence: Presence,
+        offsets: Offsets,
+    ) -> Result<AcceptedCommit, ErrorCode> {
         let mut stale = BTreeSet::new();
         let (mut group, mut fresh) = self.check_commit(id, caller, offsets, &mut stale).await?;
         if group.committed.would_go_back(&fresh) {
@@ -55,16 +84,14 @@ impl Groups {
             (group, fresh) = self.check_commit(id, caller, fresh, &mut stale).await?;
         }
         if fresh.is_empty() {
-            return Ok(stale);
+            return Ok(AcceptedCommit { stale, written: None });
         }
         self.has_room(&group.committed, &fresh)?;
         self.make_sure_it_exists(&mut group).await?;
         let changes = fresh.into_iter().map(|(place, record)| (place, Some(record)));
         let answer = self.committer.submit(id, &group.committed, changes.collect())?;
         // An accepted commit is written even if the group changes meanwhile, so release the lock.
-        drop(group);
-        answer.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)??;
-        Ok(stale)
+        Ok(AcceptedCommit { stale, written: Some(answer) })
     }
 
     /// The group, if the caller may commit now, and those of the offsets that are new.
@@ -96,7 +123,7 @@ impl Groups {
             return Ok(());
         }
         let change = Change { head: group.machine.head(), members: Default::default() };
-        if let Err(error) = self.keep(group, change).await {
+        if let Err(error) = Box::pin(self.keep(group, change)).await {
             group.committed.doubt();
             return Err(code_of(&error));
         }
@@ -105,7 +132,7 @@ impl Groups {
 
     /// The registry is in every server's memory: what it holds is bounded, each broker having its share.
     pub(super) fn has_room(&self, committed: &Committed, fresh: &Offsets) -> Result<(), ErrorCode> {
-        let added = fresh.keys().filter(|place| committed.get(place).is_none()).count();
+        let added = fresh.keys().filter(|place| !committed.contains(place)).count();
         if added == 0 {
             return Ok(());
         }
@@ -157,11 +184,19 @@ impl Groups {
         let committed = Arc::clone(&group.committed);
         drop(group);
         // A partition's new owner must see the last owner's commit, even if that is still in flight.
-        let settled = tokio::time::timeout(SETTLE_TIMEOUT, committed.settled());
-        settled.await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
+        self.await_accepted(&committed).await?;
         let offsets = committed.offsets();
         self.be_sure(id, &committed).await?;
         Ok(offsets.into_iter().filter(|(place, record)| is_current(&view, place, record)).collect())
+    }
+
+    /// Waits for the commits accepted so far, but not for later ones: a busy group always has some in flight.
+    async fn await_accepted(&self, committed: &Committed) -> Result<(), ErrorCode> {
+        if committed.is_quiet() {
+            return Ok(());
+        }
+        let barrier = tokio::time::timeout(SETTLE_TIMEOUT, self.committer.barrier());
+        barrier.await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
     }
 
     /// Verifies that no other broker has claimed the group since: it may have accepted newer commits, even if
@@ -233,8 +268,7 @@ impl Groups {
             return Err(ErrorCode::NON_EMPTY_GROUP);
         }
         let committed = Arc::clone(&group.committed);
-        let settled = tokio::time::timeout(SETTLE_TIMEOUT, committed.settled());
-        settled.await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
+        self.await_accepted(&committed).await?;
         if !wanted(&committed) {
             return Err(ErrorCode::NON_EMPTY_GROUP);
         }
@@ -284,15 +318,17 @@ impl Groups {
 }
 
 /// The offsets that aren't committed already.
-fn fresh(committed: &Committed, offsets: Offsets) -> Offsets {
+fn fresh(committed: &Committed, mut offsets: Offsets) -> Offsets {
     let is_fresh = |place: &Place, record: &OffsetRecord| {
         committed.get(place).is_none_or(|kept| {
             !kept.says_the_same(record) || record.timestamp.raw() - kept.timestamp.raw() > REFRESH_AFTER_MS
         })
     };
     // While commits are in flight, the stored offset may not be the latest.
-    let quiet = committed.is_quiet();
-    offsets.into_iter().filter(|(place, record)| !quiet || is_fresh(place, record)).collect()
+    if committed.is_quiet() {
+        offsets.retain(|place, record| is_fresh(place, record));
+    }
+    offsets
 }
 
 /// Whether the topic is there, and the one that was meant.

@@ -38,26 +38,22 @@ pub struct Part<S> {
     pub tickets: Vec<Ticket>,
 }
 
-#[derive(Debug)]
-struct Waiting<S> {
-    value: Option<OffsetRecord>,
-    committed: S,
-    tickets: Vec<Ticket>,
-}
-
 /// Commits that wait.
 #[derive(Debug)]
 pub struct Commits<S> {
-    waiting: BTreeMap<(GroupId, Place), Waiting<S>>,
     /// The first committed first.
-    order: VecDeque<(GroupId, Place)>,
+    waiting: VecDeque<Part<S>>,
+    /// The position of each waiting part among all that were ever queued.
+    positions: BTreeMap<(GroupId, Place), u64>,
     /// How many offsets of a commit aren't durable yet.
     unanswered: BTreeMap<Ticket, usize>,
+    /// The number of parts that rounds have taken.
+    taken: u64,
 }
 
 impl<S> Default for Commits<S> {
     fn default() -> Self {
-        Self { waiting: BTreeMap::new(), order: VecDeque::new(), unanswered: BTreeMap::new() }
+        Self { waiting: VecDeque::new(), positions: BTreeMap::new(), unanswered: BTreeMap::new(), taken: 0 }
     }
 }
 
@@ -78,36 +74,48 @@ impl<S: Clone> Commits<S> {
         }
         self.unanswered.insert(ticket, changes.len());
         for (place, value) in changes {
-            let key = (group.clone(), place);
-            match self.waiting.get_mut(&key) {
-                Some(waiting) => {
-                    (waiting.value, waiting.committed) = (value, committed.clone());
-                    waiting.tickets.push(ticket);
-                }
-                None => {
-                    self.order.push_back(key.clone());
-                    self.waiting
-                        .insert(key, Waiting { value, committed: committed.clone(), tickets: vec![ticket] });
-                }
+            let (end, committed) = (self.queued(), committed.clone());
+            let position = *self.positions.entry((group.clone(), place.clone())).or_insert(end);
+            if let Some(part) = self.waiting.get_mut((position - self.taken) as usize) {
+                (part.value, part.committed) = (value, committed);
+                part.tickets.push(ticket);
+            } else {
+                self.waiting.push_back(Part {
+                    group: group.clone(),
+                    place,
+                    value,
+                    committed,
+                    tickets: vec![ticket],
+                });
             }
         }
         Ok(())
     }
 
+    /// The number of parts ever queued. Once rounds have taken so many, they have covered all commits submitted until now.
+    pub fn queued(&self) -> u64 {
+        self.taken + self.waiting.len() as u64
+    }
+
     /// The next round; empty when nothing waits.
     pub fn take_round(&mut self) -> Vec<Part<S>> {
-        let (mut round, mut bytes) = (Vec::new(), 0);
-        while let Some(key) = self.order.front() {
-            let waiting = self.waiting.get(key).expect("what has a turn waits");
+        let mut bytes = 0;
+        let fits = |part: &&Part<S>| {
+            let is_first = bytes == 0;
             bytes += PART_BYTES
-                + waiting.value.as_ref().map_or(0, |value| value.metadata.len() + value.pending_bytes());
-            if !round.is_empty() && (round.len() >= ROUND_PARTS || bytes > ROUND_BYTES) {
-                break;
+                + part.value.as_ref().map_or(0, |value| value.metadata.len() + value.pending_bytes());
+            is_first || bytes <= ROUND_BYTES
+        };
+        let count = self.waiting.iter().take(ROUND_PARTS).take_while(fits).count();
+        let round: Vec<_> = self.waiting.drain(..count).collect();
+        self.taken += count as u64;
+        if self.waiting.is_empty() {
+            self.positions.clear();
+            self.waiting.shrink_to(ROUND_PARTS);
+        } else {
+            for part in &round {
+                self.positions.remove(&(part.group.clone(), part.place.clone()));
             }
-            let key = self.order.pop_front().expect("looked at above");
-            let Waiting { value, committed, tickets } = self.waiting.remove(&key).expect("looked at above");
-            let (group, place) = key;
-            round.push(Part { group, place, value, committed, tickets });
         }
         round
     }
@@ -154,7 +162,7 @@ mod tests {
             commits.submit(Ticket(ticket), (&group, &()), changes).expect("room");
         }
         let round = commits.take_round();
-        assert_eq!(round.len(), 1);
+        assert_eq!((round.len(), commits.queued()), (1, 1));
         assert_eq!(round[0].value, at(20));
         assert_eq!(commits.settle(&round[0].tickets, Ok(())), vec![Ticket(1), Ticket(2)]);
         assert!(commits.take_round().is_empty());

@@ -203,7 +203,8 @@ impl Groups {
         }
         if guard.is_none() {
             let connection = self.registry.session().connection();
-            *guard = Some(self.claim(id, session).await?);
+            // Boxed, so that the future of every request doesn't carry its state.
+            *guard = Some(Box::pin(self.claim(id, session)).await?);
             if self.registry.session().connection() != connection {
                 // The last read may predate our claim.
                 *guard = None;

@@ -1,0 +1,107 @@
+//! Pipelines a connection's offset commits without reordering its requests.
+//!
+//! A handler's future normally starts when all earlier requests are answered, which would cost each commit a registry
+//! write of its own. A commit starts sooner: when the earlier commits are accepted and the other earlier requests have
+//! finished. Produce and Fetch don't touch groups, so a commit doesn't wait for them.
+
+use futures::FutureExt;
+use loggos_protocol::kafka::ApiKey;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::{Answer, Later};
+
+/// The chain of one connection's turns.
+#[derive(Default)]
+pub(super) struct RequestOrder {
+    /// Receives a value when the newest turn has ended.
+    newest: Mutex<Option<oneshot::Receiver<()>>>,
+}
+
+/// A request's place in the order.
+pub(super) struct Turn {
+    previous: Option<oneshot::Receiver<()>>,
+    ended: oneshot::Sender<()>,
+}
+
+impl Turn {
+    /// Runs `work` after the previous turn and before the next. `None` if an earlier request was cancelled.
+    pub(super) async fn run<F: Future>(self, work: impl FnOnce() -> F) -> Option<F::Output> {
+        if let Some(previous) = self.previous {
+            previous.await.ok()?;
+        }
+        let result = work().await;
+        // The connection may be gone.
+        let _ = self.ended.send(());
+        Some(result)
+    }
+}
+
+impl RequestOrder {
+    /// The turn behind all that were taken before.
+    pub(super) fn take_turn(&self) -> Turn {
+        let (ended, newest) = oneshot::channel();
+        Turn { previous: self.newest.lock().replace(newest), ended }
+    }
+
+    /// Starts a commit, whose handler has taken a turn. Any other request gets a turn that later commits wait for.
+    pub(super) fn schedule(&self, key: ApiKey, answer: Answer) -> Answer {
+        match (key, answer) {
+            (ApiKey::Produce | ApiKey::Fetch, answer) | (_, answer @ Answer::Now(_)) => answer,
+            (ApiKey::OffsetCommit, Answer::Later(commit)) => self.start(commit),
+            (_, Answer::Later(request)) => {
+                // The connection polls it only after all earlier requests, so it needn't wait for their turns.
+                let Turn { ended, .. } = self.take_turn();
+                Answer::later(request.inspect(|_| ended.send(()).unwrap_or_default()))
+            }
+        }
+    }
+
+    /// Most commits are accepted at the first poll. The others continue in a task that ends with their answer's future.
+    fn start(&self, mut commit: Later) -> Answer {
+        if let Some(outcome) = commit.as_mut().now_or_never() {
+            return Answer::Now(outcome);
+        }
+        if self.newest.lock().as_ref().is_some_and(|ended| !ended.is_empty()) {
+            return Answer::Later(commit);
+        }
+        let (task, outcome) = commit.remote_handle();
+        tokio::spawn(task);
+        Answer::later(outcome)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+    use crate::api::Outcome;
+
+    /// A commit that never becomes durable, and whether it was accepted.
+    fn commit(order: &RequestOrder) -> (Answer, oneshot::Receiver<bool>) {
+        let (turn, (tell, accepted)) = (order.take_turn(), oneshot::channel());
+        let answer = Answer::later(async move {
+            let _ = tell.send(turn.run(|| ready(())).await.is_some());
+            pending().await
+        });
+        (order.schedule(ApiKey::OffsetCommit, answer), accepted)
+    }
+
+    #[tokio::test]
+    async fn commits_wait_for_other_requests_but_not_for_earlier_writes() {
+        let order = RequestOrder::default();
+        let heartbeat = || order.schedule(ApiKey::Heartbeat, Answer::later(ready(Outcome::Silence)));
+        let (mut first, mut second) = (commit(&order), commit(&order));
+        assert_eq!((first.1.try_recv(), second.1.try_recv()), (Ok(true), Ok(true)));
+
+        let (Answer::Later(between), third) = (heartbeat(), commit(&order)) else { panic!("a future") };
+        tokio::task::yield_now().await;
+        assert!(third.1.is_empty());
+        between.await;
+        assert_eq!(third.1.await, Ok(true));
+
+        drop(heartbeat());
+        assert_eq!(commit(&order).1.await, Ok(false));
+    }
+}
