@@ -17,6 +17,12 @@ pub const TICK: Duration = Duration::from_millis(50);
 /// Silence of our own from which on it is a stall.
 pub const STALL: Duration = Duration::from_millis(200);
 
+/// The sessions and ephemeral nodes of one batch of expiries. Clients' writes wait while a batch is applied.
+const BATCH_WEIGHT: usize = 128;
+
+/// A session that is overdue by this long expires even if the batch is full.
+const OVERDUE_MAX: Duration = Duration::from_secs(1);
+
 /// The deadlines of all sessions.
 #[derive(Clone, Debug, Default)]
 pub struct SessionExpiry {
@@ -69,17 +75,25 @@ impl SessionExpiry {
     /// The sessions whose deadline has passed; they are watched over no more.
     pub fn expired(&mut self, now: Duration) -> Vec<SessionId> {
         let now = self.own_time(now);
-        let mut expired = Vec::new();
-        while let Some(bucket) = self.buckets.first_entry() {
-            if tick_end(*bucket.key()) > now {
-                break;
-            }
-            expired.extend(bucket.remove());
-        }
-        for session in &expired {
-            self.sessions.remove(session);
-        }
-        expired
+        std::iter::from_fn(|| self.pop_due(now)).collect()
+    }
+
+    /// As [`expired`](Self::expired), but only one batch, oldest first. `nodes` counts a session's ephemeral nodes. The
+    /// remaining sessions stay tracked, and a touch still saves them.
+    pub fn expired_batch(&mut self, now: Duration, nodes: impl Fn(SessionId) -> usize) -> Vec<SessionId> {
+        let (now, mut weight) = (self.own_time(now), 0);
+        let next = || {
+            let due = if weight < BATCH_WEIGHT { now } else { now.saturating_sub(OVERDUE_MAX) };
+            self.pop_due(due).inspect(|session| weight += 1 + nodes(*session))
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    fn pop_due(&mut self, by: Duration) -> Option<SessionId> {
+        let (_, sessions) = self.buckets.first_key_value().filter(|(bucket, _)| tick_end(**bucket) <= by)?;
+        let session = *sessions.first()?;
+        self.forget(session);
+        Some(session)
     }
 
     /// How long it is until each bucket's end, and whose that is.
@@ -180,6 +194,32 @@ mod tests {
         // Ten seconds pass while we don't run; the 50 ms that the session had left are still its own.
         assert_eq!(run(&mut expiry, 10_450, 10_500), []);
         assert_eq!(run(&mut expiry, 10_550, 11_000), [(10_550, A)]);
+    }
+
+    fn overdue_together(sessions: i64) -> SessionExpiry {
+        let mut expiry = SessionExpiry::default();
+        (1..=sessions).for_each(|id| expiry.track(SessionId::new(id), ms(10), ms(0)));
+        expiry
+    }
+
+    #[test]
+    fn a_batch_is_bounded_by_its_nodes_and_a_waiting_session_can_be_touched() {
+        let mut expiry = overdue_together(100);
+        assert_eq!(expiry.expired_batch(ms(50), |_| 10 * BATCH_WEIGHT), [A]);
+        expiry.touch(B, ms(50));
+        assert_eq!(expiry.expired_batch(ms(50), |_| 3).len(), BATCH_WEIGHT / 4);
+        assert!(!expiry.expired(ms(50)).contains(&B));
+        assert_eq!(expiry.expired(ms(100)), [B]);
+    }
+
+    #[test]
+    fn batching_delays_no_expiry_beyond_the_limit() {
+        let mut expiry = overdue_together(100);
+        let last = (1..).map(|ticks| TICK * ticks).find(|now| {
+            expiry.expired_batch(*now, |_| BATCH_WEIGHT);
+            expiry.is_empty()
+        });
+        assert_eq!(last, Some(TICK + OVERDUE_MAX));
     }
 
     #[test]

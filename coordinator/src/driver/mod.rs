@@ -303,12 +303,7 @@ impl Driver {
         self.membership.tick(&self.replica);
         self.policy_feed.tick(&self.replica);
         self.storage.tick(&self.replica);
-        // While the sockets aren't read, a session's silence proves nothing.
-        if self.clients.has_capacity() {
-            // Proposed at once: a later ping must be ordered behind these entries.
-            let expiries = self.sessions.expire(&self.replica);
-            self.feed(expiries);
-        }
+        self.expire_sessions();
         let removals = self.sessions.sweep(&self.replica);
         self.propose(removals);
         if self.gauges_set.elapsed() >= GAUGES {
@@ -318,12 +313,24 @@ impl Driver {
         }
     }
 
+    fn expire_sessions(&mut self) {
+        // While the sockets aren't read, a session's silence proves nothing.
+        if self.clients.has_capacity() {
+            // Proposed at once: a later ping must be ordered behind these entries.
+            let expiries = self.sessions.expire(&self.replica);
+            self.feed(expiries);
+        }
+    }
+
     /// Proposes the entries collected in this turn, and sends the queued messages and replies.
     fn end_turn(&mut self) {
         let touches = self.sessions.take_touches(&self.replica);
         self.feed(touches);
         let entries = self.clients.take_proposals();
         self.propose(entries);
+        if self.sessions.has_applied_expiries(&self.replica) {
+            self.expire_sessions();
+        }
         self.links.flush();
         self.clients.flush();
     }

@@ -3,6 +3,8 @@
 //! Only the leader expires a session, and only under a valid lease. Other servers collect the sessions that they hear
 //! from and report them in batches. A ping is answered when the leader has registered its batch, on the leader too,
 //! so an answered ping guarantees the session a full time-out.
+//!
+//! Sessions that are due together expire in small batches, one after the other, so that writes get in between.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -37,6 +39,8 @@ pub(super) struct Ping {
 pub(super) struct Sessions {
     /// Deadlines; empty unless this server leads.
     expiry: SessionExpiry,
+    /// The last session of the latest batch of expiries.
+    last_expiring: Option<SessionId>,
     /// Sessions heard from here that the leader hasn't registered yet.
     touched: BTreeSet<SessionId>,
     /// A touch or a ping has arrived since the last batch.
@@ -150,14 +154,21 @@ impl Sessions {
         self.changed = true;
     }
 
-    /// The proposal that ends the sessions whose deadlines have passed.
+    /// Whether the latest batch of expiries is applied, so that the next needn't wait for a tick.
+    pub fn has_applied_expiries(&self, replica: &Replica) -> bool {
+        self.last_expiring.is_some_and(|session| replica.tree.session_timeout_ms(session).is_none())
+    }
+
+    /// The proposal that ends the next batch of sessions whose deadlines have passed.
     pub fn expire(&mut self, replica: &Replica) -> Option<Event> {
+        self.last_expiring = None;
         if !replica.holds_lease() {
             return None;
         }
         let now = replica.uptime();
         let mut entries = Vec::new();
-        for session in self.expiry.expired(now) {
+        for session in self.expiry.expired_batch(now, |session| replica.tree.ephemeral_count_of(session)) {
+            self.last_expiring = Some(session);
             metrics::expired(1);
             tracing::info!(session = format_args!("{:#x}", session.raw()), "a session expires");
             if let Some(timeout_ms) = replica.tree.session_timeout_ms(session) {

@@ -49,6 +49,11 @@ impl Tree {
         Some(Stamp { fence: session.fence, number: session.next_number })
     }
 
+    /// The number of a session's ephemeral nodes.
+    pub(crate) fn ephemeral_count_of(&self, session: SessionId) -> usize {
+        self.sessions.get(&session).map_or(0, |session| session.ephemerals.len())
+    }
+
     /// The session that was begun with this password, if it lives.
     pub(super) fn begun_with(&self, password: &[u8; 16]) -> Option<SessionId> {
         self.passwords.get(password).copied()

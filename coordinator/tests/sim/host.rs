@@ -528,8 +528,9 @@ impl Host {
         if let Some((epoch, expiry)) = &mut self.leading
             && status.lease_until.is_some_and(|until| until > now)
         {
+            // Every session fills a batch, so that some wait while they are overdue.
             let decisions: Vec<Bytes> = expiry
-                .expired(monotonic(now))
+                .expired_batch(monotonic(now), |_| 1000)
                 .into_iter()
                 .map(|session| Command::Expire { session, epoch: epoch.raw() }.encode())
                 .collect();
