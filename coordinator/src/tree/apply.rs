@@ -147,14 +147,18 @@ impl Tree {
 
     /// All parts or none; each sees what the ones before it did.
     fn multi(&mut self, caller: &Caller<'_>, parts: &[Write], events: &mut Vec<NodeEvent>) -> Vec<Part> {
-        // A clone shares its structure: going back costs no more than the changes did.
-        let before = self.clone();
+        // A clone shares its structure, but while it lives each change copies its branch.
+        let before = self.may_need_rollback(caller, parts).then(|| self.clone());
         let mut done = Vec::with_capacity(parts.len());
         for (at, part) in parts.iter().enumerate() {
             match self.part(caller, part, events) {
                 Ok(part) => done.push(part),
                 Err(code) => {
-                    *self = before;
+                    if let Some(before) = before {
+                        *self = before;
+                    } else {
+                        assert!(events.is_empty(), "I22: a failed multi changes nothing");
+                    }
                     events.clear();
                     let code_of = |index: usize| match index.cmp(&at) {
                         std::cmp::Ordering::Less => ErrorCode::OK,
@@ -166,6 +170,16 @@ impl Tree {
             }
         }
         done
+    }
+
+    /// False for checks followed by sets that must succeed, which is how offsets are committed.
+    fn may_need_rollback(&self, caller: &Caller<'_>, parts: &[Write]) -> bool {
+        let must_succeed = |part: &Write| {
+            matches!(part, Write::SetData { path, version: -1, .. }
+                if Setting::at(path).is_none() && self.permitted(caller, path, perms::WRITE).is_ok())
+        };
+        self.has_quotas()
+            || !parts.iter().skip_while(|part| matches!(part, Write::Check { .. })).all(must_succeed)
     }
 
     fn part(

@@ -139,13 +139,14 @@ impl Tree {
         }
     }
 
+    pub(super) fn has_quotas(&self) -> bool {
+        self.nodes.get(QUOTAS).is_some_and(|node| node.children != 0)
+    }
+
     /// The nearest of `path` and its ancestors that has limits. The root has none, nor has ZooKeeper's own subtree,
     /// so that a quota can always be changed.
     fn limited<'a>(&self, path: &'a str) -> Option<&'a str> {
-        if self.nodes.get(QUOTAS).is_none_or(|node| node.children == 0)
-            || path == "/zookeeper"
-            || path.starts_with("/zookeeper/")
-        {
+        if !self.has_quotas() || path == "/zookeeper" || path.starts_with("/zookeeper/") {
             return None;
         }
         std::iter::successors(Some(path), |path| path::split(path).map(|(parent, _)| parent))

@@ -127,6 +127,25 @@ fn a_multi_is_all_or_nothing() {
 }
 
 #[test]
+fn a_multi_of_checks_and_sets_is_all_or_nothing() {
+    let mut bench = Bench::new();
+    bench.create("/a", Persistent).expect("new");
+    let acl = Acl::open().into_iter().map(|acl| Acl { perms: perms::READ, ..acl }).collect();
+    bench
+        .write(Write::Create { path: "/read-only".to_owned(), data: None, acl, kind: Persistent })
+        .expect("new");
+    let before = bench.tree.stat("/a");
+    let unwritable = ["/missing", "/read-only", "/a/", "/zookeeper/loggos/linger"].map(|path| set(path, -1));
+    let stale = [set("/a", 7), Write::Check { path: "/a".to_owned(), version: 7 }];
+    for failing in unwritable.into_iter().chain(stale) {
+        for parts in [vec![set("/a", -1), failing.clone()], vec![failing.clone(), set("/a", -1)]] {
+            bench.write(Write::Multi(parts)).expect("a result for each part");
+            assert_eq!(bench.tree.stat("/a"), before, "{failing:?}");
+        }
+    }
+}
+
+#[test]
 fn ephemerals_go_with_their_session_in_one_zxid() {
     let mut bench = Bench::new();
     bench.create("/a", Persistent).expect("new");
