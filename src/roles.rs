@@ -13,7 +13,7 @@ use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, Coord
 use loggos_protocol::ids::BrokerId;
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::Trust;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 
 use crate::banner::{self, Addresses};
 use crate::config::{CellOptions, CommonOptions, CoordinatorRoleOptions, ServeOptions};
@@ -51,7 +51,7 @@ pub fn serve(options: ServeOptions) -> Result<ExitCode, String> {
     let _lock = claim_data_dir(&options.common.data_dir)?;
     banner::name_foreign_variables();
     let common = options.common.clone();
-    live(common.threads, common, started, bring_up(options, broker_options))
+    live(thread_pool(common.threads), common, started, bring_up(options, broker_options))
 }
 
 /// The running parts of a server.
@@ -66,12 +66,12 @@ struct Up {
 
 /// Starts everything and keeps it up until a signal ends it, which may come before all is there.
 fn live(
-    threads: usize,
+    builder: Builder,
     common: CommonOptions,
     started: Instant,
     starting: impl Future<Output = Result<Up, String>>,
 ) -> Result<ExitCode, String> {
-    let runtime = runtime(threads)?;
+    let runtime = runtime(builder)?;
     let outcome = runtime.block_on(async {
         let mut shutdown = Shutdown::handle().map_err(|error| error.to_string())?;
         let up = tokio::select! {
@@ -166,7 +166,9 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, String> {
         Ok(Up { trust, port, coordinator: Some(coordinator), broker: None, console: None })
     };
     // All decisions are one task's: a second thread mostly hands it to and fro.
-    live(common.threads.max(1), common, started, starting)
+    let builder =
+        if common.threads > 1 { thread_pool(common.threads) } else { Builder::new_current_thread() };
+    live(builder, common, started, starting)
 }
 
 fn server_hosts(cell: &CellOptions) -> impl Iterator<Item = String> {
@@ -482,12 +484,16 @@ fn raise_descriptor_limit() {
 }
 
 /// So many threads, or one per processor for 0.
-fn runtime(threads: usize) -> Result<Runtime, String> {
-    raise_descriptor_limit();
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
+fn thread_pool(threads: usize) -> Builder {
+    let mut builder = Builder::new_multi_thread();
     if threads > 0 {
         builder.worker_threads(threads);
     }
+    builder
+}
+
+fn runtime(mut builder: Builder) -> Result<Runtime, String> {
+    raise_descriptor_limit();
     builder.enable_all().build().map_err(|error| format!("can't start the runtime: {error}"))
 }
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use metrics::{Counter, Histogram};
+
 /// Requests answered, by operation kind.
 const REQUESTS: &str = "loggos_coordinator_requests_total";
 /// Seconds from a request's arrival to its reply.
@@ -76,17 +78,48 @@ pub(crate) fn describe() {
     }
 }
 
-/// One request was answered.
-pub(crate) fn request(write: bool, took: Duration) {
-    let kind = if write { "write" } else { "read" };
-    metrics::counter!(REQUESTS, "kind" => kind).increment(1);
-    metrics::histogram!(REQUEST_SECONDS, "kind" => kind).record(took.as_secs_f64());
+/// The metrics of answered requests, for reads and for writes. Looking them up costs more than updating them.
+pub(crate) struct Requests([(Counter, Histogram); 2]);
+
+impl Default for Requests {
+    fn default() -> Self {
+        Self(["read", "write"].map(|kind| {
+            (
+                metrics::counter!(REQUESTS, "kind" => kind),
+                metrics::histogram!(REQUEST_SECONDS, "kind" => kind),
+            )
+        }))
+    }
 }
 
-/// One group became durable.
-pub(crate) fn group(entries: usize, took: Duration) {
-    metrics::histogram!(GROUP_ENTRIES).record(u32::try_from(entries).unwrap_or(u32::MAX));
-    metrics::histogram!(GROUP_SECONDS).record(took.as_secs_f64());
+impl Requests {
+    /// One request was answered.
+    pub fn record(&self, write: bool, took: Duration) {
+        let (count, seconds) = &self.0[usize::from(write)];
+        count.increment(1);
+        seconds.record(took.as_secs_f64());
+    }
+}
+
+/// The metrics of durable writes.
+#[derive(Clone)]
+pub(crate) struct Groups {
+    entries: Histogram,
+    seconds: Histogram,
+}
+
+impl Default for Groups {
+    fn default() -> Self {
+        Self { entries: metrics::histogram!(GROUP_ENTRIES), seconds: metrics::histogram!(GROUP_SECONDS) }
+    }
+}
+
+impl Groups {
+    /// One group became durable.
+    pub fn record(&self, entries: usize, took: Duration) {
+        self.entries.record(u32::try_from(entries).unwrap_or(u32::MAX));
+        self.seconds.record(took.as_secs_f64());
+    }
 }
 
 /// Sessions expired.

@@ -60,6 +60,7 @@ pub(super) struct Storage {
     /// The file in which a witness stores the membership; `None` on a full server.
     stateless: Option<Arc<Mutex<IdentityFile>>>,
     durable: Durable,
+    metrics: metrics::Groups,
     completions: mpsc::Sender<Completion>,
     /// A received snapshot, until the engine has it installed.
     received: Option<(Slot, ConfigHistory, Tree)>,
@@ -83,6 +84,7 @@ impl Storage {
             ledger,
             stateless: stateless.map(|file| Arc::new(Mutex::new(file))),
             durable,
+            metrics: metrics::Groups::default(),
             completions,
             received: None,
             scrub: Scrub::Idle,
@@ -100,8 +102,9 @@ impl Storage {
 
     pub fn persist(&self, write: Write) {
         let (records, began, durable) = (write.records.len(), Instant::now(), self.durable.clone());
+        let metrics = self.metrics.clone();
         let on_durable = move |result: Result<Ticket, LedgerError>| {
-            metrics::group(records, began.elapsed());
+            metrics.record(records, began.elapsed());
             durable.send_modify(|state| {
                 if let Ok(newest) = *state {
                     *state = result.map(|ticket| ticket.max(newest));

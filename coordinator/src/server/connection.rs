@@ -25,7 +25,7 @@ use crate::tls;
 use crate::watches::ConnectionId;
 use crate::wire::backpressure::RequestBudget;
 use crate::wire::four_letter::{self, Word};
-use crate::wire::outbox::{Outbox, Unsent};
+use crate::wire::outbox::{Outbox, Socket, Unsent};
 use crate::wire::request::{Arrival, Transport};
 
 /// A client has this long to say what it wants.
@@ -96,7 +96,7 @@ pub(crate) async fn serve(
         Err(_) => return tracing::debug!(%peer, "a client says nothing"),
     };
     let transport = Box::new(transport(&stream, peer, trust));
-    let outbox = Arc::new(Outbox::new(limits.unsent));
+    let outbox = Arc::new(Outbox::new(limits.unsent).with_socket(Arc::<Stream>::downgrade(&stream)));
     let input = Input::Connect { connection: id, transport, connect, outbox: Arc::clone(&outbox) };
     if driver.send(input).await.is_err() {
         return;
@@ -111,8 +111,9 @@ pub(crate) async fn serve(
         budget: limits.budget.for_connection(),
     };
     let ended = tokio::select! {
-        ended = reader.receive(&stream, &mut buffer) => ended,
+        biased;
         () = tls::until_disallowed(trust, || is_allowed(&stream, trust)) => Err(End::CutOff(Reason::Revoked)),
+        ended = reader.receive(&stream, &mut buffer) => ended,
     };
     match ended {
         Ok(()) => {}
@@ -141,6 +142,18 @@ fn transport(stream: &Stream, peer: SocketAddr, trust: &Trust) -> Transport {
     let name = stream.peer_certificates().first().and_then(|leaf| principal::subject(leaf));
     let subject = tls::subject(stream, trust.credentials());
     Transport { peer, is_tls: stream.is_tls(), subject, distinguished_name: name.unwrap_or_default() }
+}
+
+impl Socket for Stream {
+    fn try_send(&self, frames: &[u8]) -> usize {
+        // Encryption stays out of the driver's task. The sending task meets an error again.
+        if self.is_tls() { 0 } else { self.try_write(frames).unwrap_or(0) }
+    }
+
+    fn acknowledge(&self) {
+        // After a failure the acknowledgement is only late.
+        let _ = self.tcp().set_quickack(true);
+    }
 }
 
 /// A connection task that is aborted takes its sending half with it.
@@ -215,6 +228,7 @@ impl RequestReader<'_> {
                     return Ok(());
                 }
                 let permit = tokio::select! {
+                    biased;
                     permit = self.budget.acquire(frame.len()) => permit,
                     () = outbox.ended() => return Ok(()),
                 };
@@ -226,9 +240,10 @@ impl RequestReader<'_> {
                     return Ok(());
                 }
             }
-            // A client that leaves Nagle's algorithm on, as `zookeeper-client` does, sends no further request before this one is
-            // acknowledged. The answer would do that, but a write's comes a disk later: up to a third fewer requests.
-            let _ = read.tcp().set_quickack(true);
+            // The rest of a frame may be waiting for this. The driver acknowledges whole requests.
+            if !buffer.is_empty() {
+                read.acknowledge();
+            }
             tokio::select! {
                 read = fill(read, buffer) => match read {
                     Ok(()) => {}

@@ -4,10 +4,10 @@
 //! disconnected, and its session lives on, when its backlog exceeds [`BYTES_MAX`], or when it is large and all backlogs
 //! together exceed [`BYTES_ALL`]. Filled by `driver`, emptied by `connection`.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -19,6 +19,17 @@ const BYTES_CROWDED: usize = 1 << 20;
 const BYTES_MAX: usize = 64 << 20;
 /// Unsent bytes of all clients from which on those are cut off whose sockets aren't read any more.
 const BYTES_ALL: usize = 1 << 30;
+/// The most bytes that the driver writes to a socket itself.
+const BYTES_DIRECT: usize = 4 << 10;
+
+/// The calls on a client's socket that never wait.
+pub(crate) trait Socket: Send + Sync {
+    /// Writes a prefix of `frames`, possibly empty, and returns its length.
+    fn try_send(&self, frames: &[u8]) -> usize;
+
+    /// Sends TCP's acknowledgement now. Until then, a client with Nagle's algorithm holds its next request back.
+    fn acknowledge(&self);
+}
 
 /// Unsent bytes of all clients of a server.
 pub(crate) type Unsent = Arc<AtomicUsize>;
@@ -27,6 +38,7 @@ pub(crate) type Unsent = Arc<AtomicUsize>;
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     state: Mutex<State>,
+    socket: Option<Weak<dyn Socket>>,
     all: Unsent,
     outstanding: AtomicUsize,
     /// Wakes the one who sends.
@@ -53,11 +65,18 @@ impl Outbox {
     pub fn new(all: Unsent) -> Self {
         Self {
             state: Mutex::default(),
+            socket: None,
             all,
             outstanding: AtomicUsize::default(),
             sender: Notify::default(),
             reader: Notify::default(),
         }
+    }
+
+    /// Enables [`Outbox::flush_directly`] and [`Outbox::acknowledge`].
+    pub fn with_socket(mut self, socket: Weak<dyn Socket>) -> Self {
+        self.socket = Some(socket);
+        self
     }
 
     /// Lets `write` append frames. They are sent at the next [`Outbox::flush`].
@@ -83,6 +102,31 @@ impl Outbox {
     /// Has what is queued sent.
     pub fn flush(&self) {
         self.sender.notify_one();
+    }
+
+    /// As [`Outbox::flush`], but writes a few bytes itself if the sending task has none.
+    pub fn flush_directly(&self) {
+        let mut state = self.state.lock();
+        let is_direct =
+            state.sending == 0 && !state.ended && (1..=BYTES_DIRECT).contains(&state.frames.len());
+        if is_direct && let Some(socket) = self.socket() {
+            let sent = socket.try_send(&state.frames);
+            state.frames.advance(sent);
+            self.all.fetch_sub(sent, Ordering::Relaxed);
+        }
+        if state.frames.is_empty() {
+            // An idle connection keeps no buffer.
+            state.frames = BytesMut::new();
+        } else {
+            self.flush();
+        }
+    }
+
+    /// See [`Socket::acknowledge`].
+    pub fn acknowledge(&self) {
+        if let Some(socket) = self.socket() {
+            socket.acknowledge();
+        }
     }
 
     /// Ends the connection when what is queued now has been sent.
@@ -175,6 +219,10 @@ impl Outbox {
         }
     }
 
+    fn socket(&self) -> Option<Arc<dyn Socket>> {
+        self.socket.as_ref()?.upgrade()
+    }
+
     fn wake_both(&self) {
         self.sender.notify_one();
         self.reader.notify_one();
@@ -190,7 +238,41 @@ impl Drop for Outbox {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
+
+    /// Takes two bytes at a time.
+    #[derive(Default)]
+    struct NarrowSocket(Mutex<Vec<u8>>);
+
+    impl Socket for NarrowSocket {
+        fn try_send(&self, frames: &[u8]) -> usize {
+            self.0.lock().extend(frames.iter().take(2));
+            frames.len().min(2)
+        }
+
+        fn acknowledge(&self) {}
+    }
+
+    #[test]
+    fn a_direct_write_never_overtakes_the_sending_task() {
+        let (socket, all) = (Arc::new(NarrowSocket::default()), Unsent::default());
+        let outbox = Outbox::new(Arc::clone(&all)).with_socket(Arc::<NarrowSocket>::downgrade(&socket));
+        let send = |bytes: &[u8]| {
+            outbox.queue(|out| out.extend_from_slice(bytes));
+            outbox.flush_directly();
+        };
+        let take = || outbox.next().now_or_never().flatten().unwrap_or_default();
+        send(b"abc");
+        assert_eq!(take(), "c");
+        send(b"d");
+        assert_eq!(take(), "d");
+        assert_eq!(take(), "");
+        send(b"e");
+        assert_eq!(*socket.0.lock(), b"abe");
+        assert_eq!(all.load(Ordering::Relaxed), 0);
+    }
 
     #[tokio::test]
     async fn what_is_queued_before_the_close_is_sent_and_nothing_after() {

@@ -42,6 +42,8 @@ use statistics::Statistics;
 const UNAPPLIED_MAX: usize = 32 << 10;
 /// A client's commands are proposed again after this long without progress: they may have been lost.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// The driver itself writes to at most this many sockets in a turn. A larger fan-out goes to the connections' tasks.
+const DIRECT_WRITES_MAX: usize = 64;
 
 /// Work for the engine or another owner, which the driver routes.
 pub(super) enum Output {
@@ -78,6 +80,8 @@ pub(super) struct Clients {
     outputs: VecDeque<Output>,
     /// Connections whose outbox has grown in this turn.
     dirty: BTreeSet<ConnectionId>,
+    /// Connections that have sent a request in this turn.
+    heard: BTreeSet<ConnectionId>,
     /// This server was removed from its cell.
     stopped: bool,
     /// The last period without a leader that was logged.
@@ -122,10 +126,18 @@ impl Clients {
         std::mem::take(&mut self.proposals)
     }
 
-    /// Sends the frames that were queued in this turn.
+    /// Sends the frames that were queued in this turn, and a TCP acknowledgement to clients that must wait for a reply.
     pub fn flush(&mut self) {
-        let dirty = std::mem::take(&mut self.dirty);
-        dirty.iter().filter_map(|id| self.connections.get(id)).for_each(|client| client.outbox.flush());
+        let (dirty, heard) = (std::mem::take(&mut self.dirty), std::mem::take(&mut self.heard));
+        let outbox = |id| self.connections.get(id).map(|client| &client.outbox);
+        let mut outboxes = dirty.iter().filter_map(outbox);
+        outboxes.by_ref().take(DIRECT_WRITES_MAX).for_each(|outbox| outbox.flush_directly());
+        outboxes.for_each(|outbox| outbox.flush());
+        heard
+            .iter()
+            .filter(|id| !dirty.contains(id))
+            .filter_map(outbox)
+            .for_each(|outbox| outbox.acknowledge());
     }
 
     pub fn on_closed(&mut self, connection: ConnectionId) {

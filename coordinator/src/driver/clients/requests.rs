@@ -21,6 +21,7 @@ use crate::wire::request::{self, Arrival, Classified, Reader, WriteRules};
 impl Clients {
     pub fn on_request(&mut self, replica: &Replica, connection: ConnectionId, arrival: Arrival) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
+        self.heard.insert(connection);
         match &mut client.stage {
             Stage::Open | Stage::ReadOnly => {}
             Stage::Opening(handshake) => return handshake.early.push(arrival),

@@ -20,6 +20,7 @@ pub(super) struct Statistics {
     /// Failed authentications.
     pub refused_identities: u64,
     replies: Sizes,
+    metrics: metrics::Requests,
 }
 
 impl Statistics {
@@ -37,7 +38,7 @@ impl Statistics {
         self.latency_most = self.latency_most.max(took);
         self.latency_sum += took;
         self.answered += 1;
-        metrics::request(write, took);
+        self.metrics.record(write, took);
     }
 
     fn mean(&self) -> Duration {
