@@ -16,7 +16,7 @@ use loggos_benches::broker::{self, Broker, Extra};
 use loggos_benches::ensemble::{self, Ensemble};
 use loggos_benches::kernel;
 use loggos_benches::load::{self, Latencies, Shape, latencies};
-use loggos_benches::member::{self, Failure, Protocol};
+use loggos_benches::member::{self, CommitLoad, Failure, Protocol};
 use loggos_benches::table::{Figures, side_by_side};
 use loggos_client::{
     ClusterConfig, ConsumerConnector, GroupConfig, GroupConsumer, Message, OffsetReset, Producer,
@@ -56,6 +56,12 @@ struct Options {
     /// Seconds of each load
     #[arg(long, default_value_t = 5)]
     seconds: u64,
+    /// Seconds of commits before they count: a JVM compiles what it runs often
+    #[arg(long, default_value_t = 30)]
+    warm: u64,
+    /// Only these systems; may be repeated
+    #[arg(long, value_enum, default_values_t = KINDS)]
+    system: Vec<Kind>,
     /// Groups that commit, where there are many
     #[arg(long, default_value_t = 1000)]
     groups: usize,
@@ -74,9 +80,10 @@ struct Options {
 }
 
 /// The system that runs the groups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Kind {
     Loggos,
+    #[value(name = "loggos-on-zookeeper")]
     LoggosOnZooKeeper,
     Kafka,
 }
@@ -157,10 +164,11 @@ fn main() {
         runtime.block_on(be(&words[0], &words[1], &words[2], &words[3]));
         return;
     }
+    let names: Vec<_> = options.system.iter().map(|kind| kind.name()).collect();
     for what in &options.what {
-        let mut figures = KINDS.map(|_| Figures::default());
+        let mut figures: Vec<_> = names.iter().map(|_| Figures::default()).collect();
         for run in 0..options.runs {
-            for (kind, figures) in KINDS.into_iter().zip(&mut figures) {
+            for (kind, figures) in options.system.iter().copied().zip(&mut figures) {
                 eprintln!("{what}, run {} of {}: {}", run + 1, options.runs, kind.name());
                 let measured = match what.as_str() {
                     "commits" => commits(kind, &options, &runtime, figures),
@@ -174,7 +182,7 @@ fn main() {
                 }
             }
         }
-        println!("{}", side_by_side(&KINDS.map(Kind::name), &figures));
+        println!("{}", side_by_side(&names, &figures));
     }
 }
 
@@ -189,17 +197,28 @@ fn note(figures: &mut Figures, name: &str, all: &Latencies, time: Duration, cpu:
 
 /// OffsetCommit, one offset in each, durable before it is answered where the broker does so.
 fn commits(kind: Kind, options: &Options, runtime: &Runtime, figures: &mut Figures) -> Result<(), Failure> {
-    let partitions = IN_FLIGHT as i32;
     let running = kind.start(options)?;
-    running.create(partitions)?;
+    running.create(IN_FLIGHT as i32)?;
+    let run = |load, time| runtime.block_on(member::commits(&running.broker.bootstrap, TOPIC, load, time));
+    let busy = CommitLoad { groups: 1, in_flight: IN_FLIGHT, connections: IN_FLIGHT };
+    let many_groups = CommitLoad { groups: options.groups, ..busy };
+    run(many_groups, Duration::from_secs(options.warm))?;
     let time = Duration::from_secs(options.seconds);
-    for (groups, in_flight) in [(1, 1), (1, IN_FLIGHT), (options.groups, IN_FLIGHT)] {
-        let load = member::commits(&running.broker.bootstrap, TOPIC, (groups, in_flight, partitions), time);
-        let (all, cpu) = runtime.block_on(async {
-            let before = running.cpu();
-            load.await.map(|all| (all, running.cpu() - before))
-        })?;
-        note(figures, &format!("{groups} groups, {in_flight} under way"), &all, time, cpu);
+    let lone = CommitLoad { groups: 1, in_flight: 1, connections: 1 };
+    for load in [
+        lone,
+        CommitLoad { connections: 1, ..busy },
+        CommitLoad { connections: 8, ..busy },
+        busy,
+        many_groups,
+    ] {
+        let before = running.cpu();
+        let all = run(load, time)?;
+        let name = format!(
+            "{} groups, {} under way on {} connections",
+            load.groups, load.in_flight, load.connections
+        );
+        note(figures, &name, &all, time, running.cpu() - before);
     }
     Ok(())
 }

@@ -11,7 +11,8 @@ use loggos_benches::table::Figures;
 use tokio::task::JoinHandle;
 use zookeeper_client::Client;
 
-use crate::{Failure, LASTING, Measure, Options, SMALL, connect};
+use crate::bare_server::BareServer;
+use crate::{Failure, LASTING, Measure, Options, SMALL, connect, connector};
 
 /// Bytes of a transactional id's record.
 const TRANSACTION_BYTES: usize = 300;
@@ -137,13 +138,7 @@ async fn run(
             let address = addresses[(first + number) % addresses.len()].clone();
             let driving =
                 async move { drive(Driver::start(&address, load).await?, load.depth, from, to).await };
-            if load.connections > 1 {
-                return tokio::spawn(driving);
-            }
-            // A lone client's threads would wake one another for each request: that isn't what is measured.
-            tokio::task::spawn_blocking(|| {
-                tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(driving)
-            })
+            if load.connections > 1 { tokio::spawn(driving) } else { on_one_thread(driving) }
         })
         .collect();
     tokio::time::sleep_until(from.into()).await;
@@ -160,6 +155,31 @@ async fn run(
         figures.note(format!("{name}: {label} ms"), all.value_at_quantile(quantile) as f64 / 1e3);
     }
     figures.note(format!("{name}: CPU µs of all servers"), used * 1e6 / count);
+    Ok(())
+}
+
+/// A lone client's threads would wake one another for each request: that isn't what is measured.
+fn on_one_thread(
+    driving: impl Future<Output = Result<Latencies, Failure>> + Send + 'static,
+) -> JoinHandle<Result<Latencies, Failure>> {
+    tokio::task::spawn_blocking(|| {
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(driving)
+    })
+}
+
+/// The most lone sets that this client, loopback and disk allow.
+pub async fn set_bound(time: Span, figures: &mut Figures) -> Result<(), Failure> {
+    let server = BareServer::start()?;
+    let address = server.address.clone();
+    let driving = on_one_thread(async move {
+        let client = connector().with_detached().connect(&address).await?;
+        let (folder, value) = ("/load".to_owned(), vec![b'x'; SMALL]);
+        let driver = Driver { client, folder, work: Work::Set, value, begun: AtomicU64::new(0) };
+        let from = Instant::now() + time.warm;
+        drive(driver, 1, from, from + time.counts).await
+    });
+    let rate = driving.await??.len() as f64 / time.counts.as_secs_f64();
+    figures.note(format!("set {SMALL} B, 1 × 1 in flight, bare quorum: operations/s"), rate);
     Ok(())
 }
 

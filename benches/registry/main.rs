@@ -5,10 +5,13 @@
 //! |---|---|
 //! | `loads` | requests a second, and how long each waits |
 //! | `sessions` | sessions that come, wait, watch and expire |
+//! | `bare_server`, `bare_quorum` | the least that a ping and a write can cost |
 //! | `outages` | a leader that gives way or dies, servers that come back |
 //!
 //! `cargo bench -p loggos-benches --bench registry -- --runs 3`, or a part of it: `-- loggos --only set --only idle`
 
+mod bare_quorum;
+mod bare_server;
 mod loads;
 mod outages;
 mod sessions;
@@ -27,6 +30,8 @@ const LASTING: CreateOptions<'static> = CreateMode::Persistent.with_acls(Acls::a
 const PASSING: CreateOptions<'static> = CreateMode::Ephemeral.with_acls(Acls::anyone_all());
 /// Bytes of a value, where nothing else is said.
 const SMALL: usize = 100;
+/// The client pings after 15 to 20 % of this time.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Nothing is waited for longer.
 const PATIENCE: Duration = Duration::from_secs(300);
 
@@ -71,6 +76,9 @@ struct Options {
     /// Where ZooKeeper's jars are
     #[arg(long, env = "LOGGOS_PEERS", default_value = "target/peers")]
     peers: PathBuf,
+    /// Be a server that keeps no state
+    #[arg(long, hide = true)]
+    bare_server: bool,
     /// Cargo passes this to every bench
     #[arg(long, hide = true)]
     bench: bool,
@@ -80,6 +88,8 @@ struct Options {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Measure {
     Set,
+    /// Lone sets on a server that only sends and writes what a quorum needs
+    SetBound,
     Get,
     Create,
     /// Sets of large values
@@ -100,6 +110,8 @@ enum Measure {
     OneNode,
     /// Sessions that do nothing
     Idle,
+    /// The same sessions on servers that only answer pings
+    IdleBound,
     /// Many sessions silent at the same time, with ephemeral nodes
     Expiry,
     /// The lead given to another server; only ours do that
@@ -127,6 +139,9 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 )]
 fn main() {
     let options = Options::parse();
+    if options.bare_server {
+        return bare_server::serve().expect("a listener as standard input");
+    }
     let kinds = &options.kinds;
     let kept = options.keep.as_ref().and_then(|path| std::fs::read_to_string(path).ok());
     let mut kept: serde_json::Value = serde_json::from_str(&kept.unwrap_or_default()).unwrap_or_default();
@@ -154,6 +169,9 @@ async fn measure(kind: Kind, options: &Options, figures: &mut Figures) -> Result
     figures.note("exec to a leader, ms", began.elapsed().as_secs_f64() * 1e3);
     let time = Span { warm: Duration::from_secs(options.warm), counts: Duration::from_secs(options.seconds) };
     loads::all(&ensemble, options, time, figures).await?;
+    if kind == Kind::Loggos && options.wants(Measure::SetBound) {
+        loads::set_bound(time, figures).await?;
+    }
     if options.wants(Measure::Churn) {
         sessions::churn(&ensemble, time, figures).await?;
     }
@@ -165,6 +183,9 @@ async fn measure(kind: Kind, options: &Options, figures: &mut Figures) -> Result
     }
     if options.wants(Measure::Idle) {
         sessions::idle(&ensemble, options.sessions, figures).await?;
+    }
+    if kind == Kind::Loggos && options.wants(Measure::IdleBound) {
+        sessions::idle_bound(options.servers, options.sessions, figures).await?;
     }
     if options.wants(Measure::Expiry) {
         sessions::expiry(&ensemble, options.expiring, figures).await?;
@@ -196,7 +217,7 @@ async fn measure(kind: Kind, options: &Options, figures: &mut Figures) -> Result
 }
 
 fn connector() -> Connector {
-    Client::connector().with_session_timeout(Duration::from_secs(10))
+    Client::connector().with_session_timeout(SESSION_TIMEOUT)
 }
 
 async fn connect(addresses: &str) -> Result<Client, Failure> {

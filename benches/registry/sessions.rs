@@ -5,10 +5,12 @@ use std::time::{Duration, Instant};
 
 use futures::stream::{FuturesUnordered, StreamExt, TryStreamExt};
 use loggos_benches::ensemble::Ensemble;
+use loggos_benches::kernel;
 use loggos_benches::load::latencies;
 use loggos_benches::table::Figures;
 use zookeeper_client::{Client, Connector, OneshotWatcher};
 
+use crate::bare_server::BareServer;
 use crate::loads::{Span, Writer};
 use crate::{Failure, LASTING, PASSING, PATIENCE, SMALL, connect, connector};
 
@@ -105,7 +107,6 @@ async fn all_told(waiting: Vec<OneshotWatcher>) -> Result<(), Failure> {
 
 /// Sessions that do nothing: what they cost.
 pub async fn idle(ensemble: &Ensemble, sessions: usize, figures: &mut Figures) -> Result<(), Failure> {
-    const WATCHED: Duration = Duration::from_secs(10);
     let resident = || ensemble.memory_mib().into_iter().sum::<f64>();
     let (empty, began) = (resident(), Instant::now());
     let held = open(&ensemble.addresses(), sessions, connector).await?;
@@ -115,11 +116,27 @@ pub async fn idle(ensemble: &Ensemble, sessions: usize, figures: &mut Figures) -
         format!("{sessions} idle sessions: KiB of all servers for each"),
         (resident() - empty) * 1024.0 / sessions as f64,
     );
-    let before = ensemble.cpu_time();
-    tokio::time::sleep(WATCHED).await;
-    let share = (ensemble.cpu_time() - before).as_secs_f64() / WATCHED.as_secs_f64() * 100.0;
+    let share = percent_of_a_core(|| ensemble.cpu_time()).await;
     figures.note(format!("{sessions} idle sessions: % of a core, all servers"), share);
     part(ensemble, held).await
+}
+
+/// What the same sessions cost servers that only answer their pings.
+pub async fn idle_bound(servers: usize, sessions: usize, figures: &mut Figures) -> Result<(), Failure> {
+    let servers = (0..servers).map(|_| BareServer::start()).collect::<Result<Vec<_>, _>>()?;
+    let addresses: Vec<_> = servers.iter().map(|server| server.address.as_str()).collect();
+    let _held = open(&addresses.join(","), sessions, || connector().with_detached()).await?;
+    let share =
+        percent_of_a_core(|| servers.iter().map(|server| kernel::cpu_time(server.process.id())).sum()).await;
+    figures.note(format!("{sessions} idle sessions: % of a core, bare epoll servers"), share);
+    Ok(())
+}
+
+async fn percent_of_a_core(cpu_time: impl Fn() -> Duration) -> f64 {
+    const WATCHED: Duration = Duration::from_secs(10);
+    let before = cpu_time();
+    tokio::time::sleep(WATCHED).await;
+    (cpu_time() - before).as_secs_f64() / WATCHED.as_secs_f64() * 100.0
 }
 
 /// Sessions that are all heard of for the last time at once: from the first of their ephemeral nodes that goes to the last,

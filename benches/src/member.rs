@@ -37,6 +37,9 @@ const PROTOCOL: &str = "range";
 /// Pause before something is asked for again.
 const AGAIN: Duration = Duration::from_millis(20);
 
+/// Committed offsets grow across loads, as a consumer's do.
+static NEXT_OFFSET: AtomicI64 = AtomicI64::new(1);
+
 /// Why a load ended early.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -62,7 +65,7 @@ pub async fn ready(connection: &Connection, group: &str, topic: &str) -> Result<
             FindCoordinatorRequest::default().with_key_type(0).with_coordinator_keys(vec![text(group)]);
         let found = connection.call_at(&request, 4, PATIENCE).await?;
         if found.coordinators.first().is_some_and(|one| one.error_code == 0) {
-            said = commit(connection, group, topic, 0, 0).await?;
+            said = commit(connection, group, topic, 0).await?;
             if said == ErrorCode::NONE {
                 return Ok(());
             }
@@ -78,11 +81,10 @@ async fn commit(
     group: &str,
     topic: &str,
     partition: i32,
-    offset: i64,
 ) -> Result<ErrorCode, ClientError> {
     let partition = OffsetCommitRequestPartition::default()
         .with_partition_index(partition)
-        .with_committed_offset(offset)
+        .with_committed_offset(NEXT_OFFSET.fetch_add(1, Ordering::Relaxed))
         .with_committed_metadata(Some(StrBytes::default()));
     let topic = OffsetCommitRequestTopic::default()
         .with_name(messages::TopicName(text(topic)))
@@ -96,16 +98,27 @@ async fn commit(
     Ok(ErrorCode::new(code.map_or(0, |partition| partition.error_code)))
 }
 
-/// Commits of so many groups with so many under way, each on a connection of its own as members have it, for `time`;
-/// `partitions` is how many the topic has.
+/// A load of offset commits.
+#[derive(Clone, Copy, Debug)]
+pub struct CommitLoad {
+    /// The groups that take turns.
+    pub groups: usize,
+    /// Commits under way, each for a partition of its own.
+    pub in_flight: usize,
+    /// The connections that they share.
+    pub connections: usize,
+}
+
+/// Runs a load for `time`.
 pub async fn commits(
     bootstrap: &str,
     topic: &str,
-    (groups, in_flight, partitions): (usize, usize, i32),
+    load: CommitLoad,
     time: Duration,
 ) -> Result<Latencies, Failure> {
+    let CommitLoad { groups, in_flight, .. } = load;
     let mut connections = Vec::new();
-    for _ in 0..in_flight {
+    for _ in 0..load.connections {
         connections.push(Arc::new(open(bootstrap).await?));
     }
     // Each group has committed before: what is measured is the common case.
@@ -115,17 +128,16 @@ pub async fn commits(
     });
     let all: Vec<_> = futures::stream::iter(each).buffer_unordered(64).collect().await;
     all.into_iter().collect::<Result<(), Failure>>()?;
-    let (offset, end) = (Arc::new(AtomicI64::new(1)), Instant::now() + time);
+    let end = Instant::now() + time;
     let mut running = Vec::new();
-    for (task, connection) in connections.into_iter().enumerate() {
-        let (topic, offset) = (topic.to_owned(), Arc::clone(&offset));
+    for (task, connection) in connections.into_iter().cycle().take(in_flight).enumerate() {
+        let topic = topic.to_owned();
         running.push(tokio::spawn(async move {
             let (mut all, mut turn) = (latencies(), task);
             while Instant::now() < end {
-                let (group, partition) = (format!("commits-{}", turn % groups), task as i32 % partitions);
+                let (group, partition) = (format!("commits-{}", turn % groups), task as i32);
                 let began = Instant::now();
-                let next = offset.fetch_add(1, Ordering::Relaxed);
-                commit(&connection, &group, &topic, partition, next)
+                commit(&connection, &group, &topic, partition)
                     .await?
                     .ok()
                     .map_err(|code| code.to_string())?;
