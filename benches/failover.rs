@@ -23,7 +23,7 @@ use loggos_protocol::ids::{PartitionId, TopicName};
 const CALM: Duration = Duration::from_secs(2);
 const TOPIC: &str = "gaps";
 
-#[derive(Parser)]
+#[derive(Clone, Parser)]
 struct Options {
     /// Which clusters
     #[arg(value_enum, default_value = "loggos")]
@@ -41,6 +41,9 @@ struct Options {
     /// Records a second, over all partitions
     #[arg(long, default_value_t = 4_000)]
     rate: u64,
+    /// The producer's first pause before a retry, in ms; Kafka's clients default to 100
+    #[arg(long, default_value_t = 10)]
+    retry_backoff_ms: u64,
     /// Where the servers' logs are kept in the end (say what they log with LOGGOS_BENCH_LOG)
     #[arg(long)]
     logs: Option<PathBuf>,
@@ -61,6 +64,8 @@ struct Known {
     gap: Duration,
     /// The longest that a record waited for its own.
     wait: Duration,
+    /// When that record was sent.
+    waited_from: Option<Instant>,
     /// When the longest gap ended.
     over: Option<Instant>,
 }
@@ -72,7 +77,9 @@ fn acknowledged(partitions: &Partitions, partition: usize, sent: Instant) {
     let now = Instant::now();
     let mut partitions = partitions.lock().expect("no panic holds it");
     let known = &mut partitions[partition];
-    known.wait = known.wait.max(now - sent);
+    if now - sent > known.wait {
+        (known.wait, known.waited_from) = (now - sent, Some(sent));
+    }
     let gap = known.last.map_or(Duration::ZERO, |last| now - last);
     if gap > known.gap {
         (known.gap, known.over) = (gap, Some(now));
@@ -84,13 +91,14 @@ fn acknowledged(partitions: &Partitions, partition: usize, sent: Instant) {
 /// own, five at a time, which a thousand replicated partitions outrun without any loss of a server.
 fn produce(
     bootstrap: &str,
-    (count, rate): (i32, u64),
+    options: &Options,
     partitions: &Partitions,
     stop: &AtomicBool,
 ) -> Result<(), String> {
+    let (count, rate) = (options.partitions, options.rate);
     let cluster = ClusterConfig {
-        retry_backoff: Duration::from_millis(10),
-        retry_backoff_max: Duration::from_millis(50),
+        retry_backoff: Duration::from_millis(options.retry_backoff_ms),
+        retry_backoff_max: Duration::from_millis(5 * options.retry_backoff_ms),
         ..ClusterConfig::new(bootstrap)
     };
     let topic = TopicName::new(TOPIC);
@@ -167,7 +175,7 @@ impl Run<'_> {
         let asked = (victim + 1) % SERVERS;
         let id = victim as i32 + 1;
         self.cluster.wait(asked, TOPIC, "whole again", |standing| {
-            standing.in_sync == SERVERS && standing.led.len() == SERVERS && !standing.led.contains_key(&0)
+            standing.is_whole() && standing.led.len() == SERVERS
         })?;
         std::thread::sleep(CALM);
         let leaders = self.cluster.standing(asked, TOPIC)?.leaders;
@@ -228,8 +236,12 @@ fn tell(event: &str, victim: i32, (at, began): (SystemTime, Instant), known: &[K
         let show = |part: usize| over.get(over.len().saturating_sub(1) * part / 100).copied().unwrap_or(0);
         format!("{} / {} / {} / {}", show(5), show(50), show(95), show(100))
     };
+    let slowest = known.iter().max_by_key(|known| known.wait).copied().unwrap_or_default();
+    let wait = slowest.wait.as_millis();
+    let sent = slowest.waited_from.map_or(0, |sent| sent.saturating_duration_since(began).as_millis());
     eprintln!(
-        "{:02}:{:02}:{:02}.{millis:03} {event} {victim}: gaps ended after ms (5, 50, 95, 100 %): its own {}, others' {}",
+        "{:02}:{:02}:{:02}.{millis:03} {event} {victim}: gaps ended after ms (5, 50, 95, 100 %): its own {}, others' {}; \
+         the slowest record was sent after {sent} and waited {wait}",
         seconds / 3_600,
         seconds / 60 % 60,
         seconds % 60,
@@ -251,8 +263,8 @@ fn measure(kind: &Kind, options: &Options, rows: &mut Rows) -> Result<(), String
     let stop = Arc::new(AtomicBool::new(false));
     let producing = {
         let (bootstrap, partitions, stop) = (cluster.bootstrap(), Arc::clone(&partitions), Arc::clone(&stop));
-        let load = (options.partitions, options.rate);
-        std::thread::spawn(move || produce(&bootstrap, load, &partitions, &stop))
+        let options = options.clone();
+        std::thread::spawn(move || produce(&bootstrap, &options, &partitions, &stop))
     };
     let mut outcome = Ok(());
     for event in &options.events {

@@ -52,15 +52,26 @@ pub struct Standing {
     pub leaders: Vec<i32>,
 }
 
+impl Standing {
+    /// Whether each partition has a leader and all of its replicas in sync.
+    pub fn is_whole(&self) -> bool {
+        self.in_sync == SERVERS && !self.led.contains_key(&0)
+    }
+}
+
 impl Cluster {
     /// Starts one. `settings` are broker configs, `peers` is where Kafka's jars are.
     pub fn start(kind: &Kind, peers: &Path, settings: &[(&str, &str)]) -> io::Result<Self> {
+        Self::of_size(SERVERS, kind, peers, settings)
+    }
+
+    /// Starts one of `size` servers.
+    pub fn of_size(size: usize, kind: &Kind, peers: &Path, settings: &[(&str, &str)]) -> io::Result<Self> {
         let dir = TempDir::with_prefix("loggos-bench-")?;
-        let ports: Vec<[u16; 3]> = (0..SERVERS)
-            .map(|_| Ok([free_port()?, free_port()?, free_port()?]))
-            .collect::<io::Result<_>>()?;
-        let mut servers = Vec::with_capacity(SERVERS);
-        for at in 0..SERVERS {
+        let ports: Vec<[u16; 3]> =
+            (0..size).map(|_| Ok([free_port()?, free_port()?, free_port()?])).collect::<io::Result<_>>()?;
+        let mut servers = Vec::with_capacity(size);
+        for at in 0..size {
             let own = dir.path().join(format!("server{at}"));
             fs::create_dir_all(&own)?;
             let mut command = match kind {
@@ -99,7 +110,7 @@ impl Cluster {
             let consumer: Result<BaseConsumer, _> =
                 ClientConfig::new().set("bootstrap.servers", &server.address).create();
             let found = consumer.and_then(|consumer| consumer.fetch_metadata(None, ASK));
-            found.is_ok_and(|found| found.brokers().len() == SERVERS)
+            found.is_ok_and(|found| found.brokers().len() == self.servers.len())
         })
     }
 
@@ -117,6 +128,11 @@ impl Cluster {
         self.servers.iter().map(|server| server.address.clone()).collect::<Vec<_>>().join(",")
     }
 
+    /// A server's log directory.
+    pub fn log_dir(&self, server: usize) -> std::path::PathBuf {
+        self.servers[server].log.with_file_name("data").join("broker")
+    }
+
     /// The processes that run.
     pub fn pids(&self) -> Vec<u32> {
         self.servers.iter().filter_map(|server| server.child.as_ref()).map(Child::id).collect()
@@ -130,6 +146,11 @@ impl Cluster {
     /// Resident memory of all that run, in MiB.
     pub fn memory_mib(&self) -> f64 {
         self.pids().into_iter().map(|pid| kernel::memory_mib(pid).0).sum()
+    }
+
+    /// The most resident memory that any of them has had, in MiB.
+    pub fn peak_memory_mib(&self) -> f64 {
+        self.pids().into_iter().map(|pid| kernel::memory_mib(pid).1).fold(0.0, f64::max)
     }
 
     /// SIGKILL.
@@ -224,12 +245,14 @@ impl Cluster {
         let began = Instant::now();
         let mut last = String::new();
         while began.elapsed() < PATIENCE {
+            let asked = Instant::now();
             match self.standing(server, topic) {
                 Ok(standing) if wanted(&standing) => return Ok(began.elapsed()),
                 Ok(standing) => last = format!("led {:?}, in sync {}", standing.led, standing.in_sync),
                 Err(error) => last = error,
             }
-            std::thread::sleep(Duration::from_millis(20));
+            // Asking about a large topic takes CPU time from the servers.
+            std::thread::sleep(asked.elapsed().clamp(Duration::from_millis(20), Duration::from_millis(200)));
         }
         Err(format!("{what}: not within {PATIENCE:?}: {last}"))
     }

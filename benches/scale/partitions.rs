@@ -1,0 +1,87 @@
+//! Many partitions on three servers: created, written, left idle, and taken through a kill, a restart and a clean stop.
+
+use loggos_benches::cluster::{Cluster, SERVERS, Standing};
+use loggos_benches::load::{self, Shape};
+use loggos_client::{Message, PartitionId, Producer, ProducerConfig, TopicName};
+
+use crate::{Outcome, Run, block_on, shape, start};
+
+const RECORD_BYTES: usize = 100;
+
+pub fn measure(run: &mut Run<'_>) -> Outcome {
+    let each = i32::try_from(run.options.partitions / run.options.topics)?;
+    let topic = |number| shape(&format!("many{number}"), each, RECORD_BYTES);
+    let topics: Vec<Shape> = (0..run.options.topics * run.times).map(topic).collect();
+    let mut cluster = start(SERVERS, &[])?;
+    let outcome = fill(run, &cluster, &topics).and_then(|()| lose_servers(run, &mut cluster, &topics));
+    if let Some(dir) = &run.options.logs {
+        cluster.keep_logs(dir)?;
+    }
+    outcome
+}
+
+fn fill(run: &mut Run<'_>, cluster: &Cluster, topics: &[Shape]) -> Outcome {
+    let count: f64 = topics.iter().map(|topic| f64::from(topic.partitions)).sum();
+    let (bootstrap, empty) = (cluster.bootstrap(), cluster.memory_mib());
+    run.note("partitions, with three replicas each", count);
+    run.time("created", || {
+        topics.iter().try_for_each(|topic| load::create_replicated(&bootstrap, topic, SERVERS as i32))?;
+        wait(cluster, 0, topics, Standing::is_whole)
+    })?;
+    run.time("a record in each, a request each (librdkafka)", || {
+        Ok(topics
+            .iter()
+            .try_for_each(|topic| load::produce(&bootstrap, topic, topic.partitions as u64).map(drop))?)
+    })?;
+    run.note("memory of each replica, KiB", (cluster.memory_mib() - empty) * 1024.0 / count / SERVERS as f64);
+    run.note_idle_cpu(cluster);
+    Ok(())
+}
+
+fn lose_servers(run: &mut Run<'_>, cluster: &mut Cluster, topics: &[Shape]) -> Outcome {
+    let victim = cluster.controller(0)? - 1;
+    let (stopped, survivor) = ((victim + 1) % SERVERS, (victim + 2) % SERVERS);
+    run.time("the controller killed, to all led by others", || {
+        cluster.kill(victim)?;
+        wait(cluster, survivor, topics, is_led_without(victim))
+    })?;
+    run.time("started again, to accepting", || Ok(cluster.restart(victim).map(drop)?))?;
+    run.time("from then to all in sync", || wait(cluster, survivor, topics, Standing::is_whole))?;
+    run.time("a server stopped, to its exit and all led by others", || {
+        cluster.stop(stopped)?;
+        wait(cluster, survivor, topics, is_led_without(stopped))
+    })?;
+    run.time("a record in each, thousands in a request, two servers", || {
+        block_on(produce_to_all(&cluster.bootstrap(), topics))
+    })?;
+    run.note("most resident MiB of a server", cluster.peak_memory_mib());
+    Ok(())
+}
+
+fn is_led_without(server: usize) -> impl Fn(&Standing) -> bool {
+    move |standing| !standing.led.contains_key(&(server as i32 + 1)) && !standing.led.contains_key(&0)
+}
+
+fn wait(cluster: &Cluster, asked: usize, topics: &[Shape], wanted: impl Fn(&Standing) -> bool) -> Outcome {
+    for Shape { topic, .. } in topics {
+        cluster.wait(asked, topic, topic, &wanted)?;
+    }
+    Ok(())
+}
+
+/// Our client, like Java's, puts all partitions of a leader into one request.
+async fn produce_to_all(bootstrap: &str, topics: &[Shape]) -> Outcome {
+    let producer = Producer::new(ProducerConfig::new(bootstrap));
+    let record = Message { value: Some(vec![7; RECORD_BYTES].into()), ..Message::default() };
+    let mut deliveries = Vec::new();
+    for topic in topics {
+        let name = TopicName::new(topic.topic.as_str());
+        for partition in (0..topic.partitions).map(PartitionId::new) {
+            deliveries.push(producer.queue(&name, Some(partition), &record).await?);
+        }
+    }
+    for delivery in deliveries {
+        delivery.await?;
+    }
+    Ok(())
+}
