@@ -89,6 +89,8 @@ pub struct Drained<W> {
 pub struct Accumulator<W> {
     settings: Settings,
     queues: BTreeMap<TopicPartition, BatchQueue<W>>,
+    /// Queues whose batches are all written. They keep their sequences here, where the senders don't scan them.
+    idle: BTreeMap<TopicPartition, BatchQueue<W>>,
     identity: Option<(ProducerId, ProducerEpoch)>,
     used: usize,
     pushed: u64,
@@ -104,6 +106,7 @@ impl<W> Accumulator<W> {
         Self {
             settings,
             queues: BTreeMap::new(),
+            idle: BTreeMap::new(),
             identity: None,
             used: 0,
             pushed: 0,
@@ -160,7 +163,10 @@ impl<W> Accumulator<W> {
         self.pressed = false;
         let queue = match self.queues.get_mut(partition) {
             Some(queue) => queue,
-            None => self.queues.entry(partition.clone()).or_default(),
+            None => self
+                .queues
+                .entry(partition.clone())
+                .or_insert(self.idle.remove(partition).unwrap_or_default()),
         };
         let batch_bytes = queue.batch_bytes(self.settings.batch_bytes);
         let mut wake = queue.close_unless_fits(record, at, batch_bytes);
@@ -285,6 +291,9 @@ impl<W> Accumulator<W> {
         let Some(entry) = queue.written(batch) else { return Vec::new() };
         queue.not_before = Duration::ZERO;
         queue.proven = true;
+        if queue.oldest_record().is_none() {
+            self.idle.extend(self.queues.remove_entry(partition));
+        }
         self.used -= entry.bytes;
         let offset = |place: usize| {
             let given =

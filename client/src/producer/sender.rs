@@ -158,7 +158,12 @@ impl Shared {
     }
 
     /// Resolves a request's batches by its answer.
-    fn complete(&self, sendings: Vec<OutgoingBatch>, answer: Result<ProduceResponse, ClientError>) {
+    fn complete(
+        &self,
+        broker: BrokerId,
+        sendings: Vec<OutgoingBatch>,
+        answer: Result<ProduceResponse, ClientError>,
+    ) {
         let response = match answer {
             Ok(response) => response,
             Err(error) => return self.give_all_back(sendings, &error),
@@ -173,19 +178,24 @@ impl Shared {
             );
         }
         let moved = self.take_hints(&response);
+        let known = self.cluster.known();
         for sending in sendings {
             let at = (sending.partition.topic.as_str(), sending.partition.partition.raw());
             match answers.get(&at) {
                 Some(answer) if is_written(answer) => {
                     self.acknowledge(&sending, Offset::new(answer.base_offset))
                 }
-                Some(answer) if moved.contains(&at) => {
-                    let error = refusal(&sending.partition, answer);
-                    self.requeue(sending, Failure::Moved(error));
-                }
                 Some(answer) => {
                     let error = refusal(&sending.partition, answer);
-                    self.give_back(sending, error);
+                    // An earlier answer may have named the new leader already.
+                    let leader = known.leader(&sending.partition.topic, sending.partition.partition);
+                    if moved.contains(&at)
+                        || (error.stale_metadata() && leader.is_some_and(|id| id != broker))
+                    {
+                        self.requeue(sending, Failure::Moved(error));
+                    } else {
+                        self.give_back(sending, error);
+                    }
                 }
                 None => {
                     let reason = "its answer leaves the partition out".to_owned();
@@ -453,7 +463,7 @@ async fn dispatch(
                 let answer = pending.answer().await;
                 // The connection must live as long as its answers are waited for.
                 drop(held);
-                shared.complete(sendings, answer);
+                shared.complete(broker, sendings, answer);
             };
             unanswered.add(connection, topics, Box::pin(answer));
         }
