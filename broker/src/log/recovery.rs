@@ -3,7 +3,7 @@
 //!
 //! Called by `dir` alone.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -39,6 +39,8 @@ pub(super) struct Recovery {
     files: Arc<OpenFiles>,
     path: PathBuf,
     logs: BTreeMap<Replica, Recovering>,
+    /// The replica that had each folder last.
+    owners: HashMap<PathBuf, Replica>,
     changed: bool,
     /// Whether batches were kept that the journal doesn't hold: the next replay must begin behind them.
     kept: bool,
@@ -71,6 +73,7 @@ impl Recovery {
             files,
             path: path.to_owned(),
             logs: BTreeMap::new(),
+            owners: HashMap::new(),
             changed: false,
             kept: false,
             damaged: false,
@@ -144,7 +147,7 @@ impl Recovery {
             failure: None,
             id,
         };
-        self.logs.insert(log.id.replica(), log);
+        self.insert(log);
         Ok(())
     }
 
@@ -192,7 +195,7 @@ impl Recovery {
         };
         log.keep_whole_tail(self.now)?;
         self.kept = true;
-        self.logs.insert(log.id.replica(), log);
+        self.insert(log);
         Ok(())
     }
 
@@ -268,7 +271,9 @@ impl Recovery {
         };
         let dir = folders::folder(&self.path, topic, replica.partition);
         // An older life of the same name is dead: its deletion is in the journal or was before it.
-        self.logs.retain(|_, other| other.dir != dir);
+        if let Some(older) = self.owners.get(&dir) {
+            self.logs.remove(older);
+        }
         let mut segments = Vec::new();
         let disk = self.files.disk().as_ref();
         let found = ReplicaFile::read(disk, &dir).ok().flatten();
@@ -299,7 +304,12 @@ impl Recovery {
             is_behind: false,
             failure,
         };
-        self.logs.insert(replica, log);
+        self.insert(log);
+    }
+
+    fn insert(&mut self, log: Recovering) {
+        self.owners.insert(log.dir.clone(), log.id.replica());
+        self.logs.insert(log.id.replica(), log);
     }
 
     /// Looks at what lies behind the flushed ends, and gives the logs.

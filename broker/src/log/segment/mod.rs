@@ -31,7 +31,7 @@ pub(super) const LOG_SUFFIX: &str = ".log";
 pub(super) const INDEX_SUFFIX: &str = ".index";
 /// Space is reserved ahead in steps of a segment's own size, between these bounds, so that a full disk shows at the
 /// append and a small log stays small.
-const RESERVE_MIN: u64 = 64 << 10;
+const RESERVE_MIN: u64 = 4 << 10;
 const RESERVE_MAX: u64 = 4 << 20;
 /// Bytes of log per entry of an index that is made anew when its segment is closed.
 const INDEX_EVERY: u64 = 4096;
