@@ -24,19 +24,20 @@ use crate::dialer::{BrokerCredentials, Dialer};
 use crate::error::BrokerError;
 use crate::facts::Collector;
 use crate::group::ownership::table::Groups;
+use crate::handover;
 use crate::health;
 use crate::identity::{Identity, IdentityFiles};
 use crate::joining::{self, Joined, Start};
 use crate::listeners::ListenerSpec;
 use crate::log::{JournalMode, LogDir, LogDirOptions, LogError};
-use crate::metadata::{Metadata, PartitionView, View};
+use crate::metadata::{Metadata, View};
 use crate::options::BrokerOptions;
 use crate::partition::{Table, follower, isr};
 use crate::registration::Presence;
 use crate::repair;
 use crate::security::audit::TopicWriter;
 use crate::security::{Security, SecurityConfig};
-use crate::server::Listeners;
+use crate::server::{Descriptors, Listeners};
 use crate::transaction::{Peers, Transactions};
 
 /// How long a start waits for its partitions to have their leaders.
@@ -45,18 +46,10 @@ const SETTLE_DEADLINE: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Between two looks at whether there is a lease yet.
 const LEASE_PAUSE: Duration = Duration::from_millis(1);
-/// How long a stopping broker tries to have others lead in its place.
-const HAND_OVER_DEADLINE: Duration = Duration::from_secs(3);
-/// How long it then goes on following, at most, until no leader counts on it.
-const LET_GO_DEADLINE: Duration = Duration::from_secs(1);
-/// How long it tells clients who leads instead.
-const FAREWELL: Duration = Duration::from_millis(200);
 /// How long the ensemble may take to hear that our session is over.
 const GOODBYE_DEADLINE: Duration = Duration::from_millis(200);
 /// How long the last requests may take at a stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
-/// More files of segments aren't kept open, however many the system allows.
-const OPEN_FILES_MAX: usize = 16 << 10;
 
 /// A broker.
 pub struct Broker;
@@ -268,10 +261,7 @@ impl BrokerHandle {
         self.security.audit.flush().await;
         // The next controller can take over at once.
         self.controlling.abort();
-        let handed_over = tokio::time::timeout(HAND_OVER_DEADLINE, self.hand_over()).await;
-        if handed_over.is_err() {
-            tracing::warn!("leadership handover timed out; shutting down, the controller elects the rest");
-        }
+        handover::run(self.id, &self.admin, &self.metadata, &self.table).await;
         self.stop.send_replace(true);
         let _ = tokio::time::timeout(STOP_DEADLINE, self.serving).await;
         for task in self.tasks.into_iter().chain([self.controlling]) {
@@ -296,33 +286,6 @@ impl BrokerHandle {
     }
 }
 
-impl BrokerHandle {
-    /// Lets others take this broker's place, goes on following until none of them counts on it, and goes on answering
-    /// until clients have heard of it: nobody waits for a broker that has stopped.
-    async fn hand_over(&self) {
-        if self.metadata.view().brokers.keys().all(|broker| *broker == self.id) {
-            return;
-        }
-        let given = match self.admin.retire().await {
-            Ok(given) => given,
-            Err(error) => {
-                tracing::warn!(%error, "leadership handover failed; the controller elects new leaders after this shutdown");
-                return;
-            }
-        };
-        let farewell = tokio::time::sleep(FAREWELL);
-        self.table.learn(&given);
-        tracing::info!(partitions = given.len(), "handed over partition leadership");
-        let counts = |partition: &PartitionView| partition.isr.contains(&self.id) && partition.isr.len() > 1;
-        let is_let_go =
-            |view: &View| !view.topics.values().any(|topic| topic.partitions.values().any(counts));
-        if self.metadata.wait_for(LET_GO_DEADLINE, is_let_go).await.is_none() {
-            tracing::warn!("timed out waiting to leave the ISR of other leaders; shutting down anyway");
-        }
-        farewell.await;
-    }
-}
-
 /// Flushes everything and marks a clean shutdown: later copies of the directory are complete.
 fn close(dir: &LogDir, identity: &Identity) {
     dir.close();
@@ -344,16 +307,9 @@ fn log_options(configs: &BrokerConfigs) -> LogDirOptions {
         },
         journal_bytes: configs.number("loggos.journal.bytes").unsigned_abs(),
         checkpoint_interval: configs.duration("loggos.checkpoint.interval.ms"),
-        open_files: open_files(),
+        open_files: Descriptors::of_process().segments(0),
         inline: false,
     }
-}
-
-/// Half of the descriptors that this process may have are for segments; connections and what they send have the rest.
-fn open_files() -> usize {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    let half = limit.map_or(OPEN_FILES_MAX, |limit| usize::try_from(limit / 2).unwrap_or(OPEN_FILES_MAX));
-    half.min(OPEN_FILES_MAX)
 }
 
 async fn open_logs(path: PathBuf, options: LogDirOptions) -> Result<LogDir, BrokerError> {
@@ -449,18 +405,24 @@ const GAUGES_EVERY: Duration = Duration::from_secs(5);
 
 async fn gauges(table: Arc<Table>) {
     loop {
-        let partitions = table.all();
-        let bytes: u64 = partitions.iter().map(|partition| partition.log().size()).sum();
-        let leading = partitions.iter().filter(|partition| partition.leads()).count();
-        metrics::gauge!("loggos_broker_partitions").set(partitions.len() as f64);
-        metrics::gauge!("loggos_broker_partitions_led").set(leading as f64);
-        metrics::gauge!("loggos_broker_log_bytes").set(bytes as f64);
-        cleaner::set_gauges(&partitions);
-        let lag: i64 = partitions.iter().map(|partition| partition.replica_lag()).sum();
-        metrics::gauge!("loggos_replica_lag_records").set(lag as f64);
-        metrics::gauge!("loggos_journal_used_ratio").set(table.dir().journal_used());
-        let offline = table.dir().failure().is_some();
-        metrics::gauge!("loggos_broker_log_dir_offline").set(f64::from(u8::from(offline)));
+        let table = Arc::clone(&table);
+        // It visits every partition and segment.
+        let _ = tokio::task::spawn_blocking(move || set_gauges(&table)).await;
         tokio::time::sleep(GAUGES_EVERY).await;
     }
+}
+
+fn set_gauges(table: &Table) {
+    let partitions = table.all();
+    let bytes: u64 = partitions.iter().map(|partition| partition.log().size()).sum();
+    let leading = partitions.iter().filter(|partition| partition.leads()).count();
+    metrics::gauge!("loggos_broker_partitions").set(partitions.len() as f64);
+    metrics::gauge!("loggos_broker_partitions_led").set(leading as f64);
+    metrics::gauge!("loggos_broker_log_bytes").set(bytes as f64);
+    cleaner::set_gauges(&partitions);
+    let lag: i64 = partitions.iter().map(|partition| partition.replica_lag()).sum();
+    metrics::gauge!("loggos_replica_lag_records").set(lag as f64);
+    metrics::gauge!("loggos_journal_used_ratio").set(table.dir().journal_used());
+    let offline = table.dir().failure().is_some();
+    metrics::gauge!("loggos_broker_log_dir_offline").set(f64::from(u8::from(offline)));
 }

@@ -26,6 +26,7 @@
 //! | `replaced_directory` | a number on another data directory than before |
 //! | `last_life` | which session a restart after a kill may end |
 //! | `registration` | presence in the ensemble, and the lease that it gives |
+//! | `handover` | how a stopping broker leaves its partitions to the others |
 //! | `features` | what this broker supports and older ones lack |
 //! | `health` | partition health: metrics and messages |
 //! | [`facts`] | traffic, clients and history, for the console and the metrics |
@@ -48,6 +49,7 @@ pub mod error;
 pub mod facts;
 mod features;
 pub mod group;
+mod handover;
 mod health;
 mod identity;
 mod joining;

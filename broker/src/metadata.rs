@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::{StreamExt, TryStreamExt};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid};
 use loggos_protocol::registry::endpoints::Endpoints;
 use loggos_protocol::registry::path::{self, Subject};
@@ -17,7 +18,13 @@ use tokio::sync::{mpsc, watch};
 use crate::config::Configs;
 
 /// Changes that wait to be read; a watcher waits when it is full.
-const CHANGES_MAX: usize = 1024;
+const CHANGES_MAX: usize = 8192;
+/// So many changes at once are likely to be followed by more, as when a broker comes or goes.
+const BURST_CHANGES: usize = 100;
+/// Each view costs its readers a little for every partition. So a burst is collected for a millisecond per so many.
+const BURST_PARTITIONS_PER_MS: usize = 2000;
+/// Topics that are read at the same time.
+const TOPIC_READS: usize = 4;
 /// Pause before the registry is asked again after a failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -253,7 +260,8 @@ async fn watch_all(registry: &Registry) -> Result<(mpsc::Receiver<String>, Watch
     let mut tasks = Watches::new();
     for root in ["/brokers", "/config", "/controller", "/admin"] {
         let watch = registry.session().watch_tree(root).await?;
-        tasks.spawn(forward(watch, sender.clone()));
+        // The events of one write are to make one view. The bounded channel makes the task yield.
+        tasks.spawn(tokio::task::coop::unconstrained(forward(watch, sender.clone())));
     }
     Ok((changes, tasks))
 }
@@ -321,8 +329,10 @@ async fn read(
     states.retain(|(name, _)| !topics.contains(name));
     let read = registry.states(&states).await?;
     view.set_states(states.into_iter().zip(read).collect());
-    for name in topics {
-        let stored = registry.topic(&name).await?;
+    let reads =
+        topics.into_iter().map(|name| async { registry.topic(&name).await.map(|stored| (name, stored)) });
+    let mut reads = futures::stream::iter(reads).buffer_unordered(TOPIC_READS);
+    while let Some((name, stored)) = reads.try_next().await? {
         view.set_topic(&name, stored);
     }
     view.session.take_if(|session| *session != registry.session().id());
@@ -384,9 +394,21 @@ impl Follower {
                 subjects.insert(path::subject(&path));
             }
             subjects.remove(&Subject::Other);
+            let is_burst = subjects.len() >= BURST_CHANGES;
             if !subjects.is_empty() {
                 self.refresh(subjects).await;
             }
+            if is_burst {
+                self.let_changes_collect().await;
+            }
+        }
+    }
+
+    async fn let_changes_collect(&self) {
+        let partitions: usize =
+            self.publish.borrow().topics.values().map(|topic| topic.partitions.len()).sum();
+        if partitions >= BURST_PARTITIONS_PER_MS {
+            tokio::time::sleep(Duration::from_millis((partitions / BURST_PARTITIONS_PER_MS) as u64)).await;
         }
     }
 

@@ -13,10 +13,14 @@ use crate::partition::{Partition, Table};
 
 /// Bytes read at once.
 const PIECE_BYTES: usize = 1 << 20;
+/// A smaller read counts as so many bytes against the rate: it costs the disk and the broker as much.
+const READ_COST_BYTES: usize = 64 << 10;
 /// How long the scrubber rests between two passes, and where it's switched off.
 const REST: Duration = Duration::from_secs(10);
 /// How often damage is looked after.
 const LOOK: Duration = Duration::from_millis(500);
+/// Less often on a broker with many partitions: after this time for each.
+const LOOK_PER_PARTITION: Duration = Duration::from_micros(50);
 /// How often damage that can't be repaired is logged.
 const REPORT_EVERY: Duration = Duration::from_secs(60);
 /// How long a folder that could not be made is left alone.
@@ -27,6 +31,7 @@ pub async fn scrub(table: Arc<Table>) {
     loop {
         for partition in table.all() {
             scrub_one(&table, partition).await;
+            tokio::task::coop::consume_budget().await;
         }
         tokio::time::sleep(REST).await;
     }
@@ -34,7 +39,7 @@ pub async fn scrub(table: Arc<Table>) {
 
 async fn scrub_one(table: &Table, partition: Arc<Partition>) {
     let mut at = partition.log().log_start();
-    loop {
+    while at < partition.log().flushed_end() {
         let rate = table.configs().number("loggos.scrub.bytes.per.second");
         let Some(rate) = u64::try_from(rate).ok().filter(|rate| *rate > 0) else { return };
         let (reads, from) = (Arc::clone(&partition), at);
@@ -43,7 +48,8 @@ async fn scrub_one(table: &Table, partition: Arc<Partition>) {
             Ok(Ok(Scrubbed::Whole { next, bytes })) => {
                 at = next;
                 metrics::counter!("loggos_broker_scrubbed_bytes").increment(bytes as u64);
-                tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / rate as f64)).await;
+                tokio::time::sleep(Duration::from_secs_f64(bytes.max(READ_COST_BYTES) as f64 / rate as f64))
+                    .await;
             }
             Ok(Ok(Scrubbed::End)) => return,
             Ok(Ok(Scrubbed::Damaged(offset))) => return partition.note_damage(offset),
@@ -63,15 +69,19 @@ async fn scrub_one(table: &Table, partition: Arc<Partition>) {
 /// Repairs damaged logs from other replicas, and retries the logs whose folders could not be created.
 pub async fn run(admin: Admin, table: Arc<Table>) {
     let (mut tried, mut report_at) = (Instant::now(), Instant::now());
+    let mut pause = LOOK;
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(pause).await;
         if tried.elapsed() >= RETRY {
             let theirs = Arc::clone(&table);
             let _ = tokio::task::spawn_blocking(move || theirs.retry()).await;
             tried = Instant::now();
         }
         let reports = Instant::now() >= report_at;
-        for partition in table.all() {
+        let partitions = table.all();
+        pause = LOOK.max(LOOK_PER_PARTITION.mul_f64(partitions.len() as f64));
+        for partition in partitions {
+            tokio::task::coop::consume_budget().await;
             if let Some(offset) = partition.damage() {
                 repair_one(&admin, &table, &partition, offset, reports).await;
                 if reports {
@@ -109,7 +119,7 @@ async fn repair_one(
                 topic = %partition.topic(), partition = %partition.id(), %offset,
                 "truncated the log before a corrupt batch; fetching it again from the leader"
             );
-            table.look_again();
+            table.look_again_at(std::slice::from_ref(partition));
         }
         // Its leader changes; the next look sees.
         Ok(Ok(false)) | Err(_) => {}

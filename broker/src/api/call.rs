@@ -1,9 +1,12 @@
 //! A request between its connection and its handler: decoding, authorization, the audit entry and the throttle time.
 
+use std::sync::Arc;
+
 use loggos_protocol::kafka::{ApiKey, Request, RequestHeader};
 
 use super::guard::{Amendment, Check, Guarded, Verdict};
 use super::{Context, Outcome, reply, throttling};
+use crate::partition::Partition;
 use crate::security::audit::{Event, EventKind};
 use crate::security::{Access, Enforcement, Principal, Throttle};
 
@@ -11,6 +14,8 @@ use crate::security::{Access, Enforcement, Principal, Throttle};
 pub(super) enum Stopped {
     /// Something was denied. The request is to begin again once the ACLs have been refreshed.
     Recheck,
+    /// This broker may just have been elected for these partitions. The request is to begin again once that is known.
+    MayLead(Vec<Arc<Partition>>),
     /// It ends like this.
     With(Outcome),
 }
@@ -22,8 +27,8 @@ pub(super) struct Call<'a> {
     pub throttle: &'a Throttle,
     request: &'a Request,
     context: &'a Context,
-    /// Whether a denial stands.
-    is_final: bool,
+    /// Whether a denial or a refusal stands.
+    pub is_final: bool,
 }
 
 impl<'a> Call<'a> {

@@ -1,5 +1,6 @@
 //! CreateTopics: written to the registry; answered when this broker's own view and partitions show it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use loggos_protocol::ids::{BrokerId, PartitionId};
@@ -24,12 +25,11 @@ pub(super) async fn handle(
 ) -> CreateTopicsResponse {
     let mut results = Vec::with_capacity(request.topics.len());
     let mut made = Vec::new();
-    for (at, topic) in request.topics.iter().enumerate() {
-        let is_same = |other: &CreatableTopic| other.name == topic.name;
-        if request.topics[..at].iter().any(is_same) {
-            continue;
-        }
-        let result = if request.topics[at + 1..].iter().any(is_same) {
+    let mut mentions: BTreeMap<&str, usize> = BTreeMap::new();
+    request.topics.iter().for_each(|topic| *mentions.entry(topic.name.as_str()).or_default() += 1);
+    for topic in &request.topics {
+        let Some(mentioned) = mentions.remove(topic.name.as_str()) else { continue };
+        let result = if mentioned > 1 {
             Err(AdminError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."))
         } else {
             create(&context, &quota, topic, request.validate_only).await

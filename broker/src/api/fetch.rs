@@ -37,6 +37,10 @@ const DEBUGGER: i32 = -2;
 const TOP_LEVEL_ERROR: i16 = 7;
 /// The longest that a fetch waits, whatever it says.
 const MAX_WAIT: Duration = Duration::from_secs(120);
+/// A response keeps the files of its records open: at most one in so many of those that the logs may have open.
+const OPEN_FILES_SHARE: usize = 4;
+/// The most partitions with records in a response to a follower, which acknowledges none before it has written all.
+const FOLLOWER_SLICES_MAX: usize = 1000;
 
 /// The result of a fetch for one partition.
 struct Found {
@@ -100,14 +104,15 @@ async fn handle(
     let asker = asker_of(header, &body, rack.is_some());
     session.follows = matches!(asker, Asker::Follower(..));
     update(context, header, &body, &mut session);
-    if !session.follows {
+    if let Asker::Follower(follower, _) = asker {
+        session.repeat(follower, arrived.into_std());
+    } else {
         sessions.client.fetches(
             arrived.into_std(),
             body.isolation_level == READ_COMMITTED,
             session.due_positions(),
         );
     }
-    session.repeat(arrived.into_std());
     let allowance = throttling::fetch_allowance(throttle).await;
     let max_bytes = usize::try_from(body.max_bytes)
         .unwrap_or(0)
@@ -115,7 +120,9 @@ async fn handle(
         .min(usize::try_from(context.table.configs().number("fetch.max.bytes")).unwrap_or(usize::MAX));
     // A consumer that closes its session names no partition. A follower does so while it flushes, and wants the pause.
     let is_pointless = session.members.is_empty() && !session.follows;
+    let files = context.table.dir().open_files_limit().div_ceil(OPEN_FILES_SHARE);
     let limits = Limits {
+        max_slices: if session.follows { files.min(FOLLOWER_SLICES_MAX) } else { files },
         max_bytes,
         min_bytes: if is_pointless || allowance.is_none() {
             0
@@ -154,6 +161,8 @@ async fn handle(
 
 /// The limits of a response.
 struct Limits {
+    /// Partitions with records.
+    max_slices: usize,
     max_bytes: usize,
     min_bytes: usize,
     asker: Asker,
@@ -275,6 +284,13 @@ fn asker_of(header: &RequestHeader, body: &FetchRequest, has_rack: bool) -> Aske
     }
 }
 
+/// The records that a response has so far.
+#[derive(Default)]
+struct Size {
+    bytes: usize,
+    slices: usize,
+}
+
 /// Looks at what is due until there is enough, or until `deadline`.
 async fn collect(
     context: &Context,
@@ -283,10 +299,14 @@ async fn collect(
     deadline: Instant,
 ) -> BTreeMap<MemberKey, Found> {
     let mut found: BTreeMap<MemberKey, Found> = BTreeMap::new();
-    let mut bytes = 0;
+    let mut size = Size::default();
     loop {
-        let must_answer = look(context, session, limits, &mut found, &mut bytes);
-        if must_answer || bytes >= limits.min_bytes || Instant::now() >= deadline {
+        let must_answer = look(context, session, limits, &mut found, &mut size);
+        if must_answer
+            || size.bytes >= limits.min_bytes
+            || size.slices >= limits.max_slices
+            || Instant::now() >= deadline
+        {
             break;
         }
         let watch = Arc::clone(&session.watch);
@@ -322,12 +342,15 @@ fn look(
     session: &mut Session,
     limits: &Limits,
     found: &mut BTreeMap<MemberKey, Found>,
-    bytes: &mut usize,
+    Size { bytes, slices }: &mut Size,
 ) -> bool {
     session.take_moved();
     let mut must_answer = false;
     let is_follower = matches!(limits.asker, Asker::Follower(..));
-    for key in session.take_due() {
+    let mut due = session.take_due();
+    while let Some(key) =
+        (*slices < limits.max_slices).then(|| session.next_deferred()).flatten().or_else(|| due.next())
+    {
         let Some(mut member) = session.members.get(&key) else { continue };
         let is_closed = member.partition.as_deref().is_some_and(Partition::is_closed);
         if is_closed {
@@ -342,8 +365,10 @@ fn look(
             }
             // There are too few bytes so far, and this partition has more by now: a longer slice takes the place.
             *bytes -= slice.len();
+            *slices -= 1;
         }
-        let left = limits.max_bytes.saturating_sub(*bytes);
+        let has_place = *slices < limits.max_slices;
+        let left = if has_place { limits.max_bytes.saturating_sub(*bytes) } else { 0 };
         let throttled = match (limits.asker, &member.partition) {
             (Asker::Follower(follower, _), Some(partition)) => {
                 partition.is_throttled_for(context.me, follower)
@@ -373,7 +398,10 @@ fn look(
             session.served_first(key.clone());
         }
         *bytes += len;
-        if len > 0 || room.0 == 0 {
+        *slices += usize::from(one.records.is_some());
+        if !has_place {
+            session.defer(&key);
+        } else if len > 0 || room.0 == 0 {
             // There may be more where this came from.
             session.due.insert(key.clone());
         }

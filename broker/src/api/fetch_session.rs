@@ -4,13 +4,13 @@
 //! The session stays registered with its partitions, which tell it when there is more to see: a request costs what
 //! moved, not what there is. Called by `fetch`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use tokio::sync::{Mutex, watch};
 
@@ -28,6 +28,8 @@ const SESSIONS_MAX: usize = 4;
 
 /// How often a follower's last fetch offsets are applied again.
 const REPEAT: Duration = Duration::from_secs(2);
+/// For so many partitions per request.
+const REPEATED_AT_ONCE: usize = 500;
 
 /// A partition that a fetch wants.
 #[derive(Clone, Debug)]
@@ -57,6 +59,7 @@ pub(super) struct Member {
     pub told: Option<(Offset, Offset)>,
     /// The number that the partition knows this member by.
     token: u32,
+    is_deferred: bool,
 }
 
 /// A member's key, with the topic by name or by id as the client gave it.
@@ -71,6 +74,8 @@ pub(super) struct Session {
     next_token: u32,
     /// Members that are to be looked at.
     pub due: BTreeSet<MemberKey>,
+    /// Members that found no place in a response, the longest waiting first.
+    deferred: VecDeque<MemberKey>,
     /// Where the next look begins, and goes round.
     begins: Bound<MemberKey>,
     /// Members whose partition isn't here.
@@ -80,6 +85,8 @@ pub(super) struct Session {
     pub follows: bool,
     /// When all of its members were looked at last.
     repeated: Instant,
+    /// Where that goes on.
+    repeats_from: Bound<MemberKey>,
 }
 
 impl Session {
@@ -91,11 +98,13 @@ impl Session {
             by_token: BTreeMap::new(),
             next_token: 0,
             due: BTreeSet::new(),
+            deferred: VecDeque::new(),
             begins: Bound::Unbounded,
             absent: BTreeSet::new(),
             watch: Arc::default(),
             follows: false,
             repeated: Instant::now(),
+            repeats_from: Bound::Unbounded,
         }
     }
 
@@ -129,7 +138,7 @@ impl Session {
             partition.watch(&self.watch, token, self.follows);
         }
         self.by_token.insert(token, key.clone());
-        self.members.insert(key, Member { wanted, partition, told: None, token });
+        self.members.insert(key, Member { wanted, partition, told: None, token, is_deferred: false });
     }
 
     /// Forgets a partition.
@@ -150,13 +159,23 @@ impl Session {
         members.map(|member| member.wanted.clone()).collect()
     }
 
-    /// Has all members looked at now and then, if a broker asks. It names a partition only when it has something new to
+    /// Has the members looked at now and then in which `follower` seems to lag. It names a partition only when it has something new to
     /// say of it, and what its leader knows may be older all the same: a request on a connection that was cut off can
     /// arrive after those on the next one. Where nothing is written any more, nothing else would put that right.
-    pub(super) fn repeat(&mut self, now: Instant) {
-        if self.follows && now.duration_since(self.repeated) >= REPEAT {
-            self.repeated = now;
-            self.due.extend(self.members.keys().cloned());
+    pub(super) fn repeat(&mut self, follower: BrokerId, now: Instant) {
+        if now.duration_since(self.repeated) < REPEAT {
+            return;
+        }
+        let from = std::mem::replace(&mut self.repeats_from, Bound::Unbounded);
+        let mut members = self.members.range((from, Bound::Unbounded));
+        for (key, member) in members.by_ref().take(REPEATED_AT_ONCE) {
+            if member.partition.as_ref().is_none_or(|partition| !partition.is_replicated_to(follower)) {
+                self.due.insert(key.clone());
+            }
+        }
+        match members.next() {
+            Some((key, _)) => self.repeats_from = Bound::Included(key.clone()),
+            None => self.repeated = now,
         }
     }
 
@@ -192,6 +211,22 @@ impl Session {
             due.insert(last);
         }
         first.into_iter().chain(due)
+    }
+
+    /// Queues a member for a later response.
+    pub(super) fn defer(&mut self, key: &MemberKey) {
+        if self.members.get_mut(key).is_some_and(|member| !std::mem::replace(&mut member.is_deferred, true)) {
+            self.deferred.push_back(key.clone());
+        }
+    }
+
+    /// The member that has waited longest for a place.
+    pub(super) fn next_deferred(&mut self) -> Option<MemberKey> {
+        let key = self.deferred.pop_front()?;
+        if let Some(member) = self.members.get_mut(&key) {
+            member.is_deferred = false;
+        }
+        Some(key)
     }
 
     /// Notes which partitions have moved; whether any has.
@@ -327,17 +362,17 @@ mod tests {
             log_start: Offset::ZERO,
         };
         let (mut session, began) = (Session::new(1), Instant::now());
-        session.set(wanted, None);
-        let mut looked_at = |follows, after| {
-            session.follows = follows;
+        for partition in (0..=REPEATED_AT_ONCE as i32).map(PartitionId::new) {
+            session.set(Wanted { partition, ..wanted.clone() }, None);
+        }
+        let mut looked_at = |after| {
             session.take_due().for_each(drop);
-            session.repeat(began + after);
+            session.repeat(BrokerId::new(2), began + after);
             session.take_due().count()
         };
-        assert_eq!(looked_at(false, REPEAT * 2), 0, "a consumer is told what is new");
-        assert_eq!(looked_at(true, REPEAT / 2), 0);
-        assert_eq!(looked_at(true, REPEAT * 2), 1);
-        assert_eq!(looked_at(true, REPEAT * 2), 0);
+        assert_eq!(looked_at(REPEAT / 2), 0);
+        assert_eq!([REPEAT * 2; 3].map(&mut looked_at), [REPEATED_AT_ONCE, 1, 0]);
+        assert_eq!(looked_at(REPEAT * 3), REPEATED_AT_ONCE);
     }
 
     #[test]

@@ -42,6 +42,7 @@ mod heartbeat;
 mod incremental_alter_configs;
 mod init_producer_id;
 mod join_group;
+mod leader_change;
 mod leader_hints;
 mod leave_group;
 mod list_config_resources;
@@ -334,7 +335,7 @@ fn patience(timeout_ms: i32) -> Duration {
 }
 
 /// Begins a request; called in the order in which a connection's requests came. Waits only if the client is
-/// throttled, or to refresh the ACLs before a denial.
+/// throttled, for a change of leaders, or to refresh the ACLs before a denial.
 pub async fn begin(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Request) -> Answer {
     let (security, header) = (&context.security, &request.header);
     let (identity, address) =
@@ -354,14 +355,16 @@ pub async fn begin(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Re
     }
     loop {
         let call = Call::new(context, &request, &access, &throttle, is_final);
-        match throttling::timed(&throttle, || dispatch(context, sessions, call)) {
+        let dispatched = throttling::timed(&throttle, || dispatch(context, sessions, call));
+        match dispatched {
             Ok(answer) => {
                 return sessions.order.schedule(header.key(), throttling::timed_answer(throttle, answer));
             }
             Err(Stopped::With(outcome)) => return Answer::Now(outcome),
-            Err(Stopped::Recheck) => is_final = true,
+            Err(Stopped::Recheck) => security.store.refresh().await,
+            Err(Stopped::MayLead(partitions)) => Box::pin(leader_change::wait(context, partitions)).await,
         }
-        security.store.refresh().await;
+        is_final = true;
     }
 }
 

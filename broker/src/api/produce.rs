@@ -14,12 +14,13 @@ use loggos_protocol::kafka::messages::produce_response::{
 use loggos_protocol::kafka::messages::{ProduceRequest, ProduceResponse};
 use loggos_protocol::kafka::{ErrorCode, RequestHeader};
 use loggos_registry::clock;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::produce_transaction::{Transaction, explain};
 use super::replicas::Topic;
-use super::{Answer, Call, Context, Origin, Outcome, Reached, Stopped, leader_hints, names};
+use super::{Answer, Call, Context, Origin, Outcome, Reached, Stopped, leader_change, leader_hints, names};
 use crate::partition::{Acks, Partition, RETRY_BATCH, Ticket};
 
 /// The first version that names topics by their ids.
@@ -28,6 +29,8 @@ const TOPIC_IDS: i16 = 13;
 const LEADER_HINTS: i16 = 10;
 /// The longest that an answer waits, whatever the request says.
 const MAX_WAIT: Duration = Duration::from_secs(120);
+/// The most partitions that are appended to while other tasks wait for the thread.
+const INLINE_PARTITIONS: usize = 256;
 
 /// What holds for all batches of a request.
 #[derive(Clone, Copy)]
@@ -70,6 +73,10 @@ pub(super) fn begin(
     request: &Call<'_>,
 ) -> Result<Answer, Stopped> {
     let (body, responder) = request.admit::<ProduceRequest>()?;
+    let candidates = leader_change::candidates(context, &body);
+    if !candidates.is_empty() && !request.is_final {
+        return Err(Stopped::MayLead(candidates));
+    }
     let header = request.header.clone();
     let acks = Acks::from_wire(body.acks);
     let transaction = Transaction::of(&body, header.version);
@@ -81,24 +88,27 @@ pub(super) fn begin(
     let transaction = transaction.unwrap_or_default();
     let terms = Terms { acks, now: clock::now(), transaction: transaction.as_ref() };
     let mut topics = Vec::with_capacity(body.topic_data.len());
-    for mut topic in body.topic_data {
-        let mut partitions = Vec::with_capacity(topic.partition_data.len());
-        for data in &topic.partition_data {
-            let appended = match refusal {
-                Some(code) => {
-                    Appended { index: data.index, result: Err(code), message: None, partition: None }
+    let width = body.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
+    blocking_if_wide(width, || {
+        for mut topic in body.topic_data {
+            let mut partitions = Vec::with_capacity(topic.partition_data.len());
+            for data in &topic.partition_data {
+                let appended = match refusal {
+                    Some(code) => {
+                        Appended { index: data.index, result: Err(code), message: None, partition: None }
+                    }
+                    None => append(context, &header, &topic, data, terms),
+                };
+                if let Err(code) = appended.result {
+                    origin.answered(code, fmt::from_fn(|f| appended.describe(f)));
                 }
-                None => append(context, &header, &topic, data, terms),
-            };
-            if let Err(code) = appended.result {
-                origin.answered(code, fmt::from_fn(|f| appended.describe(f)));
+                partitions.push(appended);
             }
-            partitions.push(appended);
+            // The answer needs the names alone: the records' memory goes when the disk has them.
+            topic.partition_data = Vec::new();
+            topics.push((topic, partitions));
         }
-        // The answer needs the names alone: the records' memory goes when the disk has them.
-        topic.partition_data = Vec::new();
-        topics.push((topic, partitions));
-    }
+    });
     if acks == Acks::None {
         // Nobody listens: an error can only be told by closing (as Kafka does).
         let failed =
@@ -127,6 +137,15 @@ pub(super) fn begin(
             if header.version >= LEADER_HINTS { endpoints(&context, client, &responses) } else { Vec::new() };
         responder.reply(ProduceResponse::default().with_responses(responses).with_node_endpoints(endpoints))
     }))
+}
+
+/// Each append may create a file, or sync one to close it. Thousands of them must not delay the renewal of the lease.
+fn blocking_if_wide(partitions: usize, appends: impl FnOnce()) {
+    if partitions > INLINE_PARTITIONS && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
+        tokio::task::block_in_place(appends);
+    } else {
+        appends();
+    }
 }
 
 fn append(

@@ -10,7 +10,7 @@ use futures::{StreamExt, TryStreamExt};
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::registry::record::PartitionState;
 use loggos_registry::clock;
-use loggos_registry::{Assignment, Fence, NewState, Op, Registry, RegistryError};
+use loggos_registry::{Assignment, Fate, Fence, NewState, Op, Registry, RegistryError};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -166,6 +166,7 @@ impl Controller {
         Ok(())
     }
 
+    /// Writes states, and waits until the view shows them: an older view would have them all written again, in vain.
     async fn set_states(&self, mut due: Vec<Due>, fence: &Fence) -> Result<(), Interrupted> {
         let mut chunks = Vec::new();
         while !due.is_empty() {
@@ -176,12 +177,16 @@ impl Controller {
                 chunk.into_iter().map(|one| (one.state, one.checks)).unzip();
             match self.registry.set_states_apart(&states, &checks, &[fence.check()]).await {
                 // A state that a leader changed meanwhile is reconsidered with the next view.
-                Ok(_) => Ok(()),
+                Ok(fates) => Ok(states.into_iter().zip(fates).rfind(|(_, fate)| *fate == Fate::Written)),
                 Err(RegistryError::Refused { .. }) => Err(Interrupted::Deposed),
                 Err(error) => Err(error.into()),
             }
         });
-        futures::stream::iter(changes).buffer_unordered(CHANGES_MAX).try_collect().await
+        let last: Vec<_> = futures::stream::iter(changes).buffer_unordered(CHANGES_MAX).try_collect().await?;
+        self.metadata
+            .wait_for(LOOK_AGAIN, |view| last.iter().flatten().all(|(new, _)| shows(view, new)))
+            .await;
+        Ok(())
     }
 
     async fn complete_reassignments(
@@ -245,6 +250,12 @@ struct Due {
     state: NewState,
     /// Further preconditions of the write.
     checks: Vec<Op>,
+}
+
+/// Whether `view` has this state or a later one, or has lost its partition.
+pub(super) fn shows(view: &View, new: &NewState) -> bool {
+    let partition = view.topic_by_id(new.topic_id).and_then(|topic| topic.partitions.get(&new.partition));
+    partition.and_then(|partition| partition.state_version).is_none_or(|version| version > new.version)
 }
 
 /// Whether the new leader may lack acknowledged records.

@@ -44,6 +44,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most partitions that one request may ask for.
 const PARTITIONS_MAX: i32 = 100_000;
+/// The most bytes of a topic's replica lists. They are one node, and the coordinator takes requests below 1 MiB.
+const ASSIGNMENT_BYTES_MAX: usize = 1_000_000;
 
 /// A request that can't be fulfilled: Kafka's code, and a sentence.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -151,7 +153,8 @@ impl Admin {
             ));
         }
         // Metrics of both would have one name.
-        let alike = |other: &&TopicName| other.as_str().replace('.', "_") == name.replace('.', "_");
+        let unified = |byte| if byte == b'.' { b'_' } else { byte };
+        let alike = |other: &&TopicName| other.as_str().bytes().map(unified).eq(name.bytes().map(unified));
         if let Some(other) = view.topics.keys().find(alike) {
             let message = format!("Topic '{name}' collides with existing topic: {other}");
             return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
@@ -159,6 +162,7 @@ impl Admin {
         let given = spec.configs.iter().map(|(key, value)| (key.as_str(), Change::Set(value)));
         let configs = Of::Topic.change(Configs::new(), given)?;
         let replicas = settle(&view, self.tally.lock().at(&view), &spec.placement, defaults)?;
+        check_assignment_size(&replicas, ErrorCode::INVALID_PARTITIONS)?;
         let id = TopicId::new(uuid::Uuid::new_v4());
         Ok(NewTopic { name: spec.name.clone(), id, replicas, configs })
     }
@@ -269,6 +273,11 @@ impl Admin {
                 )));
             }
         };
+        let lists = topic
+            .partitions
+            .iter()
+            .flat_map(|(id, known)| [&known.replicas, &known.adding, &known.removing].map(|list| (id, list)));
+        check_assignment_size(lists.chain(&added), ErrorCode::INVALID_PARTITIONS)?;
         if validate_only {
             return Ok(());
         }
@@ -379,6 +388,28 @@ fn wrong_name(name: &str) -> Option<String> {
             "'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
         )),
     }
+}
+
+/// Refuses replica lists that don't fit into their topic's node, where each is `"7":[1,2,3],`.
+fn check_assignment_size<'a>(
+    lists: impl IntoIterator<Item = (&'a PartitionId, &'a Vec<BrokerId>)>,
+    code: ErrorCode,
+) -> Result<(), AdminError> {
+    let digits = |number: i32| number.checked_ilog10().unwrap_or(0) as usize + 1;
+    let sizes = lists.into_iter().filter(|(_, list)| !list.is_empty()).map(|(id, list)| {
+        r#""":[]"#.len()
+            + digits(id.raw())
+            + list.iter().map(|broker| digits(broker.raw()) + 1).sum::<usize>()
+    });
+    let bytes: usize = sizes.sum();
+    if bytes <= ASSIGNMENT_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "The topic's replica assignment would take {bytes} bytes, and the limit is {ASSIGNMENT_BYTES_MAX}. Spread the \
+         partitions over several topics, or reassign fewer at a time."
+    );
+    Err(AdminError::new(code, message))
 }
 
 fn racks(view: &View) -> BTreeMap<BrokerId, Option<String>> {

@@ -9,10 +9,10 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::{Assignment, Fate, Fence, NewState, Registry, RegistryError};
 use tokio::time::Instant;
 
-use super::active::new_state;
+use super::active::{new_state, shows};
 use super::election::{self, Elected, NotElected};
 use super::reassignment::{self, Step};
-use super::{ATTEMPTS, Admin, AdminError, RETRY_PAUSE};
+use super::{ATTEMPTS, Admin, AdminError, RETRY_PAUSE, check_assignment_size};
 use crate::metadata::{PartitionView, TopicView, View};
 
 /// States that are written with one change.
@@ -93,6 +93,10 @@ impl Admin {
             let view = self.metadata.view();
             let (steps, refused) = steps_of(&view, name, targets);
             let Some(topic) = view.topics.get(name).filter(|_| !steps.is_empty()) else { return refused };
+            if let Err(error) = check_size_after(topic, &steps) {
+                last = error;
+                break;
+            }
             match self.write_steps(topic, &steps).await {
                 Ok(()) => {
                     let done = steps.keys().map(|id| (*id, Ok(())));
@@ -153,6 +157,27 @@ impl Admin {
             }
         }
         Ok(left)
+    }
+
+    /// Lets others lead what this broker leads, and gives the new states to `written` as they are written. What is
+    /// refused is left to [`Admin::retire`]. Returns how many there were.
+    pub(crate) async fn transfer_leaderships(
+        &self,
+        written: impl Fn(&[NewState]),
+    ) -> Result<usize, AdminError> {
+        let (fence, view) = (self.registry.current_fence().await?, self.metadata.view());
+        let due = self.departures(&view, &fence, |_, partition| partition.leader == self.me);
+        let (mut count, mut last) = (0, None);
+        for chunk in due.chunks(STATES_MAX) {
+            match self.registry.set_states(chunk, &[fence.check()]).await {
+                Ok(()) => written(chunk),
+                Err(RegistryError::Refused { .. }) => continue,
+                Err(error) => return Err(error.into()),
+            }
+            (count, last) = (count + chunk.len(), chunk.last());
+        }
+        self.metadata.wait_for(super::VIEW_TIMEOUT, |view| last.is_none_or(|new| shows(view, new))).await;
+        Ok(count)
     }
 
     /// Takes this broker out of the cluster: others lead what it led, and with the last of that, in one change, it is
@@ -275,6 +300,17 @@ fn steps_of(
         }
     }
     (steps, refused)
+}
+
+fn check_size_after(topic: &TopicView, steps: &BTreeMap<PartitionId, Step>) -> Result<(), AdminError> {
+    let lists = topic.partitions.iter().flat_map(|(id, known)| {
+        let lists = match steps.get(id).map(|step| &step.assignment) {
+            Some(next) => [&next.replicas, &next.adding, &next.removing],
+            None => [&known.replicas, &known.adding, &known.removing],
+        };
+        lists.map(|list| (id, list))
+    });
+    check_assignment_size(lists, ErrorCode::INVALID_REPLICA_ASSIGNMENT)
 }
 
 fn check_target(view: &View, target: &[BrokerId]) -> Result<(), AdminError> {

@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_full};
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 /// The files of a log directory that are open.
 pub(super) struct OpenFiles {
     disk: Arc<dyn Disk>,
-    limit: usize,
+    limit: AtomicUsize,
     /// In the order in which they are looked at next; some may have been closed or removed meanwhile.
     queue: Mutex<VecDeque<Weak<SegmentFile>>>,
 }
@@ -45,7 +45,7 @@ pub(super) struct SegmentFile {
 impl OpenFiles {
     /// Keeps at most `limit` files open, but for those in use.
     pub(super) fn new(disk: Arc<dyn Disk>, limit: usize) -> Arc<Self> {
-        Arc::new(Self { disk, limit: limit.max(1), queue: Mutex::new(VecDeque::new()) })
+        Arc::new(Self { disk, limit: limit.max(1).into(), queue: Mutex::new(VecDeque::new()) })
     }
 
     /// The disk that they are on.
@@ -53,13 +53,28 @@ impl OpenFiles {
         &self.disk
     }
 
-    /// `file` has been opened: closes others until there are few enough.
+    pub(super) fn limit(&self) -> usize {
+        self.limit.load(Ordering::Relaxed)
+    }
+
+    /// Changes the limit, and closes what is over it.
+    pub(super) fn set_limit(&self, limit: usize) {
+        if self.limit.swap(limit.max(1), Ordering::Relaxed) > limit {
+            self.close_excess();
+        }
+    }
+
     fn opened(&self, file: &Arc<SegmentFile>) {
+        self.queue.lock().push_back(Arc::downgrade(file));
+        self.close_excess();
+    }
+
+    /// Closes files until there are few enough.
+    fn close_excess(&self) {
         let mut queue = self.queue.lock();
-        queue.push_back(Arc::downgrade(file));
         // Each is looked at twice at most: once it loses its second chance, and then it goes unless it is in use.
         let mut looks = queue.len() * 2;
-        while queue.len() > self.limit && looks > 0 {
+        while queue.len() > self.limit() && looks > 0 {
             looks -= 1;
             let Some(oldest) = queue.pop_front() else { return };
             let Some(held) = oldest.upgrade() else { continue };

@@ -40,6 +40,8 @@ const UNREACHABLE_EVERY: Duration = Duration::from_secs(60);
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(20);
 /// Records of so many bytes are appended where they arrive, as a leader's are: handing them to another thread costs more.
 const INLINE_BYTES: usize = 256 << 10;
+/// And of so many partitions: each may have to open a file, and to sync another that it closes for that.
+const INLINE_PARTITIONS: usize = 256;
 /// The version that is spoken: topics by their ids, and which life of a follower asks.
 const VERSION: i16 = 17;
 
@@ -125,11 +127,12 @@ impl ReplicaFetcher {
     async fn copy(&self, connection: &Connection) -> Result<(), String> {
         let mut copying = FollowerSession::new(self.me, self.leader);
         let mut applied = self.table.applied();
+        let changes = self.table.subscribe();
         applied.mark_changed();
         loop {
             if applied.has_changed().unwrap_or(false) {
                 applied.mark_unchanged();
-                copying.take_up(self.table.epoch(), self.table.all());
+                copying.take_up(&self.table, changes.take());
             }
             if copying.is_empty() {
                 if applied.changed().await.is_err() {
@@ -189,7 +192,7 @@ fn is_small(parts: &[(Member, PartitionData)]) -> bool {
             && data.log_start_offset <= member.partition.log().log_start().raw()
     };
     let bytes: usize = parts.iter().map(|(_, data)| data.records.as_ref().map_or(0, Bytes::len)).sum();
-    bytes <= INLINE_BYTES && parts.iter().all(is_plain)
+    bytes <= INLINE_BYTES && parts.len() <= INLINE_PARTITIONS && parts.iter().all(is_plain)
 }
 
 fn take(parts: Vec<(Member, PartitionData)>) -> Taken {

@@ -3,7 +3,7 @@
 //!
 //! Called by `follower`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,8 +14,9 @@ use loggos_protocol::kafka::messages::fetch_request::{
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
 use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 
-use super::Partition;
+use super::changes::PartitionSet;
 use super::divergence::Asked;
+use super::{Partition, Table};
 
 /// How long a leader may hold a fetch that has nothing to give. Partitions that it begins to lead meanwhile
 /// join the next fetch: after a failover their acknowledgements wait for it.
@@ -31,6 +32,8 @@ const PARTITION_BYTES: i32 = 1 << 20;
 const FETCH_BYTES: i32 = 16 << 20;
 /// The most that one fetch takes of a throttled partition: a rate in small steps.
 const THROTTLED_BYTES: i32 = 256 << 10;
+/// The most new members that one fetch names, so that it keeps neither broker's thread for long.
+const JOINS_MAX: usize = 1000;
 
 type Key = (TopicId, PartitionId);
 
@@ -84,6 +87,8 @@ pub(super) struct FollowerSession {
     members: BTreeMap<Key, Member>,
     /// Members of which there may be something new to say.
     due: BTreeSet<Key>,
+    /// New members that are not due yet.
+    joining: VecDeque<Key>,
     /// Members that could not be copied the last time.
     backoffs: BTreeMap<Key, Backoff>,
     /// Members that left, and are still in the session.
@@ -100,30 +105,38 @@ impl FollowerSession {
             turn: 0,
             members: BTreeMap::new(),
             due: BTreeSet::new(),
+            joining: VecDeque::new(),
             backoffs: BTreeMap::new(),
             left: Vec::new(),
         }
     }
 
-    /// Takes up the partitions that follow this leader now, as broker `me` in the life `life`.
-    pub(super) fn take_up(&mut self, life: BrokerEpoch, all: Vec<Arc<Partition>>) {
-        let is_reborn = std::mem::replace(&mut self.life, life) != life;
-        let mut before = std::mem::take(&mut self.members);
-        // The change may have removed the cause of the back-offs.
-        self.backoffs.clear();
-        for partition in all {
+    /// Adds those of the `changed` partitions that follow this leader now, and removes the others.
+    pub(super) fn take_up(&mut self, table: &Table, changed: PartitionSet) {
+        let life = table.epoch();
+        if std::mem::replace(&mut self.life, life) != life {
+            // Positions sent in an earlier broker epoch don't count in this one.
+            let told = self.members.iter_mut().filter_map(|(key, member)| member.told.take().map(|_| *key));
+            self.left.extend(told);
+            self.joining = self.members.keys().copied().collect();
+        }
+        for (key, partition) in changed {
+            // The change may have removed the cause of a back-off.
+            self.backoffs.remove(&key);
+            let told = self.members.remove(&key).and_then(|known| known.told);
             let (leader, epoch) = partition.leader();
-            let can_not = partition.log().failure().is_some() || partition.damage().is_some();
-            if leader != self.leader || can_not {
+            let can_not = || partition.log().failure().is_some() || partition.damage().is_some();
+            if leader != self.leader || can_not() || (table.is_retiring() && !partition.is_in_sync()) {
+                self.left.extend(told.map(|_| key));
                 continue;
             }
-            let key = (partition.topic_id(), partition.id());
-            // Positions sent in an earlier broker epoch don't count in this one.
-            let told = before.remove(&key).and_then(|known| known.told).filter(|_| !is_reborn);
-            self.due.insert(key);
+            if told.is_some() {
+                self.due.insert(key);
+            } else {
+                self.joining.push_back(key);
+            }
             self.members.insert(key, Member { partition, epoch, told });
         }
-        self.left.extend(before.into_iter().filter(|(_, gone)| gone.told.is_some()).map(|(key, _)| key));
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -137,7 +150,9 @@ impl FollowerSession {
         for (topic, partition) in std::mem::take(&mut self.left) {
             forget(&mut forgotten, (topic, partition));
         }
-        let (mut held, mut wait) = (BTreeSet::new(), FETCH_WAIT);
+        self.due.extend(self.joining.drain(..self.joining.len().min(JOINS_MAX)));
+        let mut wait = if self.joining.is_empty() { FETCH_WAIT } else { Duration::ZERO };
+        let mut held = BTreeSet::new();
         for key in std::mem::take(&mut self.due) {
             let Some(member) = self.members.get_mut(&key) else { continue };
             let log = member.partition.log();

@@ -12,12 +12,17 @@ use futures::StreamExt;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_protocol::registry::record::PartitionState;
 use loggos_registry::{Fate, NewState, Op, Registry};
+use tokio::task::coop::consume_budget;
+use tokio::time::Instant;
 
+use super::changes::{self, PartitionSet};
 use super::{Partition, Table};
 use crate::metadata::{Metadata, View};
 
-/// How often followers are looked at: much shorter than any lag that is allowed.
+/// How often the partitions are checked that wait for a follower to catch up, or for the outcome of a change.
 const LOOK: Duration = Duration::from_millis(100);
+/// All partitions are checked so many times per `replica.lag.time.max.ms`, and when a broker comes or goes.
+const SWEEPS_PER_LAG: u32 = 10;
 /// States that are written with one change.
 const STATES_MAX: usize = 250;
 /// Changes under way at the same time.
@@ -25,17 +30,29 @@ const CHANGES_MAX: usize = 4;
 
 /// Looks after the replicas in sync until the task is ended.
 pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
-    let mut applied = table.applied();
+    let (mut applied, subscription) = (table.applied(), table.subscribe());
+    let (mut unsettled, mut brokers) = (PartitionSet::new(), metadata.view().brokers.clone());
+    let (mut next_look, mut swept) = (Instant::now(), Instant::now());
     loop {
         tokio::select! {
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep_until(next_look) => {}
             changed = applied.changed() => if changed.is_err() { return },
         }
-        let lag_ms = table.configs().number("replica.lag.time.max.ms");
-        let view = metadata.view();
-        let partitions = table.all();
-        let replicated = partitions.iter().filter(|partition| partition.is_replicated());
-        let mut due: Vec<Due> = replicated.filter_map(|partition| due(&view, partition, lag_ms)).collect();
+        let lag = table.configs().duration("replica.lag.time.max.ms");
+        let (mut candidates, view) = (subscription.take(), metadata.view());
+        if Instant::now() >= next_look {
+            next_look = Instant::now() + LOOK;
+            // Where both have a partition, the subscription has the newer replica.
+            unsettled.append(&mut candidates);
+            candidates = std::mem::take(&mut unsettled);
+        }
+        let candidates = if view.brokers != brokers || swept.elapsed() >= lag / SWEEPS_PER_LAG {
+            (brokers, swept) = (view.brokers.clone(), Instant::now());
+            table.all()
+        } else {
+            candidates.into_values().collect()
+        };
+        let mut due = check(&view, candidates, lag, &mut unsettled).await;
         let mut chunks = Vec::new();
         while !due.is_empty() {
             chunks.push(due.split_off(due.len().saturating_sub(STATES_MAX)));
@@ -44,6 +61,25 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
         let changes = chunks.into_iter().map(|chunk| write(registry, table, chunk));
         futures::stream::iter(changes).buffer_unordered(CHANGES_MAX).collect::<()>().await;
     }
+}
+
+/// The changes that are due. Adds the partitions that must be checked again soon to `unsettled`.
+async fn check(
+    view: &View,
+    partitions: Vec<Arc<Partition>>,
+    lag: Duration,
+    unsettled: &mut PartitionSet,
+) -> Vec<Due> {
+    let (lag_ms, mut found) = (i64::try_from(lag.as_millis()).unwrap_or(i64::MAX), Vec::new());
+    for partition in partitions {
+        let change = due(view, &partition, lag_ms);
+        if change.is_some() || partition.awaits_follower(|broker| view.brokers.contains_key(broker)) {
+            changes::add(unsettled, [partition]);
+        }
+        found.extend(change);
+        consume_budget().await;
+    }
+    found
 }
 
 /// A change that is due.

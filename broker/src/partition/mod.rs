@@ -12,7 +12,7 @@
 //! | `waiters` | parked producers and fetches |
 //! | `refusals` | what was refused and is on its way again (pure) |
 //! | `transactions`, `admission` | transactional batches and markers; when a batch may open a transaction (pure) |
-//! | `table` | all partitions of this broker; follows the metadata |
+//! | `table`, `changes` | all partitions of this broker; which of them a new view changes |
 //! | `follower`, `follower_session` | copies from leaders elsewhere; what it asks them for |
 //! | `follower_log` | what that does to a partition: copied, cut, begun again |
 //! | `isr` | writes ISR changes to the registry |
@@ -22,6 +22,7 @@
 pub mod admission;
 #[cfg(test)]
 mod admission_tests;
+mod changes;
 mod compaction;
 pub mod divergence;
 pub mod follower;
@@ -261,10 +262,16 @@ impl Partition {
 
     /// Takes the role that the registry gives.
     pub fn set_role(&self, role: Role) {
+        self.change_role(|_| Some(role));
+    }
+
+    /// Takes the role that `decide` derives from the current one, with no other change in between.
+    fn change_role(&self, decide: impl FnOnce(&Replication) -> Option<Role>) {
         let turn = self.turn.write();
-        let (led, before) = {
+        let (led, before, role) = {
             let replication = self.progress.replication.lock();
-            (replication.leads(), replication.role().leader_epoch)
+            let Some(role) = decide(&replication) else { return };
+            (replication.leads(), replication.role().leader_epoch, role)
         };
         let epoch = role.leader_epoch;
         if !self.progress.change(|replication| replication.set_role(role, clock::moment())) {
@@ -393,14 +400,25 @@ impl Partition {
         lag_ms: i64,
         life_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
     ) -> Option<IsrChange> {
-        if !self.leads() {
+        // A proposal never advances the high watermark, so there is nobody to wake.
+        let mut replication = self.progress.replication.lock();
+        if !replication.leads() {
             return None;
         }
-        let now = clock::moment();
-        self.progress.change(|replication| {
-            let asked = replication.pending_change().cloned();
-            asked.or_else(|| replication.isr_change(now, lag_ms, life_of))
-        })
+        let asked = replication.pending_change().cloned();
+        asked.or_else(|| replication.isr_change(clock::moment(), lag_ms, life_of))
+    }
+
+    /// Whether this broker leads, and a live replica is outside the ISR.
+    fn awaits_follower(&self, is_alive: impl Fn(&BrokerId) -> bool) -> bool {
+        let replication = self.progress.replication.lock();
+        let Role { replicas, isr, .. } = replication.role();
+        replication.leads() && replicas.iter().any(|replica| !isr.contains(replica) && is_alive(replica))
+    }
+
+    /// Whether this broker leads, and knows that `follower` has flushed everything.
+    pub(crate) fn is_replicated_to(&self, follower: BrokerId) -> bool {
+        self.progress.replication.lock().is_replicated_to(follower)
     }
 
     /// Whether this broker's copying is to be bounded: it isn't in sync, and the topic names it.

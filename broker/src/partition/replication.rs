@@ -264,10 +264,8 @@ impl Replication {
             return None;
         }
         let lags = |broker: &BrokerId| {
-            let known = self.followers.get(broker);
-            let has_all = known.is_some_and(|known| known.flushed >= self.own_end);
-            let caught_up = known.map_or(self.led_since, |known| known.caught_up);
-            life_of(*broker).is_none() || (!has_all && now.since(caught_up) > lag_ms)
+            let caught_up = self.followers.get(broker).map_or(self.led_since, |known| known.caught_up);
+            life_of(*broker).is_none() || (!self.is_replicated_to(*broker) && now.since(caught_up) > lag_ms)
         };
         let mut isr: BTreeSet<BrokerId> =
             self.role.isr.iter().copied().filter(|broker| *broker == self.me || !lags(broker)).collect();
@@ -301,6 +299,11 @@ impl Replication {
             self.announced = self.announced.max(high_watermark.min(self.own_end));
             self.advance_high_watermark();
         }
+    }
+
+    /// Whether we lead, and know that `follower` has flushed everything.
+    pub(super) fn is_replicated_to(&self, follower: BrokerId) -> bool {
+        self.followers.get(&follower).is_some_and(|known| known.flushed >= self.own_end)
     }
 
     /// How many records the slowest follower has yet to flush; 0 where we do not lead.

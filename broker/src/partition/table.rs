@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, PartitionId, Timestamp, TopicId, TopicName};
@@ -15,11 +16,12 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use super::Partition;
+use super::changes::{ChangedTopic, Subscribers, Subscription, changed_topics};
 use super::replication::Role;
 use super::throttle::Bucket;
 use crate::config::{BrokerConfigs, TopicConfig};
 use crate::log::{Log, LogConfig, LogDir, LogError};
-use crate::metadata::{PartitionView, TopicView, View};
+use crate::metadata::{PartitionView, View};
 
 /// Logs that are made with one write at most.
 const CREATED_AT_ONCE: usize = 1000;
@@ -50,6 +52,11 @@ pub struct Table {
     /// Stray replicas that could not be set aside yet.
     strays: Mutex<Vec<Arc<Log>>>,
     applied: watch::Sender<u64>,
+    /// Whether the last view was applied only in part, so that the next can't be applied as a difference.
+    is_interrupted: AtomicBool,
+    is_retiring: AtomicBool,
+    leaders: Mutex<BTreeSet<BrokerId>>,
+    subscribers: Subscribers,
 }
 
 impl Table {
@@ -69,18 +76,39 @@ impl Table {
             unmade: Mutex::default(),
             strays: Mutex::default(),
             applied: watch::Sender::new(0),
+            is_interrupted: AtomicBool::new(false),
+            is_retiring: AtomicBool::new(false),
+            leaders: Mutex::default(),
+            subscribers: Subscribers::default(),
         }
     }
 
     /// The partition, if this broker keeps a replica of it.
     pub fn get(&self, topic: &TopicName, partition: PartitionId) -> Option<Arc<Partition>> {
-        let id = *self.names.read().get(topic)?;
-        self.get_by_id(id, partition)
+        self.get_by_id(self.topic_id(topic)?, partition)
     }
 
     /// The same by the topic's identity.
     pub fn get_by_id(&self, topic: TopicId, partition: PartitionId) -> Option<Arc<Partition>> {
         self.topics.read().get(&topic)?.get(&partition).cloned()
+    }
+
+    pub(crate) fn topic_id(&self, topic: &TopicName) -> Option<TopicId> {
+        self.names.read().get(topic).copied()
+    }
+
+    /// Those of these partitions that another broker leads, with this one in the ISR.
+    pub(crate) fn in_sync_followers(
+        &self,
+        topic: TopicId,
+        ids: impl Iterator<Item = PartitionId>,
+    ) -> Vec<Arc<Partition>> {
+        let topics = self.topics.read();
+        let Some(partitions) = topics.get(&topic) else { return Vec::new() };
+        ids.filter_map(|id| partitions.get(&id))
+            .filter(|found| !found.leads() && found.is_in_sync())
+            .cloned()
+            .collect()
     }
 
     /// All partitions that this broker keeps a replica of.
@@ -103,9 +131,35 @@ impl Table {
         self.applied.subscribe()
     }
 
+    /// All partitions, and from then on those that change. [`Table::applied`] tells when.
+    pub(super) fn subscribe(&self) -> Subscription {
+        self.subscribers.subscribe(|| {
+            let topics = self.topics.read();
+            let all = topics.iter().flat_map(|(topic, partitions)| {
+                partitions.iter().map(|(id, partition)| ((*topic, *id), Arc::clone(partition)))
+            });
+            all.collect()
+        })
+    }
+
     /// Something that a view doesn't show has changed: whoever follows looks again.
     pub fn look_again(&self) {
+        self.look_again_at(&self.all());
+    }
+
+    /// The same for some partitions.
+    pub(crate) fn look_again_at(&self, partitions: &[Arc<Partition>]) {
+        self.subscribers.publish(partitions);
         self.applied.send_modify(|_| ());
+    }
+
+    /// This broker stops: from now on it follows only where a leader counts on it.
+    pub(crate) fn retire(&self) {
+        self.is_retiring.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_retiring(&self) -> bool {
+        self.is_retiring.load(Ordering::Acquire)
     }
 
     /// This broker begins another life: it leads nothing in the epochs of the last one.
@@ -149,8 +203,7 @@ impl Table {
 
     /// The brokers that lead something of which this one keeps a replica.
     pub fn leaders(&self) -> BTreeSet<BrokerId> {
-        let leaders = self.all().iter().map(|partition| partition.leader().0).collect::<BTreeSet<_>>();
-        leaders.into_iter().filter(|leader| *leader != BrokerId::NONE).collect()
+        self.leaders.lock().clone()
     }
 
     /// Makes this broker's partitions what `view` says. A replica whose folder can't be made holds up nothing else:
@@ -165,23 +218,27 @@ impl Table {
             return Ok(());
         }
         let began = Instant::now();
-        let configs_changed = self.take_configs(view);
-        let mut wanted = Vec::new();
-        for topic in view.topics.values() {
-            let same = last.topics.get(&topic.name).is_some_and(|known| Arc::ptr_eq(known, topic));
-            if !same || configs_changed || last.version == 0 {
-                wanted.push(Arc::clone(topic));
-            }
-        }
+        let was_interrupted = self.is_interrupted.swap(true, Ordering::AcqRel);
+        let is_whole = self.take_configs(view) || was_interrupted || !is_continuous(&last, view);
+        let wanted = if is_whole {
+            view.topics.values().map(ChangedTopic::whole).collect()
+        } else {
+            changed_topics(&last, view)
+        };
         // First what goes: a topic of the same name may have come since, whose logs lie in the same folders.
-        self.drop_unwanted(&last, view)?;
+        if is_whole || self.loses_replicas(&last, view) {
+            self.drop_unwanted(&last, view)?;
+        }
+        self.dir.set_aside(&mut self.strays.lock())?;
         self.make_missing(&wanted)?;
         let (mut taken, mut given) = (0, 0);
         for topic in &wanted {
             let led = self.update(topic);
             (taken, given) = (taken + led.0, given + led.1);
         }
+        self.note_leaders(view);
         *last = Arc::clone(view);
+        self.is_interrupted.store(false, Ordering::Release);
         drop(last);
         if taken + given > 0 {
             let elapsed_ms = began.elapsed().as_millis() as u64;
@@ -194,9 +251,9 @@ impl Table {
     /// Tries again to make the logs that could not be made. Waits for the disk.
     pub fn retry(&self) {
         let last = self.applying.lock();
-        let unmade = self.unmade.lock().clone();
+        let unmade = std::mem::take(&mut *self.unmade.lock());
         let topics: Vec<_> =
-            last.topics.values().filter(|topic| unmade.contains(&topic.id)).cloned().collect();
+            unmade.iter().filter_map(|id| last.topic_by_id(*id)).map(ChangedTopic::whole).collect();
         if topics.is_empty() {
             return;
         }
@@ -209,25 +266,35 @@ impl Table {
             self.update(topic);
         }
         drop(last);
-        self.look_again();
+        self.applied.send_modify(|_| ());
     }
 
     /// The registry has taken these states from this broker: they count before a view shows them.
     pub fn learn(&self, states: &[NewState]) {
-        // A view is being applied: it or the next one brings these states. They don't count in another life.
-        let Some(_last) = self.applying.try_lock() else { return };
         for new in states {
-            let Some(partition) = self.get(&new.topic, new.partition).filter(|found| found.leads()) else {
-                continue;
-            };
-            partition.set_role(Role {
-                leader: new.state.leader,
-                leader_epoch: new.state.leader_epoch,
-                isr: new.state.isr.iter().copied().collect(),
-                replicas: partition.role().replicas,
-                version: new.version.saturating_add(1),
+            let Some(partition) = self.get_by_id(new.topic_id, new.partition) else { continue };
+            // They don't count once the leadership has ended, as it does with a life.
+            partition.change_role(|replication| {
+                replication.leads().then(|| Role {
+                    leader: new.state.leader,
+                    leader_epoch: new.state.leader_epoch,
+                    isr: new.state.isr.iter().copied().collect(),
+                    replicas: replication.role().replicas.clone(),
+                    version: new.version.saturating_add(1),
+                })
             });
         }
+    }
+
+    fn note_leaders(&self, view: &View) {
+        let mut leaders = BTreeSet::from([BrokerId::NONE]);
+        for partition in view.topics.values().flat_map(|topic| topic.partitions.values()) {
+            if !leaders.contains(&partition.leader) && self.is_mine(partition) {
+                leaders.insert(partition.leader);
+            }
+        }
+        leaders.remove(&BrokerId::NONE);
+        *self.leaders.lock() = leaders;
     }
 
     fn take_configs(&self, view: &View) -> bool {
@@ -245,17 +312,29 @@ impl Table {
         partition.replicas.contains(&self.me)
     }
 
+    fn is_assigned(&self, view: &View, topic: TopicId, partition: PartitionId) -> bool {
+        let found = view.topic_by_id(topic).and_then(|topic| topic.partitions.get(&partition));
+        found.is_some_and(|found| self.is_mine(found))
+    }
+
+    fn loses_replicas(&self, last: &View, view: &View) -> bool {
+        changed_topics(view, last).iter().any(|ChangedTopic { topic, partitions }| {
+            partitions
+                .iter()
+                .any(|(id, before)| self.is_mine(before) && !self.is_assigned(view, topic.id, **id))
+        })
+    }
+
     /// Opens or makes the logs that `topics` want and the table hasn't, and notes whose could not be made.
-    fn make_missing(&self, topics: &[Arc<TopicView>]) -> Result<(), LogError> {
+    fn make_missing(&self, topics: &[ChangedTopic<'_>]) -> Result<(), LogError> {
         let mut missing = Vec::new();
-        for topic in topics {
-            for (id, partition) in &topic.partitions {
+        for ChangedTopic { topic, partitions } in topics {
+            for &(id, partition) in partitions {
                 if self.is_mine(partition) && self.get_by_id(topic.id, *id).is_none() {
                     missing.push((topic.id, topic.name.clone(), *id));
                 }
             }
         }
-        self.unmade.lock().retain(|id| topics.iter().all(|topic| topic.id != *id));
         if missing.is_empty() {
             return Ok(());
         }
@@ -275,9 +354,14 @@ impl Table {
         }
         self.unmade.lock().extend(failed);
         let configs = self.configs();
+        let of_topics: HashMap<TopicId, Arc<TopicConfig>> = topics
+            .iter()
+            .map(|ChangedTopic { topic, .. }| {
+                (topic.id, Arc::new(TopicConfig::new(&topic.configs, &configs)))
+            })
+            .collect();
         for log in logs {
-            let own = topics.iter().find(|topic| topic.id == log.id().topic_id).map(|topic| &topic.configs);
-            let config = Arc::new(TopicConfig::new(own.unwrap_or(&BTreeMap::new()), &configs));
+            let config = Arc::clone(&of_topics[&log.id().topic_id]);
             let partition = Partition::new(self.me, log, config, Arc::clone(&self.lease));
             self.names.write().insert(partition.topic().clone(), partition.topic_id());
             self.topics.write().entry(partition.topic_id()).or_default().insert(partition.id(), partition);
@@ -287,11 +371,12 @@ impl Table {
 
     /// The logs of these partitions that there are, and those that have none.
     fn find_logs(&self, wanted: Vec<WantedLog>) -> (Vec<Arc<Log>>, Vec<WantedLog>) {
+        let topics: BTreeSet<TopicId> = wanted.iter().map(|(topic, ..)| *topic).collect();
         let mut found: HashMap<(TopicId, PartitionId), Arc<Log>> = self
             .dir
             .logs()
             .into_iter()
-            .filter(|log| !log.is_closed())
+            .filter(|log| topics.contains(&log.id().topic_id) && !log.is_closed())
             .map(|log| ((log.id().topic_id, log.id().partition), log))
             .collect();
         let (mut logs, mut absent) = (Vec::new(), Vec::new());
@@ -305,14 +390,12 @@ impl Table {
     }
 
     /// Gives a topic's partitions their configs and roles; how many this broker has come to lead, and leads no more.
-    fn update(&self, topic: &TopicView) -> (usize, usize) {
+    fn update(&self, ChangedTopic { topic, partitions }: &ChangedTopic<'_>) -> (usize, usize) {
         let config = Arc::new(TopicConfig::new(&topic.configs, &self.configs()));
         let epoch = *self.epoch.lock();
-        let Some(partitions) = self.topics.read().get(&topic.id).cloned() else { return (0, 0) };
-        let (mut taken, mut given) = (0, 0);
-        self.names.write().insert(topic.name.clone(), topic.id);
-        for (id, view) in &topic.partitions {
-            let Some(partition) = partitions.get(id) else { continue };
+        let (mut taken, mut given, mut changed) = (0, 0, Vec::new());
+        for &(id, view) in partitions {
+            let Some(partition) = self.get_by_id(topic.id, *id) else { continue };
             if *partition.config() != *config {
                 partition.set_config(Arc::clone(&config));
             }
@@ -328,33 +411,31 @@ impl Table {
             });
             taken += usize::from(!led && partition.leads());
             given += usize::from(led && !partition.leads());
+            changed.push(partition);
         }
+        self.subscribers.publish(&changed);
         (taken, given)
     }
 
     /// Removes the replicas that are no longer this broker's. Records are deleted only where this broker has seen the replica
     /// go, between two views of one session; the others are set aside.
     fn drop_unwanted(&self, last: &View, view: &View) -> Result<(), LogError> {
-        let assigns = |view: &View, log: &Log| {
-            let topic = view.topic_by_id(log.id().topic_id);
-            let held = topic.and_then(|topic| topic.partitions.get(&log.id().partition));
-            held.is_some_and(|held| self.is_mine(held))
-        };
-        let is_continuous = view.session.is_some() && view.session == last.session;
+        let assigns = |view: &View, log: &Log| self.is_assigned(view, log.id().topic_id, log.id().partition);
         let mut strays = self.strays.lock();
         for log in self.dir.logs().into_iter().filter(|log| !log.is_closed() && !assigns(view, log)) {
             let (topic, topic_id, partition) = (&log.id().topic, log.id().topic_id, log.id().partition);
             if let Some(partition) = self.take(topic_id, partition) {
                 partition.close();
+                self.subscribers.publish(&[partition]);
             }
-            if (is_continuous && assigns(last, &log)) || log.size() == 0 {
+            if (is_continuous(last, view) && assigns(last, &log)) || log.size() == 0 {
                 tracing::info!(%topic, %topic_id, %partition, "a replica is deleted");
                 self.dir.delete(&log)?;
             } else {
                 strays.push(log);
             }
         }
-        self.dir.set_aside(&mut strays)
+        Ok(())
     }
 
     /// Takes a partition out of the table.
@@ -389,6 +470,11 @@ impl Table {
     }
 }
 
+/// Whether two views are of one session, in which the registry never goes back.
+fn is_continuous(last: &View, view: &View) -> bool {
+    view.session.is_some() && view.session == last.session
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::Path;
@@ -397,6 +483,7 @@ mod tests {
 
     use super::*;
     use crate::log::LogDirOptions;
+    use crate::metadata::TopicView;
 
     const ME: BrokerId = BrokerId::new(1);
 
@@ -427,6 +514,27 @@ mod tests {
 
     fn has(table: &Table, topic: &str) -> bool {
         table.get(&TopicName::new(topic), PartitionId::new(0)).is_some()
+    }
+
+    #[test]
+    fn subscribers_get_all_partitions_once_and_then_only_those_that_change() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let table = table(folder.path());
+        table.apply(&view(1, &[("a", 1), ("b", 2)])).expect("applied");
+        let subscription = table.subscribe();
+        let changed_by = |view: Arc<View>| -> Vec<String> {
+            table.apply(&view).expect("applied");
+            subscription.take().values().map(|partition| partition.topic().to_string()).collect()
+        };
+        assert_eq!(changed_by(view(2, &[("a", 1), ("b", 2)])), ["a", "b"]);
+        assert_eq!(changed_by(view(3, &[("a", 1), ("c", 3)])), ["b", "c"]);
+        let mut elected = View::clone(&view(4, &[("a", 1), ("c", 3)]));
+        let topic = Arc::make_mut(elected.topics.values_mut().next().expect("a topic"));
+        topic.partitions.values_mut().for_each(|partition| partition.leader = BrokerId::new(2));
+        assert_eq!(changed_by(Arc::new(elected.clone())), ["a"]);
+        assert_eq!(table.leaders(), [ME, BrokerId::new(2)].into());
+        table.set_epoch(BrokerEpoch::new(2));
+        assert_eq!(changed_by(Arc::new(elected)), ["a", "c"], "a new life rechecks every role");
     }
 
     #[test]

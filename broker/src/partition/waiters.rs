@@ -3,7 +3,7 @@
 //!
 //! Called by `partition` and by the fetch handler.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Weak};
 
 use loggos_protocol::ids::Offset;
@@ -24,7 +24,6 @@ pub enum Goal {
 }
 
 struct Producer {
-    goal: Goal,
     end: Offset,
     tell: oneshot::Sender<Answer>,
 }
@@ -69,7 +68,8 @@ impl FetchWatch {
 /// Everybody who waits for one partition.
 #[derive(Default)]
 pub(super) struct Waiters {
-    producers: Mutex<Vec<Producer>>,
+    /// A queue for each [`Goal`], sorted by end.
+    producers: Mutex<[VecDeque<Producer>; 2]>,
     fetches: Mutex<Vec<Registered>>,
 }
 
@@ -85,23 +85,26 @@ impl Waiters {
     /// Waits for `end`; the caller looks again afterwards, for it may have passed meanwhile.
     pub fn wait(&self, goal: Goal, end: Offset) -> oneshot::Receiver<Answer> {
         let (tell, answer) = oneshot::channel();
-        let mut producers = self.producers.lock();
+        let producers = &mut self.producers.lock()[goal as usize];
         if producers.len() == producers.capacity() {
             // A coordinator asks again and again for a marker that is not replicated yet.
             producers.retain(|producer| !producer.tell.is_closed());
+            producers.reserve(producers.len());
         }
-        producers.push(Producer { goal, end, tell });
+        producers.insert(producers.partition_point(|other| other.end <= end), Producer { end, tell });
         answer
     }
 
     /// Registers a fetch under `token`; of a follower, if it `follows`.
     pub fn watch(&self, watch: &Arc<FetchWatch>, token: u32, follows: bool) {
         let mut fetches = self.fetches.lock();
-        fetches.retain(|known| known.watch.strong_count() > 0);
-        let watch = Arc::downgrade(watch);
-        if !fetches.iter().any(|known| known.watch.ptr_eq(&watch) && known.token == token) {
-            fetches.push(Registered { watch, token, follows });
+        if fetches.len() == fetches.capacity() {
+            // Only now and then, or thousands of consumers would each pay for all others.
+            fetches.retain(|known| known.watch.strong_count() > 0);
+            let live = fetches.len();
+            fetches.reserve(live);
         }
+        fetches.push(Registered { watch: Arc::downgrade(watch), token, follows });
     }
 
     /// Takes a fetch out.
@@ -113,18 +116,11 @@ impl Waiters {
     /// Answers the producers whose goal is reached with what `verdict` says of such a goal.
     pub fn reached(&self, flushed: Offset, committed: Offset, verdict: impl Fn(Goal) -> Answer) {
         let mut producers = self.producers.lock();
-        let mut at = 0;
-        while at < producers.len() {
-            let reached = match producers[at].goal {
-                Goal::Flushed => flushed,
-                Goal::Committed => committed,
-            };
-            if producers[at].end <= reached {
+        for (goal, reached) in [(Goal::Flushed, flushed), (Goal::Committed, committed)] {
+            let queue = &mut producers[goal as usize];
+            for producer in queue.drain(..queue.partition_point(|producer| producer.end <= reached)) {
                 // The receiver may be gone.
-                let producer = producers.swap_remove(at);
-                let _ = producer.tell.send(verdict(producer.goal));
-            } else {
-                at += 1;
+                let _ = producer.tell.send(verdict(goal));
             }
         }
     }
@@ -140,30 +136,22 @@ impl Waiters {
     }
 
     fn tell(&self, whom: impl Fn(&Registered) -> bool) {
-        let fetches = self.fetches.lock();
-        for known in fetches.iter().filter(|known| whom(known)) {
-            if let Some(watch) = known.watch.upgrade() {
-                watch.tell(known.token);
-            }
-        }
+        // Fetches that have ended are dropped on the way.
+        self.fetches.lock().retain(|known| {
+            !whom(known) || known.watch.upgrade().inspect(|watch| watch.tell(known.token)).is_some()
+        });
     }
 
     /// Tells those who wait for all replicas that there are too few.
     pub fn fail_committed(&self, code: ErrorCode) {
-        let mut producers = self.producers.lock();
-        let mut at = 0;
-        while at < producers.len() {
-            if producers[at].goal == Goal::Committed {
-                let _ = producers.swap_remove(at).tell.send(Err(code));
-            } else {
-                at += 1;
-            }
+        for producer in self.producers.lock()[Goal::Committed as usize].drain(..) {
+            let _ = producer.tell.send(Err(code));
         }
     }
 
     /// Nothing will be reached any more.
     pub fn fail(&self, code: ErrorCode) {
-        for producer in self.producers.lock().drain(..) {
+        for producer in self.producers.lock().iter_mut().flat_map(|queue| queue.drain(..)) {
             let _ = producer.tell.send(Err(code));
         }
         self.moved();

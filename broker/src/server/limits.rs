@@ -29,6 +29,8 @@ struct Bound {
 /// The limits that apply to one new connection.
 pub(super) struct Allowance {
     pub total: usize,
+    /// How many there are file descriptors for.
+    pub descriptors: usize,
     pub of_listener: usize,
     pub of_address: usize,
     /// New connections per second from its address.
@@ -87,6 +89,11 @@ impl Limits {
         Arc::new(Self { counts: Mutex::default(), handshakes: Arc::new(Semaphore::new(HANDSHAKES.total)) })
     }
 
+    /// How many connections count against the limits.
+    pub fn open(&self) -> usize {
+        self.counts.lock().by_listener.values().sum()
+    }
+
     /// Counts a new connection, or gives the reason to close it at once.
     pub fn admit(
         self: &Arc<Self>,
@@ -101,6 +108,7 @@ impl Limits {
         let of_listener = counts.by_listener.entry(listener).or_default();
         let known = counts.by_address.entry(address).or_insert_with(Address::new);
         let verdict = below(total, allowed.total, "max.connections")
+            .and_then(|()| below(total, allowed.descriptors, "the limit of open files (ulimit -n)"))
             .and_then(|()| below(*of_listener, allowed.of_listener, "the listener's max.connections"))
             .and_then(|()| below(known.open, allowed.of_address, "max.connections.per.ip"))
             .and_then(|()| allowed.address_rate.map_or(Ok(Duration::ZERO), |rate| known.pace(rate, now)));
@@ -206,7 +214,8 @@ mod tests {
     #[test]
     fn each_limit_applies_and_a_closed_connection_makes_room() {
         let (limits, now) = (Limits::new(), Instant::now());
-        let allowed = Allowance { total: 3, of_listener: 2, of_address: 1, address_rate: None };
+        let allowed =
+            Allowance { total: 3, descriptors: 9, of_listener: 2, of_address: 1, address_rate: None };
         let admit = |(listener, host)| limits.admit(listener, [10, 0, 0, host].into(), &allowed, now);
         for _ in 0..2 {
             let slots = [(0, 1), (1, 1), (0, 2), (0, 3), (1, 3), (1, 4)].map(|new| admit(new).unwrap());
@@ -222,7 +231,8 @@ mod tests {
     #[test]
     fn a_client_that_retries_gets_exactly_its_rate() {
         let (limits, start) = (Limits::new(), Instant::now());
-        let allowed = Allowance { total: 9, of_listener: 9, of_address: 9, address_rate: Some(5.0) };
+        let allowed =
+            Allowance { total: 9, descriptors: 9, of_listener: 9, of_address: 9, address_rate: Some(5.0) };
         let admit =
             |ms| limits.admit(0, [10, 0, 0, 1].into(), &allowed, start + Duration::from_millis(ms)).unwrap();
         // Ten seconds, the burst, and those that wait.

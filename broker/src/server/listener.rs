@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::connection::Port;
+use super::descriptors::Descriptors;
 use super::limits::{Allowance, Limits, Rate, resolve_overrides};
 use crate::api::Context;
 use crate::authentication::Authentication;
@@ -23,8 +24,9 @@ use crate::error::BrokerError;
 use crate::listeners::ListenerSpec;
 use crate::refusal_log;
 
-/// Connections that the system may hold for us before we accept them.
-const BACKLOG: i32 = 1024;
+/// Connections that the system may hold for us before we accept them, within `net.core.somaxconn`. A client beyond
+/// that waits a second for its next try.
+const BACKLOG: i32 = 16 << 10;
 /// Pause after an accept that failed, as when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How often accept failures are logged.
@@ -66,6 +68,7 @@ impl Listeners {
                     stop: stop.clone(),
                 }),
                 limits: Arc::clone(&limits),
+                descriptors: Descriptors::of_process(),
                 // A listener that brokers have to themselves doesn't wait for the others' clients.
                 broker_rate: (!spec.is_inter_broker || context.listeners.len() == 1)
                     .then(|| Arc::clone(&broker_rate)),
@@ -122,6 +125,7 @@ fn warn_of_gaps(context: &Context, authentication: &Authentication) {
 struct Acceptor {
     port: Arc<Port>,
     limits: Arc<Limits>,
+    descriptors: Descriptors,
     broker_rate: Option<Arc<Mutex<Rate>>>,
     own_rate: Rate,
     /// The text of `max.connections.per.ip.overrides`, and what it resolved to.
@@ -149,6 +153,7 @@ impl Acceptor {
                 Some(_) = self.connections.join_next() => open.decrement(1),
                 () = port.stopped() => break,
             }
+            self.port.context.table.dir().limit_open_files(self.descriptors.segments(self.limits.open()));
         }
         drop(socket);
         open.decrement(self.connections.len() as f64);
@@ -169,6 +174,7 @@ impl Acceptor {
                 .await
                 .unwrap_or(configs.number("max.connections.per.ip") as usize),
             total: configs.number("max.connections") as usize,
+            descriptors: self.descriptors.connections(),
             of_listener: self.own_limit("max.connections", &configs).map_or(usize::MAX, |most| most as usize),
             address_rate: self.port.context.security.store.connection_creation_rate(host),
         };

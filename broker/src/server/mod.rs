@@ -3,6 +3,7 @@
 //! | file | what it knows |
 //! |---|---|
 //! | `listener`, `limits` | accepting; how many connections, and how fast |
+//! | `descriptors` | how many file descriptors are for connections, and how many for segments |
 //! | `connection` | one connection's life: TLS, deadlines, the end |
 //! | `gate`, `login` | which requests pass before and after a login; the SASL state machine (pure) |
 //! | `pipeline` | its two halves: requests begun in order, answers sent in order |
@@ -13,6 +14,7 @@
 //! Called by `broker`.
 
 mod connection;
+mod descriptors;
 mod diagnosis;
 mod gate;
 mod limits;
@@ -22,4 +24,5 @@ mod pipeline;
 mod request_metrics;
 mod send;
 
+pub(crate) use descriptors::Descriptors;
 pub(crate) use listener::Listeners;

@@ -13,6 +13,8 @@ use super::{Fence, NewState, Op, Registry, RegistryError, record_of};
 
 /// Nodes that one change makes or removes at most: an ensemble's requests are bounded.
 const OPS_MAX: usize = 500;
+/// A larger node leaves no room for so many in its request.
+const SHARED_BYTES_MAX: usize = 750 << 10;
 /// An announced change of a config is kept for so long: 15 minutes, as by Kafka.
 const CHANGE_KEPT_MS: i64 = 15 * 60 * 1000;
 /// Old announcements that one change removes at most.
@@ -186,7 +188,10 @@ impl Registry {
 
     /// Does `ops` in the fewest changes that the bound allows, each behind the guards.
     async fn in_steps(&self, guards: &[Op], ops: &[Op]) -> Result<(), RegistryError> {
-        for chunk in ops.chunks(OPS_MAX) {
+        // The last is the topic's node, which may need a whole request.
+        let is_large = matches!(ops.last(), Some(Op::Set { data, .. }) if data.len() > SHARED_BYTES_MAX);
+        let (small, large) = ops.split_at(ops.len() - usize::from(is_large));
+        for chunk in small.chunks(OPS_MAX).chain(large.chunks(1)) {
             self.session().multi(&[guards, chunk].concat()).await?;
         }
         Ok(())

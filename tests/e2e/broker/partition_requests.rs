@@ -171,3 +171,26 @@ fn records_count_as_deleted_when_every_replica_in_sync_has_deleted_them() {
         assert_eq!(delete_all(&mut client, topic, 30_000), (ErrorCode::NONE, 3));
     }
 }
+
+#[test]
+fn a_topic_whose_assignment_exceeds_a_node_is_refused_with_the_limit() {
+    let (_server, mut client) = start();
+    let topic = create_topics_request::CreatableTopic::default()
+        .with_name(name("wide"))
+        .with_num_partitions(100_000)
+        .with_replication_factor(1);
+    let created = client.call(7, &CreateTopicsRequest::default().with_topics(vec![topic])).topics.remove(0);
+    client.create("wide", &[1], &[]);
+    let topic = create_partitions_request::CreatePartitionsTopic::default()
+        .with_name(name("wide"))
+        .with_count(100_000)
+        .with_assignments(None);
+    let grown =
+        client.call(3, &CreatePartitionsRequest::default().with_topics(vec![topic])).results.remove(0);
+    for (code, message) in
+        [(created.error_code, created.error_message), (grown.error_code, grown.error_message)]
+    {
+        assert_eq!(ErrorCode::new(code), ErrorCode::INVALID_PARTITIONS);
+        assert!(message.is_some_and(|text| text.contains("1188890 bytes, and the limit is 1000000")));
+    }
+}

@@ -180,6 +180,16 @@ impl LogDir {
         self.inner.logs.read().values().cloned().collect()
     }
 
+    /// How many segment files it keeps open.
+    pub(crate) fn open_files_limit(&self) -> usize {
+        self.inner.files.limit()
+    }
+
+    /// Changes that. Waits for the disk if it closes a file that isn't synced.
+    pub(crate) fn limit_open_files(&self, limit: usize) {
+        self.inner.files.set_limit(limit);
+    }
+
     /// Where it is.
     pub fn path(&self) -> &Path {
         &self.inner.path

@@ -1,0 +1,77 @@
+//! Which partitions have changed, so that a new view costs what it changes and not what there is.
+//!
+//! `table` compares two views with [`changed_topics`], and passes the result on to the [`Subscription`]s of `follower`
+//! and `isr`.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use loggos_protocol::ids::{PartitionId, TopicId};
+use parking_lot::Mutex;
+
+use super::Partition;
+use crate::metadata::{PartitionView, TopicView, View};
+
+/// Partitions, each once.
+pub(super) type PartitionSet = BTreeMap<(TopicId, PartitionId), Arc<Partition>>;
+
+/// Adds partitions to a set. Each replaces an earlier replica of itself.
+pub(super) fn add(set: &mut PartitionSet, partitions: impl IntoIterator<Item = Arc<Partition>>) {
+    set.extend(partitions.into_iter().map(|partition| ((partition.topic_id(), partition.id()), partition)));
+}
+
+/// A topic, and those of its partitions that are new or have another state, assignment or config.
+pub(super) struct ChangedTopic<'a> {
+    pub topic: &'a TopicView,
+    pub partitions: Vec<(&'a PartitionId, &'a PartitionView)>,
+}
+
+impl<'a> ChangedTopic<'a> {
+    pub fn whole(topic: &'a Arc<TopicView>) -> Self {
+        Self { topic, partitions: topic.partitions.iter().collect() }
+    }
+}
+
+/// What `view` has and `other` lacks, or has differently.
+pub(super) fn changed_topics<'a>(other: &View, view: &'a View) -> Vec<ChangedTopic<'a>> {
+    let changed = view.topics.values().filter_map(|topic| match other.topics.get(&topic.name) {
+        Some(known) if Arc::ptr_eq(known, topic) => None,
+        Some(known) if known.id == topic.id && known.configs == topic.configs => {
+            let mut known = known.partitions.iter();
+            let partitions = topic.partitions.iter().filter(|partition| known.next() != Some(*partition));
+            Some(ChangedTopic { topic, partitions: partitions.collect() })
+        }
+        _ => Some(ChangedTopic::whole(topic)),
+    });
+    changed.collect()
+}
+
+/// Collects the partitions that are created, changed or closed, until it is dropped.
+pub(super) struct Subscription(Arc<Mutex<PartitionSet>>);
+
+impl Subscription {
+    /// Those since the last call.
+    pub fn take(&self) -> PartitionSet {
+        std::mem::take(&mut self.0.lock())
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Subscribers(Mutex<Vec<Weak<Mutex<PartitionSet>>>>);
+
+impl Subscribers {
+    /// A subscription that starts with `all`. No change gets between the two.
+    pub fn subscribe(&self, all: impl FnOnce() -> PartitionSet) -> Subscription {
+        let mut subscribers = self.0.lock();
+        let set = Arc::new(Mutex::new(all()));
+        subscribers.retain(|set| set.strong_count() > 0);
+        subscribers.push(Arc::downgrade(&set));
+        Subscription(set)
+    }
+
+    pub fn publish(&self, changed: &[Arc<Partition>]) {
+        for set in self.0.lock().iter().filter_map(Weak::upgrade) {
+            add(&mut set.lock(), changed.iter().cloned());
+        }
+    }
+}

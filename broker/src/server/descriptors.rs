@@ -1,0 +1,51 @@
+//! Divides the process's file descriptors between connections and segment files. Segment files give way as connections
+//! come, down to a minimum, and then connections are refused: a log that can't open a file would go offline.
+
+/// More segment files aren't kept open, however many the system allows.
+const SEGMENTS_MAX: usize = 128 << 10;
+/// For journals, indexes, the coordinator, HTTP, other brokers and connections on probation.
+const RESERVE_MAX: usize = 1024;
+
+/// The process's limit of open files.
+#[derive(Clone, Copy)]
+pub(crate) struct Descriptors(usize);
+
+impl Descriptors {
+    pub fn of_process() -> Self {
+        let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+        Self(limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX))
+    }
+
+    /// How many connections may be open.
+    pub fn connections(self) -> usize {
+        self.shared() - self.segments_min()
+    }
+
+    /// How many segment files may be open beside so many connections.
+    pub fn segments(self, connections: usize) -> usize {
+        self.shared().saturating_sub(connections).clamp(self.segments_min(), (self.0 / 2).min(SEGMENTS_MAX))
+    }
+
+    fn shared(self) -> usize {
+        self.0 - (self.0 / 3).min(RESERVE_MAX)
+    }
+
+    fn segments_min(self) -> usize {
+        (self.0 / 8).min(SEGMENTS_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_and_segments_leave_the_reserve() {
+        for limit in [64, 200, 1024, 20_000, 1 << 20, usize::MAX].map(Descriptors) {
+            for open in [0, limit.connections() / 2, limit.connections()] {
+                assert!(limit.segments(open) > 0 && open + limit.segments(open) <= limit.shared());
+            }
+        }
+        assert_eq!((Descriptors(20_000).connections(), Descriptors(20_000).segments(0)), (16_476, 10_000));
+    }
+}
