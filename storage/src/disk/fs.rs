@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -171,6 +171,18 @@ impl DiskFile for FsFile {
             within += written;
         }
         Ok(())
+    }
+
+    fn write_direct_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
+        // `O_DIRECT` belongs to a descriptor, and readers share ours. The file's path may name another file by now.
+        let path = format!("/proc/self/fd/{}", self.0.as_raw_fd());
+        let direct = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path);
+        match direct.map(|file| file.write_all_at(bytes, position)) {
+            Ok(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => Err(error),
+            Ok(Ok(())) => Ok(()),
+            // No direct I/O here, or not at this alignment, or no descriptor to spare.
+            _ => self.0.write_all_at(bytes, position),
+        }
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

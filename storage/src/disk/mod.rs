@@ -1,4 +1,4 @@
-//! The disk as the durable rooms see it. Everything that Loggos keeps goes through these two traits, so that the
+//! The disk as the log and the ledger see it. Everything that Loggos keeps goes through these two traits, so that the
 //! faulty twin in `disk_sim` can stop the world at any write and show what a crash would have left.
 
 mod fs;
@@ -143,6 +143,11 @@ pub trait DiskFile: Debug + Send + Sync {
     }
     /// Writes all of `parts`, one after the other, at `position`. On an error any part of it may have been written.
     fn write_all_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()>;
+    /// Writes around the page cache where the file system can. Position, length and memory must be multiples of
+    /// [`DIRECT_ALIGNMENT`]. As with any write, only a later [`DiskFile::sync_data`] makes the bytes durable.
+    fn write_direct_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
+        self.write_all_at(&[IoSlice::new(bytes)], position)
+    }
     /// Cuts or extends the file.
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Reserves space for `len` bytes at `position` without changing the length, so that a full disk shows now.
@@ -160,6 +165,13 @@ pub trait DiskFile: Debug + Send + Sync {
     }
     /// Whether a read of this range would be served from memory, if the file system can tell.
     fn is_cached(&self, position: u64, len: u64) -> Option<bool>;
+    /// Brings a range into the page cache as a sequential read does, but without a copy. Waits for the disk.
+    fn load(&self, mut position: u64, len: u64) -> io::Result<()> {
+        let Some(descriptor) = self.descriptor() else { return Ok(()) };
+        let sink = std::fs::OpenOptions::new().write(true).open("/dev/null")?;
+        rustix::fs::sendfile(sink, descriptor, Some(&mut position), len as usize)?;
+        Ok(())
+    }
     /// The descriptor, for `sendfile`; `None` on a simulated disk.
     fn descriptor(&self) -> Option<BorrowedFd<'_>>;
 }

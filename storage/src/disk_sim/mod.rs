@@ -8,7 +8,9 @@
 //! later sync writes them, whatever it says, and they may go from memory at once. A sector that can't be read is an
 //! error until it is written again.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod inode;
+
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
@@ -19,9 +21,8 @@ use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::disk::{DirEntry, Disk, DiskFile, OpenMode};
-
-const SECTOR: usize = 512;
+use crate::disk::{DIRECT_ALIGNMENT, DirEntry, Disk, DiskFile, OpenMode};
+use inode::{Inode, SECTOR, sectors, write_into};
 
 /// The faults to inject.
 #[derive(Clone, Debug, Default)]
@@ -59,27 +60,6 @@ struct State {
     durable_names: BTreeMap<PathBuf, u64>,
     dirs: std::collections::BTreeSet<PathBuf>,
     locks: std::collections::BTreeSet<PathBuf>,
-}
-
-#[derive(Clone, Debug, Default)]
-struct Inode {
-    /// The content as processes see it.
-    cache: Vec<u8>,
-    /// The content that is certainly durable.
-    platter: Vec<u8>,
-    /// The sectors that the next sync writes.
-    dirty: BTreeSet<usize>,
-    /// Sectors of the platter that can't be read.
-    bad: BTreeSet<usize>,
-    /// Bytes that it has space for, however long it is.
-    reserved: usize,
-}
-
-impl Inode {
-    /// Its share of the disk.
-    fn used(&self) -> usize {
-        self.cache.len().max(self.reserved)
-    }
 }
 
 impl SimDisk {
@@ -191,62 +171,6 @@ impl SimDisk {
         {
             inode.bad.insert(position / SECTOR);
         }
-    }
-}
-
-/// The sectors that a range touches.
-fn sectors(position: usize, len: usize) -> std::ops::Range<usize> {
-    position / SECTOR..(position + len).div_ceil(SECTOR)
-}
-
-impl Inode {
-    /// Writes into the cache; the next sync has it on the platter.
-    fn write(&mut self, position: usize, part: &[u8]) {
-        write_into(&mut self.cache, position, part);
-        for sector in sectors(position, part.len()) {
-            self.dirty.insert(sector);
-            self.bad.remove(&sector);
-        }
-    }
-
-    /// Has the platter as the cache is, but for what an earlier sync has lost.
-    fn sync(&mut self) {
-        self.platter.resize(self.cache.len(), 0);
-        for sector in std::mem::take(&mut self.dirty) {
-            let end = ((sector + 1) * SECTOR).min(self.cache.len());
-            if let Some(bytes) = self.cache.get(sector * SECTOR..end) {
-                self.platter[sector * SECTOR..end].copy_from_slice(bytes);
-            }
-        }
-    }
-
-    /// A sync that has failed: what it covered won't be written any more. Memory keeps it, or it doesn't.
-    fn lose(&mut self, forgets: bool) {
-        self.platter.resize(self.cache.len(), 0);
-        self.dirty.clear();
-        if forgets {
-            self.cache.copy_from_slice(&self.platter);
-        }
-    }
-
-    /// The content after a crash: each dirty sector, and the length, is either the durable or the cached one.
-    fn survivors(&self, rng: &mut SmallRng) -> Vec<u8> {
-        let len = if rng.random_bool(0.5) { self.cache.len() } else { self.platter.len() };
-        let mut bytes = vec![0; len];
-        let all_or_some = rng.random_range(0..3);
-        for (index, sector) in bytes.chunks_mut(SECTOR).enumerate() {
-            let from_cache = self.dirty.contains(&index)
-                && match all_or_some {
-                    0 => true,
-                    1 => false,
-                    _ => rng.random_bool(0.5),
-                };
-            let source = if from_cache { &self.cache } else { &self.platter };
-            for (offset, byte) in sector.iter_mut().enumerate() {
-                *byte = source.get(index * SECTOR + offset).copied().unwrap_or(0);
-            }
-        }
-        bytes
     }
 }
 
@@ -474,13 +398,6 @@ impl SimFile {
     }
 }
 
-fn write_into(bytes: &mut Vec<u8>, position: usize, part: &[u8]) {
-    if bytes.len() < position + part.len() {
-        bytes.resize(position + part.len(), 0);
-    }
-    bytes[position..position + part.len()].copy_from_slice(part);
-}
-
 impl DiskFile for SimFile {
     fn len(&self) -> io::Result<u64> {
         self.with(|inode| inode.cache.len() as u64)
@@ -550,6 +467,13 @@ impl DiskFile for SimFile {
         }
         inode.dirty.extend(others);
         state.ended(())
+    }
+
+    fn write_direct_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
+        let sizes = [position as usize, bytes.len(), bytes.as_ptr().addr()];
+        assert!(sizes.iter().all(|size| size.is_multiple_of(DIRECT_ALIGNMENT)), "direct writes are aligned");
+        // The disk's own cache loses and reorders writes as the page cache does.
+        self.write_all_at(&[IoSlice::new(bytes)], position)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -1,0 +1,92 @@
+//! One simulated file: its bytes in the cache and on the platter, and what a crash leaves of them.
+
+use std::collections::BTreeSet;
+
+use rand::RngExt;
+use rand::rngs::SmallRng;
+
+pub(super) const SECTOR: usize = 512;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Inode {
+    /// The content as processes see it.
+    pub cache: Vec<u8>,
+    /// The content that is certainly durable.
+    pub platter: Vec<u8>,
+    /// The sectors that the next sync writes.
+    pub dirty: BTreeSet<usize>,
+    /// Sectors of the platter that can't be read.
+    pub bad: BTreeSet<usize>,
+    /// Bytes that it has space for, however long it is.
+    pub reserved: usize,
+}
+
+impl Inode {
+    /// Its share of the disk.
+    pub(super) fn used(&self) -> usize {
+        self.cache.len().max(self.reserved)
+    }
+}
+
+/// The sectors that a range touches.
+pub(super) fn sectors(position: usize, len: usize) -> std::ops::Range<usize> {
+    position / SECTOR..(position + len).div_ceil(SECTOR)
+}
+
+impl Inode {
+    /// Writes into the cache; the next sync has it on the platter.
+    pub(super) fn write(&mut self, position: usize, part: &[u8]) {
+        write_into(&mut self.cache, position, part);
+        for sector in sectors(position, part.len()) {
+            self.dirty.insert(sector);
+            self.bad.remove(&sector);
+        }
+    }
+
+    /// Has the platter as the cache is, but for what an earlier sync has lost.
+    pub(super) fn sync(&mut self) {
+        self.platter.resize(self.cache.len(), 0);
+        for sector in std::mem::take(&mut self.dirty) {
+            let end = ((sector + 1) * SECTOR).min(self.cache.len());
+            if let Some(bytes) = self.cache.get(sector * SECTOR..end) {
+                self.platter[sector * SECTOR..end].copy_from_slice(bytes);
+            }
+        }
+    }
+
+    /// A sync that has failed: what it covered won't be written any more. Memory keeps it, or it doesn't.
+    pub(super) fn lose(&mut self, forgets: bool) {
+        self.platter.resize(self.cache.len(), 0);
+        self.dirty.clear();
+        if forgets {
+            self.cache.copy_from_slice(&self.platter);
+        }
+    }
+
+    /// The content after a crash: each dirty sector, and the length, is either the durable or the cached one.
+    pub(super) fn survivors(&self, rng: &mut SmallRng) -> Vec<u8> {
+        let len = if rng.random_bool(0.5) { self.cache.len() } else { self.platter.len() };
+        let mut bytes = vec![0; len];
+        let all_or_some = rng.random_range(0..3);
+        for (index, sector) in bytes.chunks_mut(SECTOR).enumerate() {
+            let from_cache = self.dirty.contains(&index)
+                && match all_or_some {
+                    0 => true,
+                    1 => false,
+                    _ => rng.random_bool(0.5),
+                };
+            let source = if from_cache { &self.cache } else { &self.platter };
+            for (offset, byte) in sector.iter_mut().enumerate() {
+                *byte = source.get(index * SECTOR + offset).copied().unwrap_or(0);
+            }
+        }
+        bytes
+    }
+}
+
+pub(super) fn write_into(bytes: &mut Vec<u8>, position: usize, part: &[u8]) {
+    if bytes.len() < position + part.len() {
+        bytes.resize(position + part.len(), 0);
+    }
+    bytes[position..position + part.len()].copy_from_slice(part);
+}

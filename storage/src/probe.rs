@@ -1,0 +1,126 @@
+//! Measures what a durable append costs on a disk, with the calls that the log uses.
+
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::write_behind::WriteBehind;
+
+/// Appends of each size. The fastest counts, because other writers only ever add to a sample.
+const SAMPLES: usize = 5;
+/// Neither size is a multiple of a page, as a batch's hardly ever is.
+const SMALL_BYTES: usize = 10_000;
+const LARGE_BYTES: usize = 1_000_000;
+
+/// The fastest durable appends seen so far, of a small and of a large size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AppendCost {
+    small: Option<Duration>,
+    large: Option<Duration>,
+}
+
+impl AppendCost {
+    /// Times small appends to a scratch file at `path`: 50 kB in all.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn measure_latency(&mut self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
+        sample(&mut self.small, ScratchFile::create(disk, path)?, SMALL_BYTES)
+    }
+
+    /// The same with large ones: 5 MB in all.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn measure_bandwidth(&mut self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
+        sample(&mut self.large, ScratchFile::create(disk, path)?, LARGE_BYTES)
+    }
+
+    /// The bandwidth-delay product: writing this many bytes takes as long as one more sync.
+    pub fn break_even_bytes(&self) -> Option<usize> {
+        let transfer = self.large?.saturating_sub(self.small?).max(Duration::from_micros(1));
+        Some(((LARGE_BYTES - SMALL_BYTES) as f64 * self.small?.div_duration_f64(transfer)) as usize)
+    }
+}
+
+fn sample(fastest: &mut Option<Duration>, mut file: ScratchFile, len: usize) -> io::Result<()> {
+    let bytes = incompressible(len);
+    for _ in 0..SAMPLES {
+        let took = file.append(bytes.clone())?;
+        *fastest = Some(fastest.map_or(took, |known| known.min(took)));
+    }
+    Ok(())
+}
+
+/// A file without a name, so that its space is freed however the process ends.
+#[derive(Debug)]
+pub struct ScratchFile {
+    file: WriteBehind,
+    len: u64,
+}
+
+impl ScratchFile {
+    /// Creates the file at `path` and removes that name.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn create(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
+        let file = disk.open(path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
+        disk.remove_file(path)?;
+        Ok(Self { file: WriteBehind::new(file), len: 0 })
+    }
+
+    /// Appends durably; returns how long the write and the sync took.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn append(&mut self, bytes: Bytes) -> io::Result<Duration> {
+        let len = bytes.len() as u64;
+        self.file.reserve(self.len, len)?;
+        let began = Instant::now();
+        self.file.enqueue([bytes], self.len);
+        self.len += len;
+        self.file.drain_direct()?;
+        self.file.sync_data()?;
+        Ok(began.elapsed())
+    }
+}
+
+/// Bytes that no disk or file system can compress.
+pub fn incompressible(len: usize) -> Bytes {
+    let hasher = RandomState::new();
+    let words: Vec<_> = (0..len.div_ceil(8)).map(|index| hasher.hash_one(index).to_ne_bytes()).collect();
+    Bytes::from(words.into_flattened()).slice(..len)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::FsDisk;
+
+    #[test]
+    fn a_disk_with_slow_syncs_breaks_even_later() {
+        let break_even = |small, large| {
+            let [small, large] = [small, large].map(|micros| Some(Duration::from_micros(micros)));
+            AppendCost { small, large }.break_even_bytes().expect("both are known")
+        };
+        assert!((49_000..51_000).contains(&break_even(50, 1_040)), "NVMe");
+        assert!((1_990_000..2_010_000).contains(&break_even(20_000, 29_900)), "a rotating disk");
+        assert!(break_even(5_000, 4_000) > 1 << 30, "noise never favours more syncs");
+    }
+
+    #[test]
+    fn a_measurement_leaves_no_file() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (mut cost, path) = (AppendCost::default(), folder.path().join("probe"));
+        cost.measure_latency(&FsDisk, &path).expect("measured");
+        assert_eq!(cost.break_even_bytes(), None);
+        cost.measure_bandwidth(&FsDisk, &path).expect("measured");
+        assert!(cost.break_even_bytes().is_some());
+        assert_eq!(FsDisk.list(folder.path()).expect("listed"), []);
+    }
+}

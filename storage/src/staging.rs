@@ -1,0 +1,48 @@
+//! Aligned memory for direct writes. A large write comes from a huge page where the kernel grants one: the disk then gets
+//! one contiguous piece instead of hundreds (measured: docs/decisions/0026).
+
+use std::io;
+
+use memmap2::{Advice, MmapMut};
+use parking_lot::Mutex;
+
+use crate::disk::DIRECT_ALIGNMENT;
+
+const HUGE_PAGE: usize = 2 << 20;
+/// Smaller writes come from the heap, so that a broker without large ones holds no huge page.
+const SMALL_BYTES: usize = 64 << 10;
+/// The most unused buffers that are kept.
+const FREE_MAX: usize = 8;
+
+static FREE: Mutex<Vec<MmapMut>> = Mutex::new(Vec::new());
+
+/// Lends `write` a buffer of `len` bytes, or of 2 MiB if that is less. Its content is arbitrary.
+///
+/// # Errors
+/// Those of `write`, and a lack of memory.
+pub fn with<T>(len: usize, write: impl FnOnce(&mut [u8]) -> io::Result<T>) -> io::Result<T> {
+    if len < SMALL_BYTES {
+        return write(aligned(&mut vec![0; len + DIRECT_ALIGNMENT], DIRECT_ALIGNMENT, len));
+    }
+    let reused = FREE.lock().pop();
+    let mut memory = reused.map_or_else(map, Ok)?;
+    let written = write(aligned(&mut memory, HUGE_PAGE, len.min(HUGE_PAGE)));
+    let mut free = FREE.lock();
+    if free.len() < FREE_MAX {
+        free.push(memory);
+    }
+    written
+}
+
+/// Twice the size, so that an aligned huge page lies within. The rest is never touched.
+fn map() -> io::Result<MmapMut> {
+    let memory = MmapMut::map_anon(2 * HUGE_PAGE)?;
+    // Ordinary pages do too.
+    let _ = memory.advise(Advice::HugePage);
+    Ok(memory)
+}
+
+fn aligned(memory: &mut [u8], alignment: usize, len: usize) -> &mut [u8] {
+    let start = memory.as_ptr().align_offset(alignment);
+    &mut memory[start..start + len]
+}

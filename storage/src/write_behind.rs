@@ -1,0 +1,268 @@
+//! A file whose appends can wait in memory until another thread writes them by direct I/O (docs/decisions/0026).
+//!
+//! Queued bytes read like written ones. Only whole pages behind the end of the file are written directly. The partial
+//! pages at both ends go through the page cache, so no page is written both ways and the file needs no padding.
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::disk::{DIRECT_ALIGNMENT, DiskFile};
+use crate::staging;
+
+const PAGE: u64 = DIRECT_ALIGNMENT as u64;
+
+/// A file with a queue of appends. [`DiskFile::sync_data`] covers only what has left the queue.
+///
+/// One thread at a time may append or truncate; any thread may read or drain.
+#[derive(Debug)]
+pub struct WriteBehind {
+    file: Arc<dyn DiskFile>,
+    /// Never held during I/O.
+    queue: Mutex<Queue>,
+    /// Held while the file changes.
+    writing: Mutex<()>,
+}
+
+/// Consecutive bytes that belong at the end of the file.
+#[derive(Clone, Debug, Default)]
+struct Queue {
+    /// Each part with its position.
+    parts: Vec<(u64, Bytes)>,
+}
+
+impl Queue {
+    fn range(&self) -> Option<Range<u64>> {
+        let (first, last) = (self.parts.first()?, self.parts.last()?);
+        Some(first.0..last.0 + last.1.len() as u64)
+    }
+
+    /// The queued bytes within `range`.
+    fn slices(&self, range: Range<u64>) -> impl Iterator<Item = &[u8]> {
+        let first = self.parts.partition_point(|(at, part)| at + part.len() as u64 <= range.start);
+        self.parts[first..].iter().take_while(move |(at, _)| *at < range.end).map(move |(at, part)| {
+            &part[range.start.saturating_sub(*at) as usize..part.len().min((range.end - at) as usize)]
+        })
+    }
+
+    /// Copies the bytes from `position` on; returns how many there were.
+    fn copy_to(&self, buffer: &mut [u8], position: u64) -> usize {
+        self.slices(position..position + buffer.len() as u64).fold(0, |copied, slice| {
+            buffer[copied..][..slice.len()].copy_from_slice(slice);
+            copied + slice.len()
+        })
+    }
+
+    fn truncate(&mut self, len: u64) {
+        self.parts.retain(|(at, _)| *at < len);
+        if let Some((at, last)) = self.parts.last_mut() {
+            last.truncate((len - *at) as usize);
+        }
+    }
+}
+
+impl WriteBehind {
+    /// Wraps a file that was opened for buffered I/O.
+    pub fn new(file: Arc<dyn DiskFile>) -> Self {
+        Self { file, queue: Mutex::default(), writing: Mutex::new(()) }
+    }
+
+    /// Appends without I/O or a copy. `position` must be the file's length. The caller bounds the queue.
+    pub fn enqueue(&self, parts: impl IntoIterator<Item = Bytes>, mut position: u64) {
+        let mut queue = self.queue.lock();
+        assert!(queue.range().is_none_or(|queued| queued.end == position), "appends are consecutive");
+        for part in parts {
+            let end = position + part.len() as u64;
+            queue.parts.push((position, part));
+            position = end;
+        }
+    }
+
+    /// Writes the queued bytes by direct I/O, and waits for the disk.
+    ///
+    /// # Errors
+    /// The disk's. The bytes stay queued then.
+    pub fn drain_direct(&self) -> io::Result<()> {
+        self.drain(|queue, range| {
+            let pages = range.start.next_multiple_of(PAGE)..range.end / PAGE * PAGE;
+            if pages.is_empty() {
+                return self.write_buffered(queue, range);
+            }
+            self.write_buffered(queue, range.start..pages.start)?;
+            self.write_pages(queue, pages.clone())?;
+            self.write_buffered(queue, pages.end..range.end)
+        })
+    }
+
+    /// Moves the queued bytes into the page cache.
+    ///
+    /// # Errors
+    /// The disk's. The bytes stay queued then.
+    pub fn drain_buffered(&self) -> io::Result<()> {
+        self.drain(|queue, range| self.write_buffered(queue, range))
+    }
+
+    /// The bytes leave the queue only when the file has them, so that a reader always finds them.
+    fn drain(&self, write: impl FnOnce(&Queue, Range<u64>) -> io::Result<()>) -> io::Result<()> {
+        let _writing = self.writing.lock();
+        let taken = self.queue.lock().clone();
+        let Some(range) = taken.range() else { return Ok(()) };
+        write(&taken, range)?;
+        let mut queue = self.queue.lock();
+        queue.parts = queue.parts.split_off(taken.parts.len());
+        Ok(())
+    }
+
+    fn write_buffered(&self, queue: &Queue, range: Range<u64>) -> io::Result<()> {
+        if range.is_empty() {
+            return Ok(());
+        }
+        let parts: Vec<_> = queue.slices(range.clone()).map(IoSlice::new).collect();
+        self.file.write_all_at(&parts, range.start)
+    }
+
+    fn write_pages(&self, queue: &Queue, pages: Range<u64>) -> io::Result<()> {
+        staging::with((pages.end - pages.start) as usize, |staging| {
+            pages.clone().step_by(staging.len()).try_for_each(|position| {
+                let len = staging.len().min((pages.end - position) as usize);
+                queue.copy_to(&mut staging[..len], position);
+                self.file.write_direct_at(&staging[..len], position)
+            })
+        })
+    }
+}
+
+impl DiskFile for WriteBehind {
+    fn len(&self) -> io::Result<u64> {
+        let queued = self.queue.lock().range();
+        queued.map_or_else(|| self.file.len(), |queued| Ok(queued.end))
+    }
+
+    fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
+        let queue = self.queue.lock();
+        let in_file = match queue.range() {
+            Some(queued) if position >= queued.start => return Ok(queue.copy_to(buffer, position)),
+            Some(queued) => buffer.len().min((queued.start - position) as usize),
+            None => buffer.len(),
+        };
+        drop(queue);
+        self.file.read_at(&mut buffer[..in_file], position)
+    }
+
+    fn write_all_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
+        self.drain_buffered()?;
+        self.file.write_all_at(parts, position)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        let _writing = self.writing.lock();
+        let mut queue = self.queue.lock();
+        queue.truncate(len);
+        let in_file = queue.range().map_or(len, |queued| queued.start);
+        drop(queue);
+        self.file.set_len(in_file)
+    }
+
+    fn reserve(&self, position: u64, len: u64) -> io::Result<()> {
+        self.file.reserve(position, len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn start_writeback(&self, position: u64, len: u64) {
+        self.file.start_writeback(position, len);
+    }
+
+    fn write_out(&self, len: u64) -> io::Result<()> {
+        self.file.write_out(len)
+    }
+
+    /// Queued bytes don't count, because `sendfile` can't reach them.
+    fn is_cached(&self, position: u64, len: u64) -> Option<bool> {
+        let is_queued = self.queue.lock().range().is_some_and(|queued| position + len > queued.start);
+        if is_queued { Some(false) } else { self.file.is_cached(position, len) }
+    }
+
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        self.file.descriptor()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::{Disk, FsDisk, OpenMode};
+    use proptest::prelude::*;
+
+    fn open(folder: &tempfile::TempDir) -> WriteBehind {
+        let mode = OpenMode { create: true, ..OpenMode::default() };
+        WriteBehind::new(FsDisk.open(&folder.path().join("file"), mode).expect("opens"))
+    }
+
+    fn pattern(range: Range<u64>) -> Bytes {
+        range.map(|at| (at % 251) as u8 + 1).collect()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(48))]
+        #[test]
+        fn it_reads_like_a_plain_file(
+            steps in prop::collection::vec((0..7, prop_oneof![0..20_000u64, Just(PAGE), Just(0)]), 1..16),
+        ) {
+            let folder = tempfile::tempdir().expect("a folder");
+            let (file, mut model) = (open(&folder), Vec::new());
+            for (step, len) in steps {
+                let (bytes, end) = (pattern(len..2 * len), model.len() as u64);
+                match step {
+                    0 => file.drain_direct().expect("written"),
+                    1 => file.drain_buffered().expect("written"),
+                    2 => {
+                        model.truncate(end.saturating_sub(len) as usize);
+                        file.set_len(model.len() as u64).expect("cut");
+                    }
+                    3 => file.write_all_at(&[IoSlice::new(&bytes)], end).expect("written"),
+                    _ => file.enqueue([bytes.clone()], end),
+                }
+                if step >= 3 {
+                    model.extend_from_slice(&bytes);
+                }
+                prop_assert_eq!(file.len().expect("a length"), model.len() as u64);
+                let from = model.len().min(len as usize);
+                let mut found = vec![0; model.len() - from];
+                file.read_exact_at(&mut found, from as u64).expect("read");
+                prop_assert!(found == model[from..]);
+            }
+            file.drain_direct().expect("written");
+            prop_assert!(std::fs::read(folder.path().join("file")).expect("read") == model);
+        }
+    }
+
+    #[test]
+    fn a_reader_beside_direct_writes_sees_no_stale_page() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (file, all) = (open(&folder), pattern(0..6 << 20));
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                let (large, small) = all.split_at(2_500_000);
+                for part in [large].into_iter().chain(small.chunks(30_011)) {
+                    file.enqueue([all.slice_ref(part)], file.len().expect("a length"));
+                    file.drain_direct().expect("written");
+                }
+            });
+            while !writer.is_finished() {
+                let end = file.len().expect("a length") as usize;
+                let from = end.saturating_sub(100_000);
+                let mut found = vec![0; end - from];
+                file.read_exact_at(&mut found, from as u64).expect("read");
+                assert!(found == all[from..end], "before {end}");
+            }
+        });
+        assert!(std::fs::read(folder.path().join("file")).expect("read") == all);
+    }
+}
