@@ -82,7 +82,7 @@ interop: setup build
 # that move under load.
 chaos: setup build
 	LOGGOS_KILLS=$${LOGGOS_KILLS:-200} \
-	$(CARGO) test --release -p loggos --test e2e -- --nocapture kill_under_load power_cut disk_full
+	$(CARGO) test --release -p loggos --test e2e -- --nocapture kill_under_load power_cut disk_full journal_bypass
 	LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-1200} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture --test-threads 1 chaos_of_
 	LOGGOS_CHAOS_SECONDS=$${LOGGOS_TRANSACTION_CHAOS_SECONDS:-600} \

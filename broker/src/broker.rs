@@ -305,6 +305,7 @@ fn log_options(configs: &BrokerConfigs) -> LogDirOptions {
         } else {
             JournalMode::Journal
         },
+        bypass_bytes: None,
         journal_bytes: configs.number("loggos.journal.bytes").unsigned_abs(),
         checkpoint_interval: configs.duration("loggos.checkpoint.interval.ms"),
         open_files: Descriptors::of_process().segments(0),

@@ -54,6 +54,7 @@ pub const MEANINGS: &[(&str, &str)] = &[
         "loggos_elections_total",
         "Elections of partition leaders by this controller: clean, unclean, or with none_left to lead",
     ),
+    ("loggos_flushed_bytes_total", "Bytes flushed through the journal, and by syncs that bypass it"),
     ("loggos_group_commit_rounds_total", "Writes that kept committed offsets"),
     ("loggos_group_commits_refused_total", "Commits of offsets that were refused"),
     ("loggos_group_lag_records", "Offsets between a group's commits and the ends of a topic's partitions"),
@@ -69,6 +70,10 @@ pub const MEANINGS: &[(&str, &str)] = &[
     (
         "loggos_isr_changes_total",
         "Replicas that this leader removed from an ISR (shrink) or added to one (expand)",
+    ),
+    (
+        "loggos_journal_bypass_threshold_bytes",
+        "The backlog from which a log bypasses the journal, as measured",
     ),
     ("loggos_journal_entries", "Entries in one write of the commit journal"),
     (
@@ -105,6 +110,7 @@ pub const MEANINGS: &[(&str, &str)] = &[
     ),
     ("loggos_requests_total", "Requests of Kafka clients and other brokers that were answered"),
     ("loggos_response_bytes_total", "Bytes of answers to Kafka clients and other brokers"),
+    ("loggos_segment_sync_seconds", "The duration of one write and sync that bypasses the journal"),
     ("loggos_transaction_write_rounds_total", "Batches of transaction state sent to the registry"),
     ("loggos_transaction_writes_total", "Changes of transaction state sent to the registry"),
     ("loggos_transactional_ids", "Transactional ids that this broker coordinates"),

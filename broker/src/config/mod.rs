@@ -227,8 +227,6 @@ pub struct TopicConfig {
     pub before_max_ms: i64,
     /// `message.timestamp.after.max.ms`.
     pub after_max_ms: i64,
-    /// Whether consumers see what is appended and not yet flushed.
-    pub exposes_appended: bool,
     /// `leader.replication.throttled.replicas`.
     pub leader_throttled: Throttled,
     /// `follower.replication.throttled.replicas`.
@@ -266,6 +264,7 @@ impl TopicConfig {
             }),
             flush_messages: if by_time_alone { i64::MAX.unsigned_abs() } else { positive("flush.messages") },
             flush_ms: number("flush.ms"),
+            exposes_appended: text("loggos.expose") == "appended",
             producer_expiration_ms: broker.number("producer.id.expiration.ms"),
             offsets_given: text("loggos.append.offsets") == "given",
         };
@@ -277,7 +276,6 @@ impl TopicConfig {
             append_time: text("message.timestamp.type") == "LogAppendTime",
             before_max_ms: number("message.timestamp.before.max.ms"),
             after_max_ms: number("message.timestamp.after.max.ms"),
-            exposes_appended: text("loggos.expose") == "appended",
             leader_throttled: Throttled::parse(&text("leader.replication.throttled.replicas")),
             follower_throttled: Throttled::parse(&text("follower.replication.throttled.replicas")),
         }

@@ -1,51 +1,59 @@
-//! A log directory's way to the disk: what joins the next write of the journal, what is synced instead, and the
-//! thread that ticks. Called by `log` and `dir`.
+//! A log directory's way to the disk: the journal, the syncs that bypass it, and the logs that wait for their time to
+//! flush. Called by `flush` and `dir`.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak, mpsc};
-use std::thread::JoinHandle;
 
 use loggos_protocol::ids::{Offset, Timestamp};
-use loggos_storage::journal::{self, Journal};
+use loggos_storage::journal::{self, Journal, Lsn};
 use parking_lot::Mutex;
 
-use super::{Core, Log, LogError};
+use super::break_even::BreakEven;
+use super::entry::Written;
+use super::sync_pool::{self, SyncPool};
+use super::{Core, Log, LogDirOptions, LogError};
+
+/// Batches go to the journal in pieces of about this size, well below its smallest file.
+const PIECE_BYTES: usize = 256 << 10;
 
 /// Whether appends go through the journal (`loggos.journal`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum JournalMode {
-    /// Yes: one write for all partitions.
+    /// Small ones do, in one write for all partitions.
     #[default]
     Journal,
-    /// No: each flush is a sync of each segment. Changes other than appends are still journalled.
+    /// No: appends of every size bypass it.
     None,
-}
-
-/// A sync that was asked for.
-struct SyncRequest {
-    log: Weak<Log>,
-    end: Offset,
 }
 
 /// The way to the disk.
 pub(super) struct Commit {
     journal: Journal,
-    mode: JournalMode,
-    /// `None` in simulations, where everything happens in the caller's thread, and after the end.
-    syncer: Mutex<Option<(mpsc::Sender<SyncRequest>, JoinHandle<()>)>>,
+    syncs: Arc<SyncPool>,
+    pub break_even: BreakEven,
+    /// No replay undoes anything by an entry before this place.
+    fence: Mutex<Lsn>,
+    /// Bytes that have bypassed the journal since the last checkpoint.
+    bypassed: AtomicUsize,
+    journalled_total: metrics::Counter,
+    bypassed_total: metrics::Counter,
     /// Logs that hold something back for a time.
     watched: Mutex<Vec<Weak<Log>>>,
+    /// Logs that wait for a writeback. Both lists have a log at most once.
+    dirty: Mutex<Vec<Weak<Log>>>,
     failed: Mutex<Option<LogError>>,
-    /// Whether a full disk has lost something that a checkpoint is to write again.
+    /// Whether a log waits for a checkpoint.
     wants_checkpoint: AtomicBool,
 }
 
-/// Holds producers back while the journal's queue is full: a flag that its writer sets.
+/// Holds producers back while too many bytes wait for the disk.
 pub struct Backpressure(pub(super) Arc<Commit>);
 
 impl Backpressure {
-    /// Returns when the journal takes more appends.
+    /// Returns when the directory takes more appends.
     pub async fn wait(&self) {
+        self.0.syncs.room().await;
         if !self.0.journal.has_room() {
             let (wake, woken) = futures::channel::oneshot::channel::<()>();
             self.0.journal.when_room(Box::new(move || drop(wake)));
@@ -55,20 +63,26 @@ impl Backpressure {
 }
 
 impl Commit {
-    pub(super) fn new(journal: Journal, mode: JournalMode, inline: bool) -> Result<Self, LogError> {
-        let syncer = if inline {
-            None
-        } else {
-            let (sender, requests) = mpsc::channel();
-            let thread = std::thread::Builder::new()
-                .name("log-sync".to_owned())
-                .spawn(move || sync_all(&requests))
-                .map_err(|error| LogError::io("start a thread for", std::path::Path::new("syncs"), error))?;
-            Some((sender, thread))
+    pub(super) fn new(journal: Journal, fence: Lsn, options: &LogDirOptions) -> Result<Self, LogError> {
+        let syncs = SyncPool::start(if options.inline { 0 } else { sync_pool::THREADS })
+            .map_err(|error| LogError::io("start a thread for", Path::new("syncs"), error))?;
+        let fixed = match options.journal {
+            JournalMode::None => Some(0),
+            JournalMode::Journal => options.bypass_bytes.or(options.inline.then_some(usize::MAX)),
         };
-        let watched = Mutex::new(Vec::new());
-        let (syncer, failed) = (Mutex::new(syncer), Mutex::new(None));
-        Ok(Self { journal, mode, syncer, watched, failed, wants_checkpoint: AtomicBool::new(false) })
+        Ok(Self {
+            journal,
+            syncs,
+            break_even: BreakEven::new(fixed),
+            fence: Mutex::new(fence),
+            bypassed: AtomicUsize::new(0),
+            journalled_total: metrics::counter!("loggos_flushed_bytes_total", "route" => "journal"),
+            bypassed_total: metrics::counter!("loggos_flushed_bytes_total", "route" => "bypass"),
+            watched: Mutex::default(),
+            dirty: Mutex::default(),
+            failed: Mutex::default(),
+            wants_checkpoint: AtomicBool::new(false),
+        })
     }
 
     /// Has a checkpoint made soon.
@@ -85,29 +99,87 @@ impl Commit {
         &self.journal
     }
 
-    /// Hands appends to the journal; false when they don't go that way.
-    pub(super) fn append(&self, entries: Vec<journal::Entry>, core: &Arc<Core>, end: Offset) -> bool {
-        if self.mode == JournalMode::None || self.failed.lock().is_some() {
+    pub(super) fn syncs(&self) -> &SyncPool {
+        &self.syncs
+    }
+
+    /// Whether a log with this backlog, created or last truncated at `reset_at`, is to sync its segments instead of
+    /// journalling. Asks for a checkpoint if only that is missing.
+    pub(super) fn may_bypass(&self, backlog: usize, reset_at: Lsn) -> bool {
+        if !self.break_even.is_reached_by(backlog) {
             return false;
         }
-        if entries.is_empty() {
-            return true;
+        let is_checkpointed = self.is_checkpointed(reset_at);
+        if !is_checkpointed {
+            self.want_checkpoint();
         }
-        let core = Arc::clone(core);
-        let done: journal::Done = Box::new(move |result| match result {
-            Ok(_) => core.journalled(end),
-            Err(error) => core.fail(&error.into()),
-        });
-        self.journal.append(entries, done).is_ok()
+        is_checkpointed
+    }
+
+    pub(super) fn is_checkpointed(&self, lsn: Lsn) -> bool {
+        *self.fence.lock() >= lsn
+    }
+
+    /// Notes that a checkpoint at `lsn` and its replay fence are durable.
+    pub(super) fn checkpointed(&self, lsn: Lsn) {
+        *self.fence.lock() = lsn;
+        self.bypassed.store(0, Ordering::Relaxed);
+    }
+
+    pub(super) fn bypassed_bytes(&self) -> usize {
+        self.bypassed.load(Ordering::Relaxed)
+    }
+
+    /// Copies batches into the journal. They are flushed when its write returns.
+    pub(super) fn journal_batches(&self, core: &Arc<Core>, batches: Vec<Written>) {
+        let Some((end, bytes)) = extent(&batches) else { return };
+        self.journalled_total.increment(bytes as u64);
+        let mut entries = Vec::with_capacity(batches.len());
+        for written in batches {
+            written.copy_into(&mut entries, &core.id, PIECE_BYTES);
+        }
+        self.append(core, entries, end, bytes);
+    }
+
+    /// Journals references to batches that are durable in their segments. They are flushed when its write returns.
+    pub(super) fn journal_references(&self, core: &Arc<Core>, batches: Vec<Written>) {
+        let Some((end, bytes)) = extent(&batches) else { return };
+        self.bypassed_total.increment(bytes as u64);
+        self.bypassed.fetch_add(bytes, Ordering::Relaxed);
+        let entries = batches.into_iter().map(|written| written.into_reference(&core.id)).collect();
+        self.append(core, entries, end, 0);
+    }
+
+    /// Journals a log's entries up to `end`, which count as `backlog` bytes until they are written.
+    fn append(&self, core: &Arc<Core>, mut entries: Vec<journal::Entry>, end: Offset, backlog: usize) {
+        if let Some(error) = self.failure() {
+            return core.fail(&error);
+        }
+        core.journal_backlog.fetch_add(backlog, Ordering::Relaxed);
+        while !entries.is_empty() {
+            let rest = entries.split_off(first_piece(&entries));
+            let (theirs, is_last) = (Arc::clone(core), rest.is_empty());
+            let done: journal::Done = Box::new(move |result| match result {
+                Ok(_) if is_last => {
+                    theirs.journal_backlog.fetch_sub(backlog, Ordering::Relaxed);
+                    theirs.advance(end);
+                }
+                Ok(_) => {}
+                Err(error) => theirs.fail(&error.into()),
+            });
+            if let Err(error) = self.journal.append(std::mem::replace(&mut entries, rest), done) {
+                return core.fail(&error.into());
+            }
+        }
     }
 
     /// Journals a change and waits until it's durable.
-    pub(super) fn change(&self, entry: journal::Entry) -> Result<(), LogError> {
+    pub(super) fn change(&self, entry: journal::Entry) -> Result<Lsn, LogError> {
         self.changes(vec![entry])
     }
 
     /// Journals changes as one and waits until they are durable.
-    pub(super) fn changes(&self, entries: Vec<journal::Entry>) -> Result<(), LogError> {
+    pub(super) fn changes(&self, entries: Vec<journal::Entry>) -> Result<Lsn, LogError> {
         if let Some(failed) = self.failed.lock().clone() {
             return Err(failed);
         }
@@ -117,48 +189,35 @@ impl Commit {
         });
         self.journal.append(entries, done)?;
         match answer.recv() {
-            Ok(result) => result.map(|_| ()).map_err(LogError::from),
+            Ok(result) => result.map_err(LogError::from),
             Err(_) => Err(LogError::Closed),
-        }
-    }
-
-    /// Has a log's segments synced.
-    pub(super) fn sync(&self, log: Weak<Log>, end: Offset) {
-        let request = SyncRequest { log, end };
-        match &*self.syncer.lock() {
-            Some((sender, _)) => {
-                // It only ends after the last log.
-                let _ = sender.send(request);
-            }
-            None => {
-                if let Some(log) = request.log.upgrade() {
-                    log.sync(end);
-                }
-            }
         }
     }
 
     /// Has `log` asked now and then whether it has waited for long enough.
     pub(super) fn watch(&self, log: Weak<Log>) {
-        let mut watched = self.watched.lock();
-        if !watched.iter().any(|known| known.ptr_eq(&log)) {
-            watched.push(log);
-        }
+        self.watched.lock().push(log);
     }
 
     /// Flushes the logs that have waited for long enough; says whether any still waits.
     pub(super) fn tick(&self, now: Timestamp) -> bool {
-        let watched = std::mem::take(&mut *self.watched.lock());
-        if watched.is_empty() {
-            return false;
-        }
-        let waiting: Vec<_> =
-            watched.into_iter().filter(|log| log.upgrade().is_some_and(|log| log.tick(now))).collect();
-        let any = !waiting.is_empty();
-        for log in waiting {
-            self.watch(log);
-        }
-        any
+        let mut waiting = std::mem::take(&mut *self.watched.lock());
+        waiting.retain(|log| log.upgrade().is_some_and(|log| log.tick(now)));
+        let mut watched = self.watched.lock();
+        watched.append(&mut waiting);
+        !watched.is_empty()
+    }
+
+    /// Notes that `log` has enough in the page cache for a writeback.
+    pub(super) fn want_writeback(&self, log: Weak<Log>) {
+        self.dirty.lock().push(log);
+    }
+
+    /// Starts those writebacks, so that a checkpoint finds little to do; says whether there were any.
+    pub(super) fn write_back(&self) -> bool {
+        let dirty = std::mem::take(&mut *self.dirty.lock());
+        dirty.iter().filter_map(Weak::upgrade).for_each(|log| log.write_back());
+        !dirty.is_empty()
     }
 
     /// The disk failed: nothing is written any more.
@@ -172,29 +231,31 @@ impl Commit {
 
     /// Ends the threads, after what was asked of them.
     pub(super) fn close(&self) {
-        let syncer = self.syncer.lock().take();
-        if let Some((sender, thread)) = syncer {
-            drop(sender);
-            let _ = thread.join();
-        }
+        self.syncs.close();
         self.journal.close();
     }
 }
 
-/// Syncs what was asked for, each log once for all that has been asked meanwhile.
-fn sync_all(requests: &mpsc::Receiver<SyncRequest>) {
-    while let Ok(first) = requests.recv() {
-        let mut round = vec![first];
-        for request in requests.try_iter() {
-            match round.iter_mut().find(|known| known.log.ptr_eq(&request.log)) {
-                Some(known) => known.end = known.end.max(request.end),
-                None => round.push(request),
-            }
-        }
-        for request in round {
-            if let Some(log) = request.log.upgrade() {
-                log.sync(request.end);
-            }
-        }
+impl Drop for Commit {
+    fn drop(&mut self) {
+        self.close();
     }
+}
+
+/// The offset behind these batches, and their bytes.
+fn extent(batches: &[Written]) -> Option<(Offset, usize)> {
+    Some((
+        batches.last()?.batch.header.next_offset(),
+        batches.iter().map(|written| written.batch.len()).sum(),
+    ))
+}
+
+/// How many of the entries go into the next append to the journal.
+fn first_piece(entries: &[journal::Entry]) -> usize {
+    let mut bytes = 0;
+    let fills = |entry: &journal::Entry| {
+        bytes += entry.head.len() + entry.body.len();
+        bytes >= PIECE_BYTES
+    };
+    entries.iter().position(fills).map_or(entries.len(), |last| last + 1)
 }

@@ -6,11 +6,14 @@
 //! kind u8 | topic id 16 | partition i32 | incarnation u64 | a i64 | b u64 | then, for an append: the batch
 //! ```
 //! An append has a = its segment's base offset and b = its position in the file; so has a truncation, for the place
-//! of its cut, and the log's new end behind it; a moved log start has a = the offset. Called by `commit` and
-//! `recovery`.
+//! of its cut, and the log's new end behind it; a moved log start has a = the offset. A reference is an append with the
+//! batch's header and greatest time (i64) in place of the batch. A fragment is an append of a part of a batch.
+//!
+//! Called by `flush` and `recovery`.
 
 use bytes::Bytes;
-use loggos_protocol::ids::{Offset, PartitionId, TopicId};
+use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
+use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicId};
 use loggos_storage::journal;
 
 use super::LogId;
@@ -22,6 +25,8 @@ const TRUNCATE: u8 = 2;
 const LOG_START: u8 = 3;
 const CREATE: u8 = 4;
 const DELETE: u8 = 5;
+const REFERENCE: u8 = 6;
+const FRAGMENT: u8 = 7;
 
 /// A change to a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +39,26 @@ pub(super) enum Change {
         position: u64,
         /// The batch as it stands there.
         batch: Bytes,
+    },
+    /// A batch stands at this place: its segment was synced, or its fragments came before.
+    Reference {
+        /// The segment.
+        segment: Offset,
+        /// The position in its file.
+        position: u64,
+        /// The batch's header, with its length and checksum.
+        header: BatchHeader,
+        /// The greatest time of its records.
+        time: Timestamp,
+    },
+    /// A part of a batch that is too large for one entry went to this place.
+    Fragment {
+        /// The segment.
+        segment: Offset,
+        /// The position in its file.
+        position: u64,
+        /// The part.
+        bytes: Bytes,
     },
     /// Everything from this place on was cut.
     Truncate {
@@ -52,24 +77,71 @@ pub(super) enum Change {
     Delete,
 }
 
-/// An append's entry: the head here, the batch's header behind it, its payload as the body.
-pub(super) fn append(
-    id: &LogId,
-    segment: Offset,
-    position: u64,
-    header: &[u8],
-    payload: Bytes,
-) -> journal::Entry {
-    let mut bytes = head(APPEND, id, segment.raw(), position, header.len());
-    bytes.extend_from_slice(header);
-    journal::Entry { head: bytes, body: payload }
+/// A batch that was appended to a segment, and is yet to be journalled.
+#[derive(Debug)]
+pub(super) struct Written {
+    pub segment: Offset,
+    pub position: u64,
+    pub batch: Batch,
+    /// The greatest time of its records.
+    pub time: Timestamp,
 }
 
-/// Any other change's entry.
+impl Written {
+    /// Adds the entries from which replay can restore it, none with a body above `body_max` bytes.
+    pub(super) fn copy_into(self, entries: &mut Vec<journal::Entry>, id: &LogId, body_max: usize) {
+        let payload = &self.batch.payload;
+        if payload.len() <= body_max {
+            return entries.push(self.into_append(id));
+        }
+        let header = Bytes::copy_from_slice(&self.batch.header.encode());
+        let mut position = self.position;
+        for bytes in [header].into_iter().chain(payload.chunks(body_max).map(|part| payload.slice_ref(part)))
+        {
+            let len = bytes.len() as u64;
+            entries.push(change(id, &Change::Fragment { segment: self.segment, position, bytes }));
+            position += len;
+        }
+        entries.push(self.into_reference(id));
+    }
+
+    /// The entry for a batch whose bytes replay needn't restore.
+    pub(super) fn into_reference(self, id: &LogId) -> journal::Entry {
+        if self.batch.header.is_control() {
+            // Only the record says whether a marker commits or aborts.
+            return self.into_append(id);
+        }
+        let Self { segment, position, batch, time } = self;
+        change(id, &Change::Reference { segment, position, header: batch.header, time })
+    }
+
+    fn into_append(self, id: &LogId) -> journal::Entry {
+        let mut head = head(APPEND, id, self.segment.raw(), self.position, HEADER_LEN);
+        head.extend_from_slice(&self.batch.header.encode());
+        journal::Entry { head, body: self.batch.payload }
+    }
+}
+
+/// A change's entry.
 pub(super) fn change(id: &LogId, change: &Change) -> journal::Entry {
     let (kind, offset, body) = match change {
         Change::Append { segment, position, batch } => {
-            return append(id, *segment, *position, &[], batch.clone());
+            return journal::Entry {
+                head: head(APPEND, id, segment.raw(), *position, 0),
+                body: batch.clone(),
+            };
+        }
+        Change::Fragment { segment, position, bytes } => {
+            return journal::Entry {
+                head: head(FRAGMENT, id, segment.raw(), *position, 0),
+                body: bytes.clone(),
+            };
+        }
+        Change::Reference { segment, position, header, time } => {
+            let mut head = head(REFERENCE, id, segment.raw(), *position, HEADER_LEN + size_of::<i64>());
+            head.extend_from_slice(&header.encode());
+            head.extend_from_slice(&time.raw().to_be_bytes());
+            return journal::Entry { head, body: Bytes::new() };
         }
         Change::Truncate { end, segment, position } => {
             let body = Bytes::copy_from_slice(&end.raw().to_be_bytes());
@@ -115,6 +187,13 @@ pub(super) fn decode(bytes: &Bytes) -> Option<(Replica, Change)> {
     let rest = bytes.slice(HEAD..);
     let change = match fixed[0] {
         APPEND => Change::Append { segment: a, position: b, batch: rest },
+        FRAGMENT => Change::Fragment { segment: a, position: b, bytes: rest },
+        REFERENCE => {
+            let (header, time) = rest.split_last_chunk()?;
+            let (header, time) =
+                (BatchHeader::decode(header).ok()?, Timestamp::new(i64::from_be_bytes(*time)));
+            Change::Reference { segment: a, position: b, header, time }
+        }
         TRUNCATE => {
             let end = Offset::new(i64::from_be_bytes(rest.as_ref().try_into().ok()?));
             Change::Truncate { end, segment: a, position: b }
@@ -130,6 +209,7 @@ pub(super) fn decode(bytes: &Bytes) -> Option<(Replica, Change)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
     use proptest::prelude::*;
 
     fn id() -> LogId {
@@ -143,9 +223,14 @@ mod tests {
 
     #[test]
     fn every_change_reads_back() {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.push(&RecordView { key: None, value: None, headers: &[], timestamp: Timestamp::new(8) });
+        let header = builder.build().header;
         let changes = [
             Change::Append { segment: Offset::new(5), position: 77, batch: Bytes::from_static(b"batch") },
             Change::Truncate { end: Offset::new(4), segment: Offset::new(2), position: 90 },
+            Change::Fragment { segment: Offset::new(5), position: 78, bytes: Bytes::from_static(b"at") },
+            Change::Reference { segment: Offset::new(5), position: 77, header, time: Timestamp::new(8) },
             Change::LogStart(Offset::new(2)),
             Change::Create("orders".to_owned()),
             Change::Delete,
@@ -160,7 +245,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_without_harm(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn any_bytes_are_read_without_harm(bytes in proptest::collection::vec(any::<u8>(), 0..130)) {
             decode(&Bytes::from(bytes));
         }
     }

@@ -1,10 +1,11 @@
-//! One partition's bytes on disk. A record is *flushed* once it stands in its segment file and in the directory's
-//! commit journal (docs/decisions/0006); what is not flushed is nobody's business but the producer's.
+//! One partition's bytes on disk. A record is *flushed* once the directory's commit journal holds it, or refers to it in
+//! a synced segment (docs/decisions/0006 and 0026); what is not flushed is nobody's business but the producer's.
 //!
 //! | file | what it knows |
 //! |---|---|
 //! | `mod` | [`Log`], the writer: append, roll |
-//! | `flush` | how far it is flushed, and what makes it so |
+//! | `progress`, `flush` | how far it is flushed, and by which route |
+//! | `break_even`, `sync_pool` | when appends bypass the journal, and the threads that sync them |
 //! | `truncation` | cuts at the end |
 //! | `retention` | expired and deleted records at the start |
 //! | `compaction`, `swap`, `replay_fence` | keeping the latest record of each key; replacing segment files |
@@ -23,6 +24,7 @@
 //! Synchronous: no tokio, no socket. Called by `partition`, and by tools that look at files.
 
 mod aside;
+mod break_even;
 mod checkpoint;
 mod commit;
 mod compaction;
@@ -37,6 +39,7 @@ mod open_files;
 mod policy;
 mod producer_files;
 mod producers;
+mod progress;
 mod reader;
 mod recovery;
 mod replay_fence;
@@ -45,6 +48,7 @@ mod retention;
 mod scrub;
 mod segment;
 mod swap;
+mod sync_pool;
 mod times;
 #[cfg(test)]
 mod transaction_tests;
@@ -53,12 +57,11 @@ mod truncation;
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Sequence, Timestamp, TopicId, TopicName};
-use loggos_storage::journal;
 use parking_lot::{Mutex, RwLock};
 
 pub use commit::{Backpressure, JournalMode};
@@ -79,11 +82,12 @@ pub use times::TimedOffset;
 use checkpoint::LogRecord;
 use commit::Commit;
 use compaction::Compaction;
-use entry::Replica;
-use flush::Core;
+use entry::{Replica, Written};
+use flush::Unflushed;
 use open_files::OpenFiles;
 use policy::BatchFacts;
 use producer_files::ProducerFiles;
+use progress::Core;
 use reader::Tail;
 use segment::{Piece, Segment};
 
@@ -149,12 +153,7 @@ impl Recorded {
 /// The end of a log, and what is known of its records.
 struct Writer {
     epochs: Epochs,
-    held: Vec<journal::Entry>,
-    held_bytes: usize,
-    held_records: u64,
-    held_since: Timestamp,
-    /// Whether bytes were appended that neither the journal nor a sync has.
-    unjournalled: bool,
+    unflushed: Unflushed,
     /// How often anything has changed that a checkpoint holds.
     changes: u64,
 }
@@ -173,6 +172,8 @@ pub struct Log {
     producer_files: Mutex<ProducerFiles>,
     segments: RwLock<Vec<Arc<Segment>>>,
     tail: Mutex<Tail>,
+    /// How many more appended bytes go through the page cache for the sake of readers.
+    cache_credit: AtomicUsize,
     compaction: Compaction,
 }
 
@@ -188,11 +189,7 @@ impl Log {
         let core = Core::new(id);
         let writer = Writer {
             epochs: Epochs::default(),
-            held: Vec::new(),
-            held_bytes: 0,
-            held_records: 0,
-            held_since: Timestamp::NONE,
-            unjournalled: false,
+            unflushed: Unflushed::new(commit.journal().durable_end()),
             changes: 0,
         };
         Arc::new_cyclic(|me| Self {
@@ -207,6 +204,7 @@ impl Log {
             producer_files: Mutex::default(),
             segments: RwLock::new(Vec::new()),
             tail: Mutex::new(Tail::default()),
+            cache_credit: AtomicUsize::new(0),
             compaction: Compaction::default(),
         })
     }
@@ -341,6 +339,7 @@ impl Log {
     ) -> Result<Appended, LogError> {
         batch.header.base_offset = self.log_end();
         batch.header.leader_epoch = epoch;
+        self.plan_append(&mut writer.unflushed, batch.len(), config);
         self.write(writer, &batch, config, now)?;
         self.flush_if_due(writer, config, now);
         Ok(Appended {
@@ -358,6 +357,7 @@ impl Log {
         let config = self.config();
         let mut writer = self.writer.lock();
         self.core.check()?;
+        self.plan_append(&mut writer.unflushed, batches.iter().map(Batch::len).sum(), &config);
         let written = batches.iter().try_for_each(|batch| self.follow(&mut writer, batch, &config, now));
         // Flush after a partial write on a full disk too: a follower fetches no more until then.
         self.flush_if_due(&mut writer, &config, now);
@@ -409,8 +409,7 @@ impl Log {
         let last_offset = header.last_offset();
         let facts = BatchFacts { len: batch.len() as u64, last_offset, timestamp: time, now };
         let segment = self.segment_for(facts, header.base_offset, config)?;
-        let raw = header.encode();
-        let piece = Piece { header, raw: &raw, payload: &batch.payload, time };
+        let piece = Piece { batch, time, is_direct: writer.unflushed.is_direct };
         let position = match segment.append(piece, now, config.index_interval_bytes) {
             Ok(position) => position,
             Err(error) => {
@@ -428,12 +427,8 @@ impl Log {
         self.producers.lock().appended(batch, now);
         writer.changes += 1;
         self.tail.lock().push(header, segment.base, position);
-        if self.is_lazy(config) {
-            writer.unjournalled = true;
-        } else {
-            let entry = entry::append(&self.core.id, segment.base, position, &raw, batch.payload.clone());
-            self.hold(writer, header, entry, now);
-        }
+        let written = Written { segment: segment.base, position, batch: batch.clone(), time };
+        Self::hold(&mut writer.unflushed, written, config, now);
         self.core.end.store(header.next_offset().raw(), Ordering::Release);
         Ok(())
     }
@@ -455,6 +450,9 @@ impl Log {
         if let Some(active) = &active
             && active.len() > 0
         {
+            if active.lost_from().is_some() {
+                self.commit.want_checkpoint();
+            }
             active.seal().map_err(|error| LogError::io("close", active.path(), error))?;
         }
         let made = Segment::create(&self.files, &self.dir, base);

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_full};
+use loggos_storage::write_behind::WriteBehind;
 use parking_lot::Mutex;
 
 /// The files of a log directory that are open.
@@ -28,7 +29,10 @@ pub(super) struct SegmentFile {
     files: Arc<OpenFiles>,
     path: PathBuf,
     /// Open, or to be opened at the next use.
-    slot: Mutex<Option<Arc<dyn DiskFile>>>,
+    slot: Mutex<Option<Arc<WriteBehind>>>,
+    /// Held during a sync. The kernel reports an error to only one of two concurrent syncs, and a truncation makes the
+    /// length that a sync has noted wrong.
+    syncing: Mutex<()>,
     used: AtomicBool,
     len: AtomicU64,
     synced: AtomicU64,
@@ -99,6 +103,7 @@ impl SegmentFile {
             files,
             path,
             slot: Mutex::new(None),
+            syncing: Mutex::new(()),
             used: AtomicBool::new(false),
             len: AtomicU64::new(len),
             synced: AtomicU64::new(len),
@@ -122,7 +127,7 @@ impl SegmentFile {
     }
 
     /// The open file. It stays open as long as the caller keeps it: a writer keeps it until it has told what it wrote.
-    pub(super) fn open(self: &Arc<Self>) -> io::Result<Arc<dyn DiskFile>> {
+    pub(super) fn open(self: &Arc<Self>) -> io::Result<Arc<WriteBehind>> {
         self.open_as(OpenMode::default())
     }
 
@@ -131,13 +136,13 @@ impl SegmentFile {
         self.open_as(OpenMode { create: true, truncate: true, ..OpenMode::default() }).map(|_| ())
     }
 
-    fn open_as(self: &Arc<Self>, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+    fn open_as(self: &Arc<Self>, mode: OpenMode) -> io::Result<Arc<WriteBehind>> {
         self.used.store(true, Ordering::Relaxed);
         let mut slot = self.slot.lock();
         if let Some(file) = &*slot {
             return Ok(Arc::clone(file));
         }
-        let opened = self.files.disk.open(&self.path, mode)?;
+        let opened = Arc::new(WriteBehind::new(self.files.disk.open(&self.path, mode)?));
         *slot = Some(Arc::clone(&opened));
         drop(slot);
         self.files.opened(self);
@@ -177,8 +182,9 @@ impl SegmentFile {
 
     /// Cuts it at `len`.
     pub(super) fn shorten(self: &Arc<Self>, len: u64) -> io::Result<()> {
-        self.len.store(len, Ordering::Release);
         let file = self.open()?;
+        let _syncing = self.syncing.lock();
+        self.len.store(len, Ordering::Release);
         file.set_len(len)?;
         // A shorter file is a change to be synced like any other, even an empty one.
         self.rewritten.store(true, Ordering::Release);
@@ -187,9 +193,17 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Whether there is something that no sync has covered.
+    /// Moves queued appends into the page cache.
+    pub(super) fn drain(&self) -> io::Result<()> {
+        let file = self.slot.lock().clone();
+        file.map_or(Ok(()), |file| file.drain_buffered()).inspect_err(|error| self.doubt(error))
+    }
+
+    /// Whether there is something that no finished sync has covered.
     pub(super) fn is_unsynced(&self) -> bool {
-        self.rewritten.load(Ordering::Acquire) || self.synced.load(Ordering::Acquire) < self.len()
+        self.rewritten.load(Ordering::Acquire)
+            || self.syncing.is_locked()
+            || self.synced.load(Ordering::Acquire) < self.len()
     }
 
     /// Makes all that is in it now durable.
@@ -197,14 +211,16 @@ impl SegmentFile {
         if self.is_unsynced() { self.sync_by(self.open()?.as_ref()) } else { Ok(()) }
     }
 
-    fn sync_by(&self, file: &dyn DiskFile) -> io::Result<()> {
+    fn sync_by(&self, file: &WriteBehind) -> io::Result<()> {
+        let _syncing = self.syncing.lock();
         self.check()?;
         let len = self.len();
         if !self.rewritten.swap(false, Ordering::AcqRel) && self.synced.load(Ordering::Acquire) >= len {
             return Ok(());
         }
-        file.sync_data().inspect_err(|error| self.doubt(error))?;
+        file.drain_direct().and_then(|()| file.sync_data()).inspect_err(|error| self.doubt(error))?;
         self.synced.fetch_max(len, Ordering::AcqRel);
+        self.written_back.fetch_max(len, Ordering::AcqRel);
         Ok(())
     }
 
@@ -242,14 +258,16 @@ impl SegmentFile {
         if !self.is_unsynced() {
             return Ok(());
         }
+        let file = self.open()?;
+        let _syncing = self.syncing.lock();
         self.check()?;
-        self.open()?.write_out(self.len()).inspect_err(|error| self.doubt(error))
+        file.write_out(self.len()).inspect_err(|error| self.doubt(error))
     }
 
-    /// Has the system begin to write what has come since the last time, if that is worth a call.
-    pub(super) fn write_back(self: &Arc<Self>, at_least: u64) {
+    /// Has the system begin to write what has come since the last time.
+    pub(super) fn write_back(self: &Arc<Self>) {
         let (len, begun) = (self.len(), self.written_back.load(Ordering::Acquire));
-        if len.saturating_sub(begun) < at_least {
+        if len <= begun {
             return;
         }
         // A file that can't be opened is the next append's error, or the next sync's.

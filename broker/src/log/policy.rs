@@ -26,6 +26,8 @@ pub struct LogConfig {
     pub flush_messages: u64,
     /// `flush.ms`: how long an unflushed record may wait for others.
     pub flush_ms: i64,
+    /// `loggos.expose=appended`: the page cache counts as flushed.
+    pub exposes_appended: bool,
     /// `producer.id.expiration.ms` of the broker.
     pub producer_expiration_ms: i64,
     /// `loggos.append.offsets=given`: a produced batch says at which offset it goes.
@@ -70,6 +72,7 @@ impl Default for LogConfig {
             flush_messages: 1,
             flush_ms: i64::MAX,
             producer_expiration_ms: 86_400_000,
+            exposes_appended: false,
             offsets_given: false,
         }
     }
@@ -79,6 +82,16 @@ impl LogConfig {
     /// Whether `records` that wait since `since` are to be flushed now.
     pub(super) fn flush_due(&self, records: u64, since: Timestamp, now: Timestamp) -> bool {
         records >= self.flush_messages || now.raw().saturating_sub(since.raw()) >= self.flush_ms
+    }
+
+    /// Whether flushing is left to the checkpoints.
+    pub(super) const fn never_flushes(&self) -> bool {
+        self.flush_messages >= i64::MAX as u64 && self.flush_ms == i64::MAX
+    }
+
+    /// Whether each append is flushed at once, and counts for nothing before.
+    pub(super) const fn flushes_each_append(&self) -> bool {
+        (self.flush_messages <= 1 || self.flush_ms == 0) && !self.exposes_appended
     }
 
     /// How long until records that wait since `since` are to be flushed; `None` when only more records decide.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use loggos_protocol::ids::{Offset, Timestamp, TopicName};
-use loggos_storage::journal::Replayed;
+use loggos_storage::journal::{Lsn, Replayed};
 
 use super::checkpoint::{Checkpoint, LogRecord};
 use super::commit::Commit;
@@ -41,18 +41,24 @@ pub(super) struct Recovery {
     logs: BTreeMap<Replica, Recovering>,
     /// The replica that had each folder last.
     owners: HashMap<PathBuf, Replica>,
+    /// The logs that are as the checkpoint describes them.
+    untouched: BTreeSet<Replica>,
     changed: bool,
     /// Whether batches were kept that the journal doesn't hold: the next replay must begin behind them.
     kept: bool,
     damaged: bool,
     /// The folders found without a checkpoint. The journal describes them, unless the checkpoint was removed by hand.
     undescribed: Vec<PathBuf>,
+    /// The segments have the effect of all journal entries before it.
+    fence: Lsn,
     now: Timestamp,
 }
 
 /// The result of recovery.
 pub(super) struct Recovered {
     pub(super) logs: BTreeMap<Replica, Arc<Log>>,
+    /// Those whose folders need no sync.
+    pub(super) untouched: BTreeSet<Replica>,
     /// Whether anything is to be made durable.
     pub(super) changed: bool,
     /// Whether that needs a new checkpoint: the last one and the journal don't tell all of it.
@@ -66,6 +72,7 @@ impl Recovery {
         files: Arc<OpenFiles>,
         path: &Path,
         checkpoint: Found,
+        fence: Lsn,
         now: Timestamp,
     ) -> Result<Self, LogError> {
         let failed = |error| LogError::io("list", path, error);
@@ -74,10 +81,12 @@ impl Recovery {
             path: path.to_owned(),
             logs: BTreeMap::new(),
             owners: HashMap::new(),
+            untouched: BTreeSet::new(),
             changed: false,
             kept: false,
             damaged: false,
             undescribed: Vec::new(),
+            fence,
             now,
         };
         let is_damaged = matches!(checkpoint, Found::Damaged);
@@ -109,7 +118,10 @@ impl Recovery {
         let Some(id) = record.id() else { return Ok(()) };
         let dir = folders::folder(&self.path, id.topic.as_str(), id.partition);
         let segments = match open_segments(&self.files, &dir) {
-            Ok(segments) => segments,
+            Ok(segments) => {
+                self.untouched.insert(id.replica());
+                segments
+            }
             // Its deletion was under way; if not, the journal has what was in it, or it's missed in the end.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let made = folders::make(self.files.disk().as_ref(), &self.path, &id);
@@ -141,7 +153,7 @@ impl Recovery {
             epochs: Epochs::new(record.epochs),
             producers,
             producer_snapshot: record.producer_snapshot,
-            missing: (held < record.active_len).then_some(missing),
+            missing: Vec::from_iter((held < record.active_len).then_some(missing)),
             is_adopted: false,
             is_behind: false,
             failure: None,
@@ -187,7 +199,7 @@ impl Recovery {
             epochs: Epochs::default(),
             producers: Producers::default(),
             producer_snapshot: None,
-            missing: None,
+            missing: Vec::new(),
             is_adopted: true,
             is_behind: false,
             failure: None,
@@ -216,7 +228,7 @@ impl Recovery {
                         self.damaged = true;
                         continue;
                     };
-                    if self.logs.get(&replica).is_none_or(|log| log.since < end) {
+                    if !self.is_applied(replica, &change, end) {
                         self.redo(replica, change);
                     }
                 }
@@ -224,7 +236,25 @@ impl Recovery {
         }
     }
 
+    /// Whether the files and the known state have the effect of an entry in the group that ends at `lsn`.
+    fn is_applied(&self, replica: Replica, change: &Change, lsn: Lsn) -> bool {
+        let is_fenced = lsn <= self.fence;
+        match (self.logs.get(&replica), change) {
+            (Some(log), _) if log.since >= lsn => true,
+            // A scan of the folders can't tell these.
+            (_, Change::LogStart(_) | Change::Delete) => false,
+            (Some(log), _) => is_fenced && log.is_adopted,
+            // The folder belongs to a later topic of this name.
+            (None, Change::Create(topic)) if is_fenced => {
+                let dir = folders::folder(&self.path, topic, replica.partition);
+                self.owners.get(&dir).and_then(|owner| self.logs.get(owner)).is_some_and(|log| log.is_adopted)
+            }
+            (None, _) => false,
+        }
+    }
+
     fn redo(&mut self, replica: Replica, change: Change) {
+        self.untouched.remove(&replica);
         if let Change::Create(topic) = change {
             self.create(replica, &topic);
             return;
@@ -249,8 +279,14 @@ impl Recovery {
             Change::Append { segment, position, batch } => {
                 log.append(&files, (segment, position), &batch, now)
             }
-            Change::Truncate { end, segment, position } => log.truncate(end, segment, position),
-            Change::LogStart(offset) => log.start_at(offset),
+            Change::Reference { segment, position, header, time } => {
+                log.reference((segment, position), header, time, now)
+            }
+            Change::Fragment { segment, position, bytes } => {
+                log.fragment(&files, (segment, position), &bytes)
+            }
+            Change::Truncate { end, segment, position } => log.truncate(end, (segment, position), now),
+            Change::LogStart(offset) => log.start_at(offset, now),
             Change::Create(_) | Change::Delete => Ok(()),
         };
         if let Err(error) = done {
@@ -299,7 +335,7 @@ impl Recovery {
             epochs: Epochs::default(),
             producers: Producers::default(),
             producer_snapshot: None,
-            missing: None,
+            missing: Vec::new(),
             is_adopted: false,
             is_behind: false,
             failure,
@@ -333,7 +369,12 @@ impl Recovery {
                 Some(LogError::Full { .. } | LogError::Io { .. }) => continue,
                 failure => log.failure = failure,
             }
-            if let Some(missing) = log.missing.take() {
+            // The name of a later segment, or its removal, is yet to be synced.
+            if log.segments.last().is_some_and(|last| last.len() == 0 || (last.base, last.len()) != log.place)
+            {
+                self.untouched.remove(&replica);
+            }
+            if let Some(missing) = log.missing.iter().find(|missing| missing.upto > log.start) {
                 let path = log.dir.join(file_name(missing.segment, LOG_SUFFIX));
                 log.failure.get_or_insert(LogError::Corrupt { path, position: missing.from });
             }
@@ -364,7 +405,7 @@ impl Recovery {
             }
             logs.insert(replica, log.into_log(&self.files, commit));
         }
-        let Self { changed, kept, .. } = self;
-        Ok(Recovered { logs, changed: changed || kept, needs_checkpoint: kept })
+        let Self { untouched, changed, kept, .. } = self;
+        Ok(Recovered { logs, untouched, changed: changed || kept, needs_checkpoint: kept })
     }
 }

@@ -1,8 +1,8 @@
-//! The replay fence of a compacted log: an empty file named `<journal position>.fence`.
+//! A replay fence: an empty file named `<journal position>.fence`.
 //!
-//! Journal entries name positions in segment files, which compaction changes. The cleaner touches only what a checkpoint
-//! covers, so these entries are normally not replayed. A start that finds the checkpoint corrupt replays the whole
-//! journal, and skips this log's entries before the fence. Called by `compaction` and `recovery`.
+//! A start that finds the checkpoint corrupt replays the whole journal. Old entries must not touch the segments then:
+//! compaction moves batches, and an old truncation would discard those that bypassed the journal since. So each checkpoint
+//! leaves a fence in the journal's folder, and the cleaner one in its log's. Called by `dir`, `compaction` and `recovery`.
 
 use std::io;
 use std::path::Path;

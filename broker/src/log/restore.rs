@@ -42,8 +42,8 @@ pub(super) struct Recovering {
     pub(super) epochs: Epochs,
     pub(super) producers: Producers,
     pub(super) producer_snapshot: Option<FileId>,
-    /// Bytes that the checkpoint promises and the segment hasn't: lost, unless the journal says that they went.
-    pub(super) missing: Option<Missing>,
+    /// Bytes that the checkpoint or a reference promises and the segments lack: lost, unless the journal says that they went.
+    pub(super) missing: Vec<Missing>,
     /// Whether all of its files are scanned, as no checkpoint describes it.
     pub(super) is_adopted: bool,
     pub(super) failure: Option<LogError>,
@@ -53,7 +53,7 @@ pub(super) struct Recovering {
 
 pub(super) struct Missing {
     pub(super) segment: Offset,
-    /// The segment's length.
+    /// The first missing byte.
     pub(super) from: u64,
     /// The offset that the promise reaches to.
     pub(super) upto: Offset,
@@ -89,76 +89,142 @@ impl Recovering {
         bytes: &Bytes,
         now: Timestamp,
     ) -> Result<(), LogError> {
-        let path = self.dir.join(file_name(place.0, LOG_SUFFIX));
-        let corrupt = || LogError::Corrupt { path: path.clone(), position: place.1 };
-        let batch = Batch::from_bytes(bytes).map_err(|_| corrupt())?;
-        let header = batch.header;
-        if header.next_offset() <= self.end {
-            return Ok(());
+        let batch = Batch::from_bytes(bytes).map_err(|_| self.corrupt(place))?;
+        if self.is_next(&batch.header, place, now)? {
+            self.write(files, place, bytes)?;
+            self.note(&batch, place, batch.greatest_time().unwrap_or(Timestamp::NONE), now);
         }
-        if header.base_offset > self.end {
-            // The batches in between bypassed the journal: they must be intact in the segments.
-            self.scan(Some(header.base_offset), now)?;
-        }
-        if header.base_offset != self.end {
-            return Err(corrupt());
-        }
-        let segment = match self.segments.iter().find(|segment| segment.base == place.0) {
-            Some(segment) => Arc::clone(segment),
-            None => {
-                let made = Segment::create(files, &self.dir, place.0);
-                let segment = Arc::new(made.map_err(self.failed("make a segment in"))?);
-                self.segments.push(Arc::clone(&segment));
-                self.segments.sort_by_key(|segment| segment.base);
-                segment
-            }
-        };
-        segment.restore(place.1, bytes).map_err(self.failed("restore"))?;
-        self.note(&batch, (&segment, place.1), now);
         Ok(())
     }
 
-    /// Takes up a batch that stands at `place`.
-    fn note(&mut self, batch: &Batch, place: (&Segment, u64), now: Timestamp) {
+    /// Puts a part of a batch where it was.
+    pub(super) fn fragment(
+        &mut self,
+        files: &Arc<OpenFiles>,
+        place: (Offset, u64),
+        bytes: &[u8],
+    ) -> Result<(), LogError> {
+        if place < self.place { Ok(()) } else { self.write(files, place, bytes) }
+    }
+
+    /// Takes up a batch that stands in its segment. Like checkpointed data, it is checked at its first read.
+    pub(super) fn reference(
+        &mut self,
+        place: (Offset, u64),
+        header: BatchHeader,
+        time: Timestamp,
+        now: Timestamp,
+    ) -> Result<(), LogError> {
+        if !self.is_next(&header, place, now)? {
+            return Ok(());
+        }
+        self.note(&Batch { header, payload: Bytes::new() }, place, time, now);
+        let held = self.segment(place.0).map_or(0, |segment| segment.len());
+        if held < self.place.1 {
+            self.missing.push(Missing { segment: place.0, from: held.max(place.1), upto: self.end });
+        }
+        Ok(())
+    }
+
+    /// Whether a journalled batch continues the log; false if the log has it already.
+    fn is_next(
+        &mut self,
+        header: &BatchHeader,
+        place: (Offset, u64),
+        now: Timestamp,
+    ) -> Result<bool, LogError> {
+        if header.next_offset() <= self.end {
+            return Ok(false);
+        }
+        // A corrupt journal has gaps, as has one of format 1. Their batches must be intact in the segments.
+        self.scan(Some(header.base_offset), now)?;
+        if header.base_offset == self.end { Ok(true) } else { Err(self.corrupt(place)) }
+    }
+
+    fn corrupt(&self, (base, position): (Offset, u64)) -> LogError {
+        LogError::Corrupt { path: self.dir.join(file_name(base, LOG_SUFFIX)), position }
+    }
+
+    fn segment(&self, base: Offset) -> Option<&Arc<Segment>> {
+        self.segments.binary_search_by_key(&base, |segment| segment.base).ok().map(|at| &self.segments[at])
+    }
+
+    fn write(
+        &mut self,
+        files: &Arc<OpenFiles>,
+        (base, position): (Offset, u64),
+        bytes: &[u8],
+    ) -> Result<(), LogError> {
+        let at = self.segments.partition_point(|segment| segment.base < base);
+        if self.segment(base).is_none() {
+            let made = Segment::create(files, &self.dir, base).map_err(self.failed("make a segment in"))?;
+            self.segments.insert(at, Arc::new(made));
+        }
+        self.segments[at].restore(position, bytes).map_err(self.failed("restore"))
+    }
+
+    /// Takes up a batch that stands at `place`, and whose records' greatest time is `time`.
+    fn note(&mut self, batch: &Batch, place: (Offset, u64), time: Timestamp, now: Timestamp) {
         let header = &batch.header;
         // Of a segment that the checkpoint doesn't know, or that has grown since.
-        place.0.index.lock().note_time(batch.greatest_time().unwrap_or(Timestamp::NONE));
+        if let Some(segment) = self.segment(place.0) {
+            segment.index.lock().note_time(time);
+        }
         self.epochs.assign(header.leader_epoch, header.base_offset);
         self.producers.appended(batch, now);
         self.end = header.next_offset();
-        self.place = (place.0.base, place.1 + header.total_len() as u64);
+        self.place = (place.0, place.1 + header.total_len() as u64);
     }
 
-    pub(super) fn truncate(&mut self, end: Offset, base: Offset, position: u64) -> Result<(), LogError> {
-        self.cut_at((base, position)).map_err(self.failed("truncate"))?;
+    pub(super) fn truncate(
+        &mut self,
+        end: Offset,
+        place: (Offset, u64),
+        now: Timestamp,
+    ) -> Result<(), LogError> {
+        self.cut_at(place).map_err(self.failed("truncate"))?;
+        // A log that never flushes has no entries for the batches before the cut, and may have lost them.
+        self.scan(Some(end), now)?;
+        if self.end < end {
+            return Ok(());
+        }
         self.compaction.truncate(end);
         // The missing bytes were truncated since: that may have reached the disk before the crash.
-        self.missing.take_if(|missing| {
-            missing.segment > base || (missing.segment == base && missing.from >= position)
-        });
+        self.missing.retain(|missing| (missing.segment, missing.from) < place);
+        self.missing.iter_mut().for_each(|missing| missing.upto = missing.upto.min(end));
         self.epochs.truncate(end);
         self.producers.truncate(end);
-        (self.end, self.place) = (end, (base, position));
+        (self.end, self.place) = (end, place);
         Ok(())
     }
 
-    pub(super) fn start_at(&mut self, offset: Offset) -> Result<(), LogError> {
+    pub(super) fn start_at(&mut self, offset: Offset, now: Timestamp) -> Result<(), LogError> {
         let failed = self.failed("remove a segment of");
         self.start = self.start.max(offset);
-        self.missing.take_if(|missing| missing.upto <= offset);
-        self.epochs.start_from(offset);
         let gone = self.segments.windows(2).take_while(|pair| pair[1].base <= offset).count();
         for segment in self.segments.drain(..gone) {
             segment.remove().map_err(&failed)?;
         }
+        // A log that never flushes has no entries for the batches around its new start.
+        let first = self.segments.first().map(|first| first.base);
+        if let Some(base) = first.filter(|base| self.end < *base && *base <= offset) {
+            self.begin_at(base);
+        }
+        self.scan(Some(offset), now)?;
         if offset > self.end {
             for segment in self.segments.drain(..) {
                 segment.remove().map_err(&failed)?;
             }
-            (self.end, self.place) = (offset, (offset, 0));
-            (self.epochs, self.producers) = (Epochs::default(), Producers::default());
+            self.begin_at(offset);
         }
+        self.epochs.start_from(offset);
         Ok(())
+    }
+
+    /// Forgets everything before the segment with this base offset.
+    fn begin_at(&mut self, base: Offset) {
+        (self.end, self.place) = (base, (base, 0));
+        (self.epochs, self.producers) = (Epochs::default(), Producers::default());
     }
 
     /// Takes up the whole batches behind the known end, until `upto` or until something isn't whole; gives where
@@ -170,7 +236,7 @@ impl Recovering {
                 return Ok(None);
             }
             let (base, mut position) = self.place;
-            let Some(segment) = self.segments.iter().find(|segment| segment.base == base).cloned() else {
+            let Some(segment) = self.segment(base).cloned() else {
                 // Nothing yet: a first segment begins at the end.
                 match self.segments.iter().find(|segment| segment.base == self.end && self.end != base) {
                     Some(next) => self.place = (next.base, 0),
@@ -187,7 +253,7 @@ impl Recovering {
                     // It may stand in the page cache alone, and no sync would write it.
                     segment.restore(position, &bytes).map_err(&failed)?;
                 }
-                self.note(&batch, (&segment, position), now);
+                self.note(&batch, (base, position), batch.greatest_time().unwrap_or(Timestamp::NONE), now);
                 position = self.place.1;
             }
             if upto.is_some_and(|upto| self.end >= upto) {

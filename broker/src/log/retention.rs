@@ -18,19 +18,19 @@ impl Log {
     pub fn delete_records_before(&self, offset: Offset) -> Result<Offset, LogError> {
         let mut writer = self.writer.lock();
         self.core.check()?;
-        if offset > self.flushed_end() && offset <= self.log_end() {
-            // The log start never overtakes the flushed end.
-            self.flush_held(&mut writer);
-            self.sync(self.log_end());
-        }
-        let (start, end) = (self.log_start(), self.flushed_end());
+        let (start, end) = (self.log_start(), self.log_end());
         if offset > end {
             return Err(LogError::OutOfRange { offset, start, end });
         }
         if offset <= start {
             return Ok(start);
         }
+        if offset > self.flushed_end() {
+            self.journal_held(&mut writer.unflushed);
+        }
         self.commit.change(entry::change(&self.core.id, &Change::LogStart(offset)))?;
+        // The log start never overtakes the flushed end.
+        self.core.advance(offset);
         self.core.start.store(offset.raw(), Ordering::Release);
         writer.epochs.start_from(offset);
         writer.changes += 1;

@@ -15,7 +15,7 @@ impl Log {
     /// the disk.
     ///
     /// # Errors
-    /// An error that takes the directory offline.
+    /// `Full`, and errors that take the directory offline.
     pub fn truncate_to(&self, offset: Offset) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         self.core.check()?;
@@ -25,8 +25,13 @@ impl Log {
             writer.changes += 1;
             return Ok(());
         }
+        if self.has_lost() {
+            // The place of the cut is read from the segments, which a checkpoint has to restore first.
+            self.commit.want_checkpoint();
+            return Err(LogError::Full { path: self.dir.clone() });
+        }
         // Flush held appends first: the truncation must not overtake them in the journal.
-        self.flush_held(&mut writer);
+        self.journal_held(&mut writer.unflushed);
         self.cancel_cleaning(&mut writer)?;
         let place = self.place_of_cut(offset.max(self.log_start()))?;
         self.cut_at(&mut writer, place)
@@ -48,7 +53,7 @@ impl Log {
             if offset >= self.log_end() {
                 return Ok(());
             }
-            self.flush_held(&mut writer);
+            self.journal_held(&mut writer.unflushed);
         }
         self.cancel_cleaning(&mut writer)?;
         // Other replicas may have removed tombstones and markers that apply to the records before the damage.
@@ -74,7 +79,9 @@ impl Log {
     fn cut_at(&self, writer: &mut Writer, place: (Offset, Offset, u64)) -> Result<(), LogError> {
         let (end, segment, position) = place;
         assert!(end >= self.log_start(), "{}: a cut at {end} lies before the log start", self.id());
-        self.commit.change(entry::change(&self.core.id, &Change::Truncate { end, segment, position }))?;
+        let lsn =
+            self.commit.change(entry::change(&self.core.id, &Change::Truncate { end, segment, position }))?;
+        writer.unflushed.reset(lsn, end);
         self.compaction.truncated(end);
         self.cut(end, segment, position)?;
         writer.epochs.truncate(end);
@@ -129,7 +136,8 @@ impl Log {
     pub fn restart_at(&self, offset: Offset) -> Result<(), LogError> {
         self.truncate_to(self.log_start())?;
         let mut writer = self.writer.lock();
-        self.commit.change(entry::change(&self.core.id, &Change::LogStart(offset)))?;
+        let lsn = self.commit.change(entry::change(&self.core.id, &Change::LogStart(offset)))?;
+        writer.unflushed.reset(lsn, offset);
         self.core.start.store(offset.raw(), Ordering::Release);
         self.core.end.store(offset.raw(), Ordering::Release);
         self.core.flushed.store(offset.raw(), Ordering::Release);

@@ -255,7 +255,7 @@ impl Partition {
     pub fn set_config(&self, config: Arc<TopicConfig>) {
         self.log.set_config(config.log.clone());
         let policy =
-            Policy { exposes_appended: config.exposes_appended, min_in_sync: config.min_insync_replicas };
+            Policy { exposes_appended: config.log.exposes_appended, min_in_sync: config.min_insync_replicas };
         *self.config.write() = config;
         self.progress.change(|replication| replication.set_policy(policy));
     }
@@ -369,7 +369,7 @@ impl Partition {
         self.progress.change(|replication| replication.appended(appended.end, clock::moment()));
         drop(turn);
         self.progress.waiters.appended();
-        let answer = self.wait(acks, appended.end, config.exposes_appended);
+        let answer = self.wait(acks, appended.end, config.log.exposes_appended);
         Ok(Ticket { appended, append_time, log_start: self.log.log_start(), answer })
     }
 

@@ -118,6 +118,7 @@ impl Partition {
                 replication.starts_at(by, wanted.log_start);
             });
         }
+        self.log.note_fetch();
         let read = self.empty_read();
         let limit = (wanted.max_bytes, wanted.at_least_one);
         let found = if is_follower {

@@ -2,7 +2,11 @@
 //! was cut, given up or deleted comes back, and nothing that was never appended. On the way the disk is full now and
 //! then, at a write or only at a sync, and parts of indexes can't be read. A failing seed is run again with
 //! `LOGGOS_LOG_SEED=n`; `LOGGOS_SIM_SEEDS=n` runs more of them.
+//!
+//! Each life has its own size from which appends bypass the journal. The two halves of such a sync are steps like any
+//! other, so appends, truncations, deletions and checkpoints fall between them.
 
+mod bypass;
 mod compaction;
 
 use std::path::Path;
@@ -24,6 +28,8 @@ const DIR: &str = "/data";
 const SEEDS: u64 = 6;
 /// Every history is cut at each of so many steps.
 const STEPS: u64 = 120;
+/// The most records of a batch.
+const RECORDS_MAX: i64 = 50;
 const LOGS: usize = 3;
 const NOW: Timestamp = Timestamp::new(1_000_000);
 
@@ -39,8 +45,12 @@ fn options() -> LogDirOptions {
 }
 
 fn open(disk: &SimDisk) -> Option<LogDir> {
+    open_with(disk, None)
+}
+
+fn open_with(disk: &SimDisk, bypass_bytes: Option<usize>) -> Option<LogDir> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    LogDir::open(disk, Path::new(DIR), options(), || NOW).ok()
+    LogDir::open(disk, Path::new(DIR), LogDirOptions { bypass_bytes, ..options() }, || NOW).ok()
 }
 
 /// The allowed and the required content of one log.
@@ -61,10 +71,14 @@ struct Expected {
 #[derive(Default)]
 struct Model {
     logs: Vec<Expected>,
+    /// Logs without flushed records that a start has left out. The next one may find space for their folders.
+    unmade: Vec<Expected>,
     next_value: u64,
     next_topic: u8,
     /// A cut log has another idea of a producer's sequence than its numbers here: each cut brings a new producer.
     producer: i64,
+    /// Whether a sync of this life may find the disk full.
+    may_be_full: bool,
 }
 
 fn topic_id(topic: u8) -> TopicId {
@@ -123,8 +137,8 @@ fn try_contents(log: &Log) -> Result<Vec<u64>, String> {
 fn matches(log: Option<&Arc<Log>>, expected: &mut Expected) -> Result<(), String> {
     let alternatives = [Some(expected.clone()), expected.or.as_deref().cloned()];
     let Some(log) = log else {
-        // One that was empty, and whose folder finds no space, is made anew by whoever asks for it.
-        let is_no_loss = expected.optional || expected.values.is_empty();
+        // One that had flushed nothing, and whose folder finds no space, is made anew by whoever asks for it.
+        let is_no_loss = expected.optional || expected.values.is_empty() || expected.acked == 0;
         return if is_no_loss { Ok(()) } else { Err(format!("topic {} is gone", expected.topic)) };
     };
     if let Some(failure) = log.failure() {
@@ -143,10 +157,13 @@ fn matches(log: Option<&Arc<Log>>, expected: &mut Expected) -> Result<(), String
 }
 
 fn live(disk: &SimDisk, model: &mut Model, rng: &mut SmallRng) -> Result<(), String> {
-    let Some(dir) = open(disk).filter(|_| !disk.has_crashed()) else { return Ok(()) };
+    let bypass_bytes = [None, Some(0), Some(1000), Some(6000)][rng.random_range(0..4)];
+    let Some(dir) = open_with(disk, bypass_bytes).filter(|_| !disk.has_crashed()) else { return Ok(()) };
     for log in dir.logs() {
         if !model.logs.iter().any(|expected| topic_id(expected.topic) == log.id().topic_id) {
-            return Err(format!("{} came back", log.id()));
+            let topic = log.id().topic_id.to_bytes()[0] - 1;
+            let at = model.unmade.iter().position(|expected| expected.topic == topic);
+            model.logs.push(model.unmade.remove(at.ok_or_else(|| format!("{} came back", log.id()))?));
         }
     }
     for expected in &mut model.logs {
@@ -155,14 +172,12 @@ fn live(disk: &SimDisk, model: &mut Model, rng: &mut SmallRng) -> Result<(), Str
             found => found?,
         }
     }
-    model.logs.retain(|expected| find(&dir, expected.topic).is_some());
+    let absent = model.logs.extract_if(.., |expected| find(&dir, expected.topic).is_none());
+    model.unmade.extend(absent.filter(|expected| expected.acked <= 0));
     for expected in &model.logs {
-        let lazy = expected.topic % 3 == 2;
-        let config = LogConfig { segment_bytes: 3000, index_interval_bytes: 200, ..LogConfig::default() };
-        let config = if lazy { LogConfig { flush_messages: 10, ..config } } else { config };
-        find(&dir, expected.topic).expect("there").set_config(config);
+        find(&dir, expected.topic).expect("there").set_config(draw_config(model.may_be_full, rng));
     }
-    for _ in 0..rng.random_range(0..40) {
+    for _ in 0..rng.random_range(0..70) {
         step(disk, &dir, model, rng)?;
         if disk.has_crashed() {
             return Ok(());
@@ -186,7 +201,16 @@ fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> 
         None if expected.optional => return Ok(()),
         None => return Err("a log vanished".to_owned()),
     };
-    match rng.random_range(0..21) {
+    match rng.random_range(0..36) {
+        21..=30 => drop(dir.step_sync()),
+        31 => log.set_config(draw_config(model.may_be_full, rng)),
+        32 if rng.random_bool(0.3) => log.note_fetch(),
+        // The model can't tell whether a full disk has lost what the log is about to write again.
+        33 if !model.may_be_full => match try_contents(&log) {
+            _ if disk.has_crashed() => {}
+            Ok(found) if expected.values.starts_with(&found) => {}
+            found => return Err(format!("topic {}: read {found:?}, expected {expected:?}", expected.topic)),
+        },
         20 => break_an_index(disk, &log, rng),
         0 => {
             expected.optional = true;
@@ -199,10 +223,11 @@ fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> 
             model.producer += 1;
             let mut cut = expected.clone();
             // A batch is cut as a whole: the model follows the log.
-            expected.acked = expected.acked.min(to - 20);
+            let kept = batch_start(&log, to).unwrap_or(to - RECORDS_MAX);
+            expected.acked = expected.acked.min(kept);
             let done = log.truncate_to(Offset::new(to)).is_ok();
             cut.values.truncate((to - expected.start) as usize);
-            cut.acked = cut.acked.min(to - 20);
+            cut.acked = cut.acked.min(kept);
             if done {
                 cut.values.truncate((log.log_end().raw() - expected.start).max(0) as usize);
                 cut.acked = cut.acked.min(log.log_end().raw());
@@ -222,10 +247,12 @@ fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> 
                 expected.or = Some(Box::new(moved));
             }
         }
-        4 => drop(dir.checkpoint()),
+        4 | 34 | 35 => drop(dir.checkpoint()),
         5 => log.flush(),
         _ => {
-            let count = rng.random_range(1..5);
+            // The larger ones fill whole pages, which are written directly.
+            let most = if rng.random_bool(0.2) { RECORDS_MAX } else { 4 };
+            let count = rng.random_range(1..=most) as u64;
             let end = log.log_end().raw();
             let values = model.next_value..model.next_value + count;
             model.next_value += count;
@@ -242,12 +269,29 @@ fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> 
             }
         }
     }
-    if let Some(expected) =
-        model.logs.iter_mut().find(|expected| topic_id(expected.topic) == log.id().topic_id)
-    {
-        expected.acked = expected.acked.max(log.flushed_end().raw());
+    for expected in &mut model.logs {
+        if let Some(log) = find(dir, expected.topic) {
+            expected.acked = expected.acked.max(log.flushed_end().raw());
+        }
     }
     Ok(())
+}
+
+/// The base offset of the batch that holds `offset`.
+fn batch_start(log: &Log, offset: i64) -> Option<i64> {
+    let slice = log.read(Offset::new(offset), log.log_end(), (1, true)).ok()??;
+    Some(Batch::from_bytes(&slice.read().ok()?).ok()?.header.base_offset.raw())
+}
+
+/// A log that never flushes has no second copy of what a full disk loses.
+fn draw_config(may_be_full: bool, rng: &mut SmallRng) -> LogConfig {
+    let never = if may_be_full { 10 } else { u64::MAX };
+    LogConfig {
+        segment_bytes: [3000, 30_000][rng.random_range(0..2)],
+        index_interval_bytes: 200,
+        flush_messages: [1, 1, 1, 10, never][rng.random_range(0..5)],
+        ..LogConfig::default()
+    }
 }
 
 /// Makes a sector of one of its indexes unreadable: they are hints.
@@ -261,9 +305,11 @@ fn break_an_index(disk: &SimDisk, log: &Log, rng: &mut SmallRng) {
 }
 
 /// A disk that crashes at this step, and is short of space now and then.
-fn faults(crash_at: Option<u64>, rng: &mut SmallRng) -> Faults {
+fn faults(crash_at: Option<u64>, model: &mut Model, rng: &mut SmallRng) -> Faults {
     let mut one_in = || rng.random_bool(0.3).then(|| rng.random_range(4..30));
-    Faults { crash_at, full_write_in: one_in(), full_sync_in: one_in(), ..Faults::default() }
+    let faults = Faults { crash_at, full_write_in: one_in(), full_sync_in: one_in(), ..Faults::default() };
+    model.may_be_full = faults.full_sync_in.is_some();
+    faults
 }
 
 fn create(dir: &LogDir, model: &mut Model) -> Result<(), String> {
@@ -283,12 +329,12 @@ fn create(dir: &LogDir, model: &mut Model) -> Result<(), String> {
 
 fn history(seed: u64, crash_at: u64) -> Result<(), String> {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let mut disk = SimDisk::new(seed, faults(Some(crash_at), &mut rng));
     let mut model = Model::default();
+    let mut disk = SimDisk::new(seed, faults(Some(crash_at), &mut model, &mut rng));
     for life in 0..4u64 {
         live(&disk, &mut model, &mut rng)?;
-        let crash_at = rng.random_bool(0.7).then(|| rng.random_range(1..80));
-        let faults = faults(crash_at, &mut rng);
+        let crash_at = rng.random_bool(0.7).then(|| rng.random_range(1..150));
+        let faults = faults(crash_at, &mut model, &mut rng);
         disk = disk.after_crash(seed ^ (life + 1) << 40, faults);
     }
     let quiet = disk.after_crash(seed, Faults::default());
@@ -311,6 +357,13 @@ fn a_crash_at_any_step_loses_nothing_flushed_and_brings_nothing_back() {
                 panic!("LOGGOS_LOG_SEED={seed}, crash at step {crash_at}: {problem}");
             }
         }
+    }
+}
+
+#[test]
+fn histories_that_have_found_bugs() {
+    for (seed, crash_at) in [(24, 96), (109, 81), (111, 29), (312, 37), (344, 10)] {
+        assert_eq!(history(seed, crash_at), Ok(()), "seed {seed}");
     }
 }
 

@@ -310,7 +310,7 @@ pub const BROKER_KEYS: &[Key] = &[
         "loggos.journal",
         Kind::Word(&["direct", "none"]),
         "direct",
-        "Whether appends go through the commit journal, or each flush syncs each segment.",
+        "Whether small appends share the commit journal, or each flush syncs each segment.",
     )
     .only(Set::AtStart),
     Key::new(

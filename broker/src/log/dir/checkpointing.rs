@@ -1,16 +1,20 @@
 //! How a checkpoint is made: what changed since the last one is synced, the checkpoint is written, the journal forgets what
 //! lies before. Called by `dir`.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
 use loggos_storage::journal::Lsn;
 
-use super::Inner;
+use super::{Inner, JOURNAL};
 use crate::log::checkpoint::Checkpoint;
 use crate::log::segment::Segment;
-use crate::log::{Log, LogError, Recorded};
+use crate::log::{Log, LogError, Recorded, replay_fence};
+
+/// A checkpoint is due when so many bytes have bypassed the journal: a start has to index them again.
+const BYPASSED_BYTES_MAX: usize = 1 << 30;
 
 impl Inner {
     pub(super) fn checkpoint(&self) -> Result<(), LogError> {
@@ -37,15 +41,20 @@ impl Inner {
             let recorded = self.recorded.lock();
             let due = |(log, now): (Arc<Log>, Recorded)| {
                 let known = recorded.get(&log.id().replica()).map(Recorded::version);
-                (known != Some(now.version())).then_some((log, now, known.is_none()))
+                let is_new = known.is_none() && !self.untouched.contains(&log.id().replica());
+                (known != Some(now.version())).then_some((log, now, is_new))
             };
             logs.into_iter().filter_map(due).collect()
         };
-        if changed.is_empty() && self.commit.journal().released() == lsn {
+        if changed.is_empty() && self.commit.is_checkpointed(lsn) {
             return Ok(());
         }
         let began = Instant::now();
         self.sync_all(&changed)?;
+        if let Some(error) = self.commit.failure() {
+            // A failed log was not synced: the next start needs the journal for it.
+            return Err(error);
+        }
         let elapsed_ms = began.elapsed().as_millis() as u64;
         tracing::debug!(logs = changed.len(), elapsed_ms, "synced for a checkpoint");
         let failed = |error| LogError::io("write a checkpoint in", &self.path, error);
@@ -53,23 +62,28 @@ impl Inner {
             self.disk.sync_dir(&self.path).map_err(failed)?;
         }
         let checkpoint = {
-            let mut recorded = self.recorded.lock();
-            for (log, now, _) in &changed {
-                let replica = log.id().replica();
-                // Skip logs that were deleted meanwhile.
-                if self.logs.read().contains_key(&replica) {
-                    recorded.insert(replica, now.clone());
-                }
-            }
-            Checkpoint::new(lsn, recorded.values().map(|known| known.record.clone()).collect())
+            let (recorded, logs) = (self.recorded.lock(), self.logs.read());
+            let mut records: BTreeMap<_, _> =
+                recorded.iter().map(|(replica, known)| (*replica, known)).collect();
+            records.extend(changed.iter().map(|(log, now, _)| (log.id().replica(), now)));
+            // Skip logs that were deleted meanwhile.
+            records.retain(|replica, _| logs.contains_key(replica));
+            Checkpoint::new(lsn, records.values().map(|known| known.record.clone()).collect())
         };
         checkpoint.write(self.disk.as_ref(), &self.path).map_err(failed)?;
         self.commit.journal().release_before(lsn);
         for (log, now, _) in changed {
-            log.core.synced(now.record.end);
+            log.checkpointed(&now);
             log.release_producer_files();
             log.compaction.checkpointed(&now);
+            // Only now: after a failed write, the next checkpoint has to tell these logs.
+            let mut recorded = self.recorded.lock();
+            if self.logs.read().contains_key(&log.id().replica()) {
+                recorded.insert(log.id().replica(), now);
+            }
         }
+        replay_fence::write(self.disk.as_ref(), &self.path.join(JOURNAL), lsn).map_err(failed)?;
+        self.commit.checkpointed(lsn);
         Ok(())
     }
 
@@ -97,23 +111,17 @@ impl Inner {
         self.logs.read().values().all(|log| log.dirty_segments().is_empty())
     }
 
-    /// Whether the journal is half full, or somebody waits for room in it.
-    pub(super) fn needs_room(&self) -> bool {
-        self.journal_used() > 0.5 || self.commit.journal().is_starving()
+    /// Whether the journal is half full, somebody waits for room in it, or much has bypassed it.
+    pub(super) fn needs_checkpoint(&self) -> bool {
+        self.journal_used() > 0.5
+            || self.commit.journal().is_starving()
+            || self.commit.bypassed_bytes() > BYPASSED_BYTES_MAX
     }
 
     pub(super) fn journal_used(&self) -> f64 {
         let journal = self.commit.journal();
         let used = journal.durable_end().position().saturating_sub(journal.released().position());
         used as f64 / self.options.journal_bytes as f64
-    }
-
-    /// Has the segments written early: what the checkpoint then syncs is little, and the journal's writes needn't
-    /// stand behind a burst of it.
-    pub(super) fn write_back(&self, at_least: u64) {
-        for log in self.logs.read().values() {
-            log.write_back(at_least);
-        }
     }
 
     fn sync_log(&self, log: &Log, is_new: bool) -> Result<(), LogError> {

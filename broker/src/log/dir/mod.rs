@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! <dir>/lock          held by the process
-//! <dir>/journal/      storage::journal's files
+//! <dir>/journal/      storage::journal's files, and the replay fence
 //! <dir>/checkpoint    up to where the journal isn't needed, and every log as it was
 //! <dir>/<topic>-<partition>/replica.json, <base offset>.log, <base offset>.index
 //! ```
@@ -12,8 +12,9 @@
 mod checkpointing;
 mod rewrite;
 mod strays;
+mod upkeep;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ use super::folders;
 use super::open_files::OpenFiles;
 use super::recovery::{Found, Recovered, Recovery};
 use super::segment::is_damage;
-use super::{Log, LogConfig, LogError, LogId, Recorded};
+use super::{Log, LogConfig, LogError, LogId, Recorded, replay_fence};
 
 /// The journal's folder.
 const JOURNAL: &str = "journal";
@@ -41,13 +42,8 @@ const JOURNAL: &str = "journal";
 const RING_FILES: u64 = 8;
 const FILE_BYTES_MIN: u64 = 1 << 20;
 const FILE_BYTES_MAX: u64 = 16 << 20;
-/// How often the upkeep looks whether a flush is due, while one is waited for; and otherwise.
-const TICK: Duration = Duration::from_millis(10);
-const TICK_IDLE: Duration = Duration::from_millis(100);
-/// How long a checkpoint that failed rests before it is tried again.
-const RETRY: Duration = Duration::from_secs(1);
-/// Once so many bytes have come, of all logs, those with a quarter of them are written early.
-const WRITEBACK_BYTES: u64 = 1 << 20;
+/// The journal's largest write, and so the size of its buffer.
+const GROUP_BYTES_MAX: usize = 2 << 20;
 
 /// How a log directory behaves.
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +52,8 @@ pub struct LogDirOptions {
     pub journal: JournalMode,
     /// `loggos.journal.bytes`: the journal's size.
     pub journal_bytes: u64,
+    /// For tests and benchmarks: the backlog from which a log bypasses the journal, instead of the measured one.
+    pub bypass_bytes: Option<usize>,
     /// How often a checkpoint is made when there is something to say.
     pub checkpoint_interval: Duration,
     /// Segments' files that are open at once, but for those in use.
@@ -69,6 +67,7 @@ impl Default for LogDirOptions {
         Self {
             journal: JournalMode::Journal,
             journal_bytes: 256 << 20,
+            bypass_bytes: None,
             checkpoint_interval: Duration::from_secs(60),
             open_files: 1024,
             inline: false,
@@ -93,6 +92,8 @@ struct Inner {
     structure: Mutex<()>,
     /// Each log's state at the last checkpoint.
     recorded: Mutex<BTreeMap<Replica, Recorded>>,
+    /// The logs whose folders the start has left as the last checkpoint synced them.
+    untouched: BTreeSet<Replica>,
     /// Held while a checkpoint is made.
     settling: Mutex<()>,
     /// Folders that were to be removed and could not be yet.
@@ -118,9 +119,17 @@ impl LogDir {
         let failed = |what| move |error| LogError::io(what, path, error);
         disk.create_dir_all(path).map_err(failed("make"))?;
         let lock = disk.lock(&path.join("lock")).map_err(failed("lock"))?;
+        let fence = match replay_fence::read(disk.as_ref(), &path.join(JOURNAL)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            fence => fence.map_err(failed("list the journal of"))?,
+        };
         let checkpoint = match Checkpoint::read(disk.as_ref(), path) {
             Ok(Some(checkpoint)) => Found::Whole(checkpoint),
-            Ok(None) => Found::Nothing,
+            Ok(None) if fence.is_none() => Found::Nothing,
+            Ok(None) => {
+                tracing::error!(path = %path.display(), "the checkpoint is missing; scanning all logs");
+                Found::Damaged
+            }
             Err(error) if is_damage(&error) => {
                 tracing::error!(path = %path.display(), "the checkpoint is corrupt; scanning all logs");
                 Found::Damaged
@@ -131,11 +140,12 @@ impl LogDir {
             Found::Whole(checkpoint) => Some(checkpoint.lsn),
             Found::Nothing | Found::Damaged => None,
         };
+        let fence = fence.unwrap_or_default();
         let files = OpenFiles::new(Arc::clone(&disk), options.open_files);
-        let mut recovery = Recovery::begin(Arc::clone(&files), path, checkpoint, clock())?;
+        let mut recovery = Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock())?;
         let journal = open_journal(&disk, path, options, from, &mut |replayed| recovery.replay(replayed))?;
-        let commit = Arc::new(Commit::new(journal, options.journal, options.inline)?);
-        let Recovered { logs, changed, needs_checkpoint } = recovery.finish(&commit)?;
+        let commit = Arc::new(Commit::new(journal, fence, &options)?);
+        let Recovered { logs, untouched, changed, needs_checkpoint } = recovery.finish(&commit)?;
         let inner = Arc::new(Inner {
             disk,
             files,
@@ -145,6 +155,7 @@ impl LogDir {
             logs: RwLock::new(logs),
             structure: Mutex::new(()),
             recorded: Mutex::new(BTreeMap::new()),
+            untouched,
             settling: Mutex::new(()),
             leftovers: Mutex::new(Vec::new()),
             stop: Mutex::new(false),
@@ -244,6 +255,12 @@ impl LogDir {
         self.inner.commit.tick(now);
     }
 
+    /// For an inline directory, which has no threads for it: does half of the next sync that bypasses the journal. False
+    /// when there is none.
+    pub fn step_sync(&self) -> bool {
+        self.inner.commit.syncs().step()
+    }
+
     /// Flushes everything, makes a checkpoint, and ends: the next start has nothing to replay.
     pub fn close(&self) {
         *self.inner.stop.lock() = true;
@@ -273,6 +290,7 @@ fn open_journal(
     let journal_options = JournalOptions {
         space: Space::Ring { bytes: options.journal_bytes },
         file_bytes,
+        group_bytes_max: GROUP_BYTES_MAX,
         inline: options.inline,
         ..JournalOptions::default()
     };
@@ -370,51 +388,6 @@ impl Inner {
             let in_use = self.logs.read().values().any(|log| log.dir == *path);
             !in_use && self.disk.exists(path).unwrap_or(true) && self.disk.remove_dir_all(path).is_err()
         });
-    }
-
-    fn start_upkeep(inner: &Arc<Self>) -> Result<JoinHandle<()>, LogError> {
-        let mine = Arc::clone(inner);
-        std::thread::Builder::new()
-            .name("log-upkeep".to_owned())
-            .spawn(move || mine.keep_up())
-            .map_err(|error| LogError::io("start the upkeep of", &inner.path, error))
-    }
-
-    /// Ticks for lazy flushes, begins to write what has come, and makes a checkpoint when it's time or when half the
-    /// ring is used.
-    fn keep_up(&self) {
-        let mut since = Duration::ZERO;
-        let mut stop = self.stop.lock();
-        let (mut waiting, mut busy, mut begun, mut failed) = (false, false, 0, false);
-        while !*stop {
-            let pause = if waiting || busy { TICK } else { TICK_IDLE };
-            self.wake.wait_for(&mut stop, pause);
-            if *stop {
-                return;
-            }
-            drop(stop);
-            since += pause;
-            waiting = self.commit.tick((self.clock)());
-            let end = self.commit.journal().durable_end().position();
-            busy = end.saturating_sub(begun) >= WRITEBACK_BYTES;
-            if busy {
-                begun = end;
-                self.write_back(WRITEBACK_BYTES / 4);
-            }
-            failed |= self.commit.take_checkpoint_request();
-            let is_due = failed || since >= self.options.checkpoint_interval || self.needs_room();
-            let rested = since >= RETRY || !failed;
-            if is_due && rested && self.commit.failure().is_none() {
-                since = Duration::ZERO;
-                let done = self.checkpoint();
-                if let Err(error) = &done {
-                    tracing::error!(%error, "a checkpoint failed; retrying unless the log directory is offline");
-                }
-                failed = done.is_err();
-                self.remove_leftovers();
-            }
-            stop = self.stop.lock();
-        }
     }
 }
 

@@ -39,9 +39,7 @@ impl Inner {
         // Nothing is appended or cut meanwhile, and the journal has all that it will get.
         let mut writers: Vec<_> = logs.iter().map(|log| log.writer.lock()).collect();
         for (log, writer) in logs.iter().zip(&mut writers) {
-            if writer.held_records > 0 {
-                log.flush_held(writer);
-            }
+            log.journal_held(&mut writer.unflushed);
         }
         self.commit.changes(Vec::new())?;
         let mut lost: BTreeMap<(Replica, Offset), Lost> = BTreeMap::new();
@@ -74,7 +72,11 @@ impl Inner {
         let mut visit = |replayed| {
             let Replayed::Group { entries, .. } = replayed else { return };
             for (replica, change) in entries.iter().filter_map(entry::decode) {
-                let Change::Append { segment, position, batch } = change else { continue };
+                let (Change::Append { segment, position, batch }
+                | Change::Fragment { segment, position, bytes: batch }) = change
+                else {
+                    continue;
+                };
                 let Some(found) = lost.get_mut(&(replica, segment)) else { continue };
                 let end = position + batch.len() as u64;
                 // Skip appends that were truncated since; their replacements come later in the journal.

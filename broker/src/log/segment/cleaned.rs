@@ -57,7 +57,7 @@ impl Segment {
     /// Notes that the cleaner has written and synced the file, under another name.
     pub(in crate::log) fn set_written(&self, len: u64, changed: Timestamp) {
         self.file.set_synced(len);
-        self.named.store(true, Ordering::Release);
+        self.name_changes.store(0, Ordering::Release);
         let mut known = self.index.lock();
         (known.begun, known.changed) = (changed, changed);
     }

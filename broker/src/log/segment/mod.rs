@@ -11,9 +11,10 @@ use std::fmt;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use loggos_protocol::batch::BatchHeader;
+use bytes::Bytes;
+use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::{DirEntry, Disk, DiskFile, is_full};
 use parking_lot::Mutex;
@@ -42,8 +43,9 @@ pub(super) struct Segment {
     file: Arc<SegmentFile>,
     pub(super) index_path: PathBuf,
     reserved: AtomicU64,
-    /// Whether its name is durable, and that of segments behind it that are gone.
-    named: AtomicBool,
+    /// Counts its creation and the removals of segments behind it; and how many of these are durable.
+    name_changes: AtomicU32,
+    name_changes_synced: AtomicU32,
     pub(super) index: Mutex<Indexed>,
     /// Bytes before this were there at the start, and are checked at their first read; then up to where they were.
     pub unchecked: Mutex<Unchecked>,
@@ -92,12 +94,12 @@ impl Unchecked {
     }
 }
 
-/// A batch to append: its header, parsed and encoded, and its payload.
+/// A batch to append, and how.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Piece<'a> {
-    pub header: &'a BatchHeader,
-    pub raw: &'a [u8],
-    pub payload: &'a [u8],
+    pub batch: &'a Batch,
+    /// Whether it waits in memory for the next sync, which writes it by direct I/O.
+    pub is_direct: bool,
     /// The greatest time of its records, or `NONE`.
     pub time: Timestamp,
 }
@@ -119,7 +121,7 @@ impl Segment {
     /// is opened again, or made anew.
     pub(super) fn open(files: &Arc<OpenFiles>, dir: &Path, base: Offset, found: &DirEntry) -> Self {
         let mut segment = Self::bare(files, dir, base, found.len);
-        segment.named = AtomicBool::new(true);
+        segment.name_changes = AtomicU32::new(0);
         segment.unchecked.get_mut().end = found.len;
         let known = segment.index.get_mut();
         known.index = Index::trust_sealed(segment.index_path.clone());
@@ -136,7 +138,8 @@ impl Segment {
             base,
             file: SegmentFile::new(Arc::clone(files), path, len),
             reserved: AtomicU64::new(0),
-            named: AtomicBool::new(false),
+            name_changes: AtomicU32::new(1),
+            name_changes_synced: AtomicU32::new(0),
             index: Mutex::new(Indexed::new(index_path.clone())),
             index_path,
             unchecked: Mutex::new(Unchecked::default()),
@@ -157,18 +160,20 @@ impl Segment {
     }
 
     pub(super) fn file(&self) -> io::Result<Arc<dyn DiskFile>> {
-        self.file.open()
+        Ok(self.file.open()?)
     }
 
     /// Appends one batch, header and payload side by side, at the end. On an error the file is as it was.
     pub(super) fn append(&self, piece: Piece<'_>, now: Timestamp, every: u64) -> io::Result<u64> {
         self.file.check()?;
-        let file = self.file()?;
-        let position = self.len();
-        let len = (piece.raw.len() + piece.payload.len()) as u64;
+        let file = self.file.open()?;
+        let (position, len) = (self.len(), piece.batch.len() as u64);
+        let (header, payload) = (piece.batch.header.encode(), &piece.batch.payload);
         self.reserve(file.as_ref(), position + len)?;
-        if let Err(error) =
-            file.write_all_at(&[IoSlice::new(piece.raw), IoSlice::new(piece.payload)], position)
+        if piece.is_direct {
+            file.enqueue([Bytes::copy_from_slice(&header), payload.clone()], position);
+        } else if let Err(error) =
+            file.write_all_at(&[IoSlice::new(&header), IoSlice::new(payload)], position)
         {
             if self.file.is_unsynced() {
                 // Some file systems tell with a write that an earlier one came to nothing, and tell it once.
@@ -178,7 +183,7 @@ impl Segment {
             file.set_len(position)?;
             return Err(error);
         }
-        let placed = Placed { position, header: *piece.header };
+        let placed = Placed { position, header: piece.batch.header };
         self.note_if_empty(&placed);
         let mut known = self.index.lock();
         known.note(self.base, &placed, piece.time, every);
@@ -189,6 +194,16 @@ impl Segment {
         // Under the lock, so that an index rebuild sees a batch in both file and index, or in neither.
         self.file.appended(position + len);
         Ok(position)
+    }
+
+    /// Reserves space for `bytes` more, if there is any. An append that has to reserve waits for a direct write in flight.
+    pub(super) fn reserve_ahead(&self, bytes: u64) {
+        let _ = self.file().and_then(|file| self.reserve(file.as_ref(), self.len() + bytes));
+    }
+
+    /// Moves the appends that wait for a direct write into the page cache.
+    pub(super) fn drain(&self) -> io::Result<()> {
+        self.file.drain()
     }
 
     fn reserve(&self, file: &dyn DiskFile, needed: u64) -> io::Result<()> {
@@ -230,6 +245,8 @@ impl Segment {
     /// Makes it final: nothing is appended any more.
     pub(super) fn seal(&self) -> io::Result<()> {
         let file = self.file()?;
+        self.file.check()?;
+        self.drain()?;
         if self.reserved.swap(0, Ordering::Relaxed) > 0 {
             // Gives back what was reserved beyond the end.
             file.set_len(self.len())?;
@@ -257,29 +274,33 @@ impl Segment {
         self.file.write_out()
     }
 
-    pub(super) fn is_dirty(&self) -> bool {
-        !self.named.load(Ordering::Acquire) || self.file.is_unsynced()
+    fn is_named(&self) -> bool {
+        self.name_changes_synced.load(Ordering::Acquire) == self.name_changes.load(Ordering::Acquire)
     }
 
-    /// Has the system begin to write what has come since the last time, if that is worth a call.
-    pub(super) fn write_back(&self, at_least: u64) {
-        self.file.write_back(at_least);
+    pub(super) fn is_dirty(&self) -> bool {
+        !self.is_named() || self.file.is_unsynced()
+    }
+
+    /// Has the system begin to write what has come since the last time.
+    pub(super) fn write_back(&self) {
+        self.file.write_back();
     }
 
     /// Notes that the names in its folder changed.
     pub(super) fn neighbours_changed(&self) {
-        self.named.store(false, Ordering::Release);
+        self.name_changes.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Makes all that is in it now durable; its name too. Whether that took a sync of its folder.
     pub(super) fn sync(&self) -> io::Result<bool> {
         self.file.sync()?;
-        let is_named = self.named.load(Ordering::Acquire);
+        let (name_changes, is_named) = (self.name_changes.load(Ordering::Acquire), self.is_named());
         if !is_named {
             if let Some(dir) = self.path().parent() {
                 self.disk().sync_dir(dir)?;
             }
-            self.named.store(true, Ordering::Release);
+            self.name_changes_synced.fetch_max(name_changes, Ordering::AcqRel);
         }
         Ok(!is_named)
     }

@@ -1,0 +1,83 @@
+//! The backlog from which a log bypasses the journal. Journalling writes its bytes a second time; bypassing costs a sync
+//! of its own. The two are equal at the disk's bandwidth-delay product. The latency is measured soon after the
+//! start, when the disk is most likely idle, and both again while large appends come.
+//!
+//! Asked by `commit`, and kept current by the upkeep in `dir`.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use loggos_storage::disk::Disk;
+use loggos_storage::probe::AppendCost;
+use parking_lot::Mutex;
+
+/// Bounds on the result, against a measurement in a bad moment.
+const BYTES_MIN: usize = 128 << 10;
+const BYTES_MAX: usize = 4 << 20;
+/// The size until the disk is measured.
+const BYTES_ASSUMED: usize = 512 << 10;
+/// The pause between measurements doubles up to the second of these: the first may have met a burst.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// The scratch file's name in the log directory.
+const FILE: &str = "probe";
+
+pub(super) struct BreakEven {
+    bytes: AtomicUsize,
+    /// Whether a backlog has come for which the answer depends on the disk.
+    is_wanted: AtomicBool,
+    /// `None` if the size is fixed.
+    history: Option<Mutex<History>>,
+}
+
+#[derive(Default)]
+struct History {
+    cost: AppendCost,
+    last: Option<Instant>,
+    pause: Duration,
+}
+
+impl BreakEven {
+    pub(super) fn new(fixed: Option<usize>) -> Self {
+        Self {
+            bytes: AtomicUsize::new(fixed.unwrap_or(BYTES_ASSUMED)),
+            is_wanted: AtomicBool::new(false),
+            history: fixed.is_none().then(Mutex::default),
+        }
+    }
+
+    pub(super) fn is_reached_by(&self, backlog: usize) -> bool {
+        if backlog >= BYTES_MIN {
+            self.is_wanted.store(true, Ordering::Relaxed);
+        }
+        backlog >= self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Measures the disk under `dir`, if that is due. Waits for the disk.
+    pub(super) fn refresh(&self, disk: &dyn Disk, dir: &Path) {
+        let Some(mut history) = self.history.as_ref().map(Mutex::lock) else { return };
+        let History { cost, last, pause } = &mut *history;
+        if last.is_some_and(|last| last.elapsed() < *pause) {
+            return;
+        }
+        let is_wanted = self.is_wanted.swap(false, Ordering::Relaxed);
+        if last.is_some() && !is_wanted {
+            return;
+        }
+        let path = dir.join(FILE);
+        let mut measured = cost.measure_latency(disk, &path);
+        if is_wanted && measured.is_ok() {
+            measured = cost.measure_bandwidth(disk, &path);
+        }
+        if let Err(error) = measured {
+            tracing::debug!(%error, "can't measure the disk; retrying later");
+        }
+        if let Some(bytes) = cost.break_even_bytes() {
+            self.bytes.store(bytes.clamp(BYTES_MIN, BYTES_MAX), Ordering::Relaxed);
+        }
+        metrics::gauge!("loggos_journal_bypass_threshold_bytes")
+            .set(self.bytes.load(Ordering::Relaxed) as f64);
+        (*last, *pause) = (Some(Instant::now()), (*pause * 2).clamp(PAUSE_MIN, PAUSE_MAX));
+    }
+}

@@ -1,0 +1,212 @@
+//! Appends that bypass the journal, in the situations that random histories reach seldom or never.
+
+use loggos_storage::disk::OpenMode;
+
+use super::*;
+
+const BYPASS_BYTES: usize = 5000;
+/// Records of a batch that bypasses the journal, and of one that is larger than a journal file.
+const LARGE: u64 = 50;
+const HUGE: u64 = 4500;
+const SEGMENT: &str = "/data/t-0/00000000000000000000.log";
+
+struct World {
+    disk: SimDisk,
+    dir: LogDir,
+    log: Arc<Log>,
+}
+
+impl World {
+    /// A log that may bypass the journal.
+    fn new() -> Self {
+        let disk = SimDisk::new(0, Faults::default());
+        let dir = open_with(&disk, Some(BYPASS_BYTES)).expect("opens");
+        let log = create_log(&dir, 0);
+        dir.checkpoint().expect("a checkpoint");
+        Self { disk, dir, log }
+    }
+
+    /// Appends `count` values from `first` on, as a new producer.
+    fn append(&self, first: u64, count: u64) -> Result<bool, LogError> {
+        let batch = batch_of(first as i64, first..first + count, 0);
+        self.log.append_as_leader(batch, LeaderEpoch::new(0), NOW).map(|appended| appended.duplicate)
+    }
+
+    /// The same until it is flushed; whether it bypassed the journal.
+    fn produce(&self, first: u64, count: u64) -> bool {
+        self.append(first, count).expect("appended");
+        let has_synced = self.finish_syncs();
+        assert_eq!(self.log.flushed_end(), self.log.log_end());
+        has_synced
+    }
+
+    fn finish_syncs(&self) -> bool {
+        std::iter::from_fn(|| self.dir.step_sync().then_some(())).count() > 0
+    }
+
+    fn after_crash(&self, seed: u64) -> Self {
+        let disk = self.disk.after_crash(seed, Faults::default());
+        let dir = open_with(&disk, Some(BYPASS_BYTES)).expect("opens");
+        let log = dir.logs().remove(0);
+        Self { disk, dir, log }
+    }
+
+    fn survives(&self, values: std::ops::Range<u64>) {
+        for seed in 0..6 {
+            assert_eq!(contents(&self.after_crash(seed).log), Vec::from_iter(values.clone()), "seed {seed}");
+        }
+    }
+}
+
+fn create_log(dir: &LogDir, topic: u8) -> Arc<Log> {
+    let wanted = [(topic_id(topic), TopicName::new("t"), PartitionId::new(0))];
+    dir.create(&wanted, &LogConfig::default()).expect("made").remove(0)
+}
+
+#[test]
+fn a_large_append_is_written_once_and_known_as_a_duplicate_after_a_crash() {
+    let world = World::new();
+    assert!(world.produce(0, 1000));
+    let journalled = world.dir.journal_used() * options().journal_bytes as f64;
+    assert_eq!(journalled, 4096.0, "one page for {} bytes", world.log.size());
+    assert!(!world.produce(1000, 1), "a small one needs no sync");
+    world.survives(0..1001);
+    assert!(world.after_crash(0).append(0, 1000).expect("known"));
+}
+
+#[test]
+fn a_small_append_does_not_overtake_a_sync() {
+    let world = World::new();
+    world.append(0, LARGE).expect("appended");
+    world.dir.step_sync();
+    world.append(LARGE, 1).expect("appended");
+    assert_eq!(world.log.flushed_end(), Offset::ZERO);
+    assert_eq!(contents(&world.log), Vec::from_iter(0..=LARGE), "a follower can read it already");
+    world.finish_syncs();
+    world.survives(0..LARGE + 1);
+}
+
+#[test]
+fn a_replayed_truncation_keeps_what_was_flushed_after_it() {
+    let world = World::new();
+    world.produce(0, LARGE);
+    world.log.truncate_to(Offset::ZERO).expect("cut");
+    world.produce(100, LARGE);
+    world.survives(100..100 + LARGE);
+}
+
+#[test]
+fn without_the_checkpoint_old_entries_undo_nothing() {
+    for is_removed in [false, true] {
+        let mut world = World::new();
+        world.produce(0, 1);
+        world.dir.delete(&world.log).expect("deleted");
+        world.log = create_log(&world.dir, 1);
+        world.produce(10, 1);
+        world.log.truncate_to(Offset::ZERO).expect("cut");
+        world.dir.checkpoint().expect("a checkpoint");
+        assert!(world.produce(100, LARGE));
+        let World { disk, dir, log } = world;
+        drop((log, dir));
+        let checkpoint = Path::new("/data/checkpoint");
+        if is_removed {
+            disk.remove_file(checkpoint).expect("removed")
+        } else {
+            disk.rot(checkpoint, 5)
+        }
+        let dir = open(&disk).expect("opens");
+        assert_eq!(dir.logs().len(), 1);
+        assert_eq!(contents(&find(&dir, 1).expect("there")), Vec::from_iter(100..100 + LARGE));
+    }
+}
+
+#[test]
+fn corruption_of_a_flushed_batch_is_not_taken_for_a_torn_tail() {
+    let world = World::new();
+    assert!(world.produce(0, LARGE));
+    world.disk.rot(Path::new(SEGMENT), 5000);
+    let world = world.after_crash(0);
+    assert_eq!(world.log.log_end().raw(), LARGE as i64);
+    assert_eq!(world.log.scrub(Offset::ZERO, 1 << 20).expect("scanned"), Scrubbed::Damaged(Offset::ZERO));
+}
+
+#[test]
+fn a_segment_that_lost_a_flushed_batch_is_reported() {
+    let world = World::new();
+    assert!(world.produce(0, LARGE));
+    let file = world.disk.open(Path::new(SEGMENT), OpenMode::default()).expect("opens");
+    file.set_len(4096).and_then(|()| file.sync_data()).expect("cut");
+    let failure = world.after_crash(0).log.failure();
+    assert!(matches!(failure, Some(LogError::Corrupt { position: 4096, .. })), "{failure:?}");
+}
+
+#[test]
+fn the_journal_takes_over_from_a_sync_that_finds_the_disk_full() {
+    let world = World::new();
+    world.append(0, LARGE).expect("appended");
+    world.disk.set_faults(Faults { full_sync_in: Some(1), ..Faults::default() });
+    world.dir.step_sync();
+    world.disk.set_faults(Faults::default());
+    world.finish_syncs();
+    assert_eq!(world.log.flushed_end(), world.log.log_end());
+    world.dir.checkpoint().expect("there is space again");
+    assert!(world.produce(LARGE, LARGE));
+    world.survives(0..2 * LARGE);
+}
+
+#[test]
+fn a_failed_sync_acknowledges_nothing_and_takes_the_directory_offline() {
+    let world = World::new();
+    world.log.note_fetch();
+    world.append(0, LARGE).expect("appended");
+    world.disk.set_faults(Faults { fail_sync_at: Some(world.disk.steps() + 1), ..Faults::default() });
+    world.finish_syncs();
+    assert_eq!(world.log.flushed_end(), Offset::ZERO);
+    assert!(world.dir.failure().is_some() && world.dir.checkpoint().is_err());
+}
+
+#[test]
+fn a_batch_larger_than_a_journal_file_is_whole_or_absent_after_any_crash() {
+    for step in 1.. {
+        let world = World::new();
+        world.produce(0, 1);
+        world.log.truncate_to(Offset::ZERO).expect("cut");
+        world.disk.set_faults(Faults { crash_at: Some(world.disk.steps() + step), ..Faults::default() });
+        let _ = world.append(10, HUGE);
+        let (is_flushed, has_crashed) = (world.log.flushed_end() > Offset::ZERO, world.disk.has_crashed());
+        let found = contents(&world.after_crash(step).log);
+        assert!(found.iter().copied().eq(10..10 + HUGE) || (found.is_empty() && !is_flushed), "step {step}");
+        if !has_crashed {
+            return assert!(is_flushed);
+        }
+    }
+}
+
+#[test]
+fn a_killed_process_keeps_the_records_behind_the_new_start_of_a_log_that_never_flushes() {
+    let world = World::new();
+    world.log.set_config(LogConfig { flush_messages: u64::MAX, ..LogConfig::default() });
+    (0..3).for_each(|batch| drop(world.append(batch * 10, 10)));
+    world.log.delete_records_before(Offset::new(15)).expect("deleted");
+    // The page cache outlives a process.
+    world
+        .disk
+        .open(Path::new(SEGMENT), OpenMode::default())
+        .and_then(|file| file.sync_data())
+        .expect("synced");
+    world.disk.sync_dir(Path::new(DIR)).expect("synced");
+    world.survives(15..30);
+}
+
+#[test]
+fn a_segment_that_was_truncated_and_then_expired_is_not_missed() {
+    let world = World::new();
+    world.produce(0, 1);
+    world.produce(1, LARGE);
+    world.log.truncate_to(Offset::new(1)).expect("cut");
+    world.log.set_config(LogConfig { segment_bytes: 100, ..LogConfig::default() });
+    world.produce(100, 2);
+    world.log.delete_records_before(Offset::new(1)).expect("deleted");
+    world.disk.sync_dir(Path::new(DIR)).expect("synced");
+    world.survives(100..102);
+}
