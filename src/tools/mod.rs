@@ -12,7 +12,7 @@
 //! | `user` | `loggos user create, renew, list, describe, delete` |
 //! | `credentials`, `http` | who a tool is; requests to the HTTP port |
 //! | `acl`, `why`, `quota`, `audit` | `loggos acl`, `loggos why`, `loggos quota`, `loggos audit verify` |
-//! | `perf` | `loggos perf produce, consume` |
+//! | `perf` | `loggos perf`, `loggos perf produce, consume` |
 //! | `registry` | `loggos registry ls, get, set, watch`: the tree as files |
 //! | `registry_user`, `registry_access` | `loggos registry user`; sessions with TLS and a login |
 //! | `security` | `loggos security`, `loggos secret` |
@@ -96,9 +96,8 @@ pub enum Tool {
     /// Verify the audit log
     #[command(subcommand)]
     Audit(audit::Command),
-    /// Measure throughput and latency
-    #[command(subcommand)]
-    Perf(perf::Command),
+    /// Measure this machine and a broker on it; or, with a subcommand, a running cluster
+    Perf(perf::Options),
     /// Look at the coordinator's tree, and change it, as if it were files
     #[command(subcommand)]
     Registry(registry::Command),
@@ -132,7 +131,7 @@ pub async fn run(tool: Tool) -> Result<(), Failure> {
         Tool::Why(options) => why::run(options).await,
         Tool::Quota(command) => quota::run(command).await,
         Tool::Audit(command) => audit::run(command).await,
-        Tool::Perf(command) => perf::run(command).await,
+        Tool::Perf(options) => perf::run(options).await,
         Tool::Registry(command) => registry::run(command).await,
         Tool::Security(options) => security::run(options).await,
         Tool::Secret(command) => security::secret::run(command).await,

@@ -6,4 +6,5 @@ mod doctor;
 mod kafka_tools;
 mod monitoring;
 mod operations;
+mod perf;
 mod produce;

@@ -1,4 +1,10 @@
-//! `loggos perf`: throughput and latency.
+//! `loggos perf`: throughput and latency of a running cluster, or of this machine.
+
+mod hardware;
+mod machine;
+mod report;
+mod scratch_broker;
+mod workload;
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -31,6 +37,17 @@ const PAYLOADS: usize = 64;
 const POLL: Duration = Duration::from_millis(500);
 /// A measurement of reading ends when nothing comes for so long.
 const SILENCE: Duration = Duration::from_secs(10);
+
+/// The arguments of `loggos perf`.
+#[derive(Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct Options {
+    #[command(subcommand)]
+    command: Option<Command>,
+
+    #[command(flatten)]
+    machine: machine::Machine,
+}
 
 /// The subcommands of `loggos perf`.
 #[derive(Subcommand)]
@@ -91,10 +108,11 @@ pub struct Consume {
 }
 
 /// Runs the command.
-pub async fn run(command: Command) -> Result<(), Failure> {
-    match command {
-        Command::Produce(options) => produce(options).await,
-        Command::Consume(options) => consume(options).await,
+pub async fn run(options: Options) -> Result<(), Failure> {
+    match options.command {
+        None => machine::run(options.machine).await,
+        Some(Command::Produce(options)) => produce(options).await,
+        Some(Command::Consume(options)) => consume(options).await,
     }
 }
 

@@ -1,0 +1,55 @@
+//! The disk and the processors, without a broker.
+
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use loggos_storage::disk::FsDisk;
+use loggos_storage::probe::{ScratchFile, incompressible};
+
+use super::report::DiskFigures;
+use super::workload::{APPEND_BYTES, Budget, FILES, RECORD_BYTES, time_lone_writes};
+
+/// The `statfs` magic number of tmpfs.
+const TMPFS: i64 = 0x0102_1994;
+
+/// Measures durable appends in `dir`.
+pub fn disk(dir: &Path, budget: Budget) -> io::Result<DiskFigures> {
+    let bytes = &incompressible(APPEND_BYTES);
+    let create = |number: usize| ScratchFile::create(&FsDisk, &dir.join(number.to_string()));
+    let mut small = create(FILES)?;
+    let latency = time_lone_writes(|| small.append(bytes.slice(..RECORD_BYTES)).map(drop))?;
+    let mut files = (0..FILES).map(create).collect::<io::Result<Vec<_>>>()?;
+    let mut fill_all = |budget: Budget| {
+        let fill = move |file: &mut ScratchFile| -> io::Result<usize> {
+            budget.appends(FILES).map(|_| file.append(bytes.clone()).map(|_| APPEND_BYTES)).sum()
+        };
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = files.iter_mut().map(|file| scope.spawn(move || fill(file))).collect();
+            threads
+                .into_iter()
+                .map(|thread| thread.join().map_err(|_| io::Error::other("a writer panicked"))?)
+                .sum::<io::Result<usize>>()
+        })
+    };
+    fill_all(budget.warm_up())?;
+    let began = Instant::now();
+    let written = fill_all(budget)?;
+    Ok(DiskFigures { bytes_per_second: written as f64 / began.elapsed().as_secs_f64(), latency })
+}
+
+pub fn is_memory(dir: &Path) -> bool {
+    rustix::fs::statfs(dir).is_ok_and(|about| i128::from(about.f_type) == i128::from(TMPFS))
+}
+
+pub fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// The user and system time of a process.
+pub fn cpu_time(pid: u32) -> io::Result<Duration> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let fields = text.rsplit(')').next().unwrap_or_default().split_whitespace();
+    let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
+    Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
+}
