@@ -9,6 +9,7 @@
 //! | `pipeline` | its two halves: requests begun in order, answers sent in order |
 //! | `diagnosis` | what is wrong with bytes that aren't Kafka's, in words (pure) |
 //! | `request_metrics` | how many requests there were, how large, how long |
+//! | `receive`, `frame_pool` | frames off the socket; reused memory for the large ones |
 //! | `send` | an answer's pieces onto the socket, those in files by sendfile |
 //!
 //! Called by `broker`.
@@ -16,11 +17,13 @@
 mod connection;
 mod descriptors;
 mod diagnosis;
+mod frame_pool;
 mod gate;
 mod limits;
 mod listener;
 mod login;
 mod pipeline;
+mod receive;
 mod request_metrics;
 mod send;
 

@@ -3,18 +3,23 @@
 //! order and sends them. Between them lies a bounded queue: a client that doesn't read its answers is not read
 //! from, and costs no more than the queue.
 
+use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use loggos_protocol::error::WireError;
 use loggos_protocol::frame::{FrameDecoder, PREFIX_LEN};
 use loggos_protocol::kafka::fetch_response::Part;
 use loggos_protocol::kafka::{ApiKey, Request, StrBytes, decode_request, refuse};
 use loggos_trust::stream::Stream;
+use tokio::io::Interest;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::gate::{Gate, Verdict};
+use super::receive::Received;
 use super::send::send;
 use super::{diagnosis, request_metrics};
 use crate::api::{self, Answer, Context, Outcome, Sessions};
@@ -25,10 +30,8 @@ use crate::refusal_log::{Kind, Reason};
 const UNDER_WAY: usize = 64;
 /// KiB of requests of one connection that are under way at the same time; a larger one goes alone.
 const UNDER_WAY_KIB: u32 = 8 << 10;
-/// Bytes that are read at once; a larger frame gets the room that it needs as its bytes come.
-const READ_BYTES: usize = 64 << 10;
-/// Room that an idle connection keeps.
-const IDLE_BYTES: usize = 1 << 10;
+/// Small answers that are ready together share a send, up to about this size.
+const JOINED_BYTES: usize = 16 << 10;
 /// How long a refused client has to close first. kafka-python drops an answer that arrives together with the close.
 const LINGER: Duration = Duration::from_millis(500);
 
@@ -49,8 +52,8 @@ pub(super) enum End {
     Refused(Reason),
 }
 
-impl From<std::io::Error> for End {
-    fn from(error: std::io::Error) -> Self {
+impl From<io::Error> for End {
+    fn from(error: io::Error) -> Self {
         Self::Quiet(error.to_string())
     }
 }
@@ -69,10 +72,12 @@ pub(super) async fn run(
     // When no more requests come, the answers to those before are still sent; when answers can't be sent, no more
     // requests are taken.
     tokio::select! {
+        // `next_begun` relies on this order.
+        biased;
         reason = reader.read(stream) => {
             sessions.hang_up();
             reason.and(writing.await)?;
-            let _ = tokio::time::timeout(LINGER, fill(stream, &mut BytesMut::new(), 0)).await;
+            let _ = tokio::time::timeout(LINGER, Received::default().fill(stream, 0)).await;
             Ok(())
         }
         reason = &mut writing => reason,
@@ -94,11 +99,11 @@ impl Reader<'_, '_> {
         let limit = usize::try_from(configs.number("socket.request.max.bytes")).unwrap_or(usize::MAX);
         let idle = configs.duration("connections.max.idle.ms");
         drop(configs);
-        let mut buffer = BytesMut::new();
+        let mut received = Received::default();
         let mut is_new = true;
         loop {
-            if is_new && buffer.len() >= PREFIX_LEN {
-                if let Some(reason) = diagnosis::foreign(&buffer) {
+            if is_new && received.bytes().len() >= PREFIX_LEN {
+                if let Some(reason) = diagnosis::foreign(received.bytes()) {
                     return Err(End::Refused(reason));
                 }
                 is_new = false;
@@ -108,19 +113,21 @@ impl Reader<'_, '_> {
             let explain =
                 if before_login.is_some() { diagnosis::frame_before_login } else { diagnosis::frame };
             let no_frame = |error| End::Refused(explain(&error));
-            if let Some(frame) = decoder.decode(&mut buffer).map_err(no_frame)? {
-                if self.take(frame).await? {
+            if let Some(frame) = received.frame(decoder).map_err(no_frame)? {
+                let sessions = self.sessions;
+                let goes_on = tokio::select! {
+                    biased;
+                    goes_on = self.take(frame) => goes_on?,
+                    never = report_hang_up(stream, sessions) => match never {},
+                };
+                if goes_on {
                     continue;
                 }
                 return Ok(());
             }
-            if buffer.is_empty() && buffer.capacity() > IDLE_BYTES {
-                // Thousands of idle connections hold no memory to speak of.
-                buffer = BytesMut::new();
-            }
-            let missing = decoder.missing(&buffer).map_err(no_frame)?;
-            self.gate.make_room(buffer.len() + missing).await;
-            match tokio::time::timeout(idle, fill(stream, &mut buffer, missing)).await {
+            let missing = decoder.missing(received.bytes()).map_err(no_frame)?;
+            self.gate.make_room(received.bytes().len() + missing).await;
+            match tokio::time::timeout(idle, received.fill(stream, missing)).await {
                 Ok(Ok(true)) => {}
                 Ok(Ok(false)) => return Ok(()),
                 Ok(Err(error)) => return Err(error.into()),
@@ -179,6 +186,15 @@ impl Reader<'_, '_> {
     }
 }
 
+/// Notices the client's close behind requests that aren't read yet, so that its stale commits rewind no group.
+async fn report_hang_up(stream: &Stream, sessions: &Sessions) -> Infallible {
+    // Unlike `READABLE`, this interest is met by the close but not by unread data.
+    if stream.tcp().ready(Interest::PRIORITY).await.is_ok_and(|ready| ready.is_read_closed()) {
+        sessions.hang_up();
+    }
+    std::future::pending().await
+}
+
 /// A request, if there is a handler for it.
 fn served(request: Request) -> Result<Request, WireError> {
     let key = request.header.key();
@@ -202,36 +218,18 @@ async fn begin(
     true
 }
 
-/// Reads what there is, at least a byte; false at the end of the stream.
-async fn fill(stream: &Stream, buffer: &mut BytesMut, missing: usize) -> std::io::Result<bool> {
-    loop {
-        stream.readable().await?;
-        // Room for the frame under way, so that it lies in one piece, but never far ahead of what has come.
-        let room = missing.clamp(PREFIX_LEN, buffer.len().max(READ_BYTES));
-        buffer.reserve(room.max(READ_BYTES.min(room * 2)).max(IDLE_BYTES));
-        match stream.try_read_buf(buffer) {
-            Ok(0) => return Ok(false),
-            Ok(_) => return Ok(true),
-            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
-            Err(error) => return Err(error),
-        }
-    }
-}
-
 async fn write(stream: &Stream, mut answers: mpsc::Receiver<Begun>) -> Result<(), End> {
-    while let Some(Begun { answer, held, asked }) = answers.recv().await {
+    let mut output = Output { stream, parts: Vec::new(), bytes: 0 };
+    while let Some(Begun { answer, held, asked }) = output.wait_for(next_begun(&mut answers)).await? {
         let outcome = match answer {
             Answer::Now(outcome) => outcome,
-            Answer::Later(later) => later.await,
+            Answer::Later(later) => output.wait_for(later).await?,
         };
         let sent = match outcome {
-            Outcome::Reply(parts) => {
-                let bytes = parts.iter().map(length).sum();
-                send(stream, parts).await?;
-                bytes
-            }
+            Outcome::Reply(parts) => output.push(parts).await?,
             Outcome::Silence => 0,
             Outcome::Close(reason) => {
+                output.flush().await?;
                 let name = asked.map_or_else(|| "a request".to_owned(), |(key, ..)| format!("{key:?}"));
                 let remedy = "closing is the only answer that there is";
                 return Err(End::Refused(Reason::new(
@@ -246,7 +244,60 @@ async fn write(stream: &Stream, mut answers: mpsc::Receiver<Begun>) -> Result<()
         }
         drop(held);
     }
-    Ok(())
+    Ok(output.flush().await?)
+}
+
+/// Receives without a waker: the only sender is in the same task, and is polled first. A task that wakes itself is
+/// queued again, which also wakes a second thread.
+fn next_begun(answers: &mut mpsc::Receiver<Begun>) -> impl Future<Output = Option<Begun>> {
+    std::future::poll_fn(|_| match answers.try_recv() {
+        Err(mpsc::error::TryRecvError::Empty) => Poll::Pending,
+        received => Poll::Ready(received.ok()),
+    })
+}
+
+/// Answers that are sent as soon as no further one is ready.
+struct Output<'a> {
+    stream: &'a Stream,
+    parts: Vec<Part<LogSlice>>,
+    bytes: usize,
+}
+
+impl Output<'_> {
+    /// Adds an answer; returns its size.
+    async fn push(&mut self, parts: Vec<Part<LogSlice>>) -> io::Result<usize> {
+        let bytes = parts.iter().map(length).sum();
+        if self.parts.is_empty() {
+            self.parts = parts
+        } else {
+            self.parts.extend(parts)
+        }
+        self.bytes += bytes;
+        if self.bytes >= JOINED_BYTES {
+            self.flush().await?;
+        }
+        Ok(bytes)
+    }
+
+    /// Awaits `next`, and sends first unless it is ready at once.
+    async fn wait_for<T>(&mut self, next: impl Future<Output = T>) -> io::Result<T> {
+        let mut next = std::pin::pin!(next);
+        if self.bytes == 0 {
+            return Ok(next.await);
+        }
+        if let Poll::Ready(ready) = futures::poll!(&mut next) {
+            return Ok(ready);
+        }
+        // Once begun it may hold what others wait for, so a client that doesn't read must not stop it.
+        tokio::try_join!(biased; self.flush(), async { Ok(next.await) }).map(|((), ready)| ready)
+    }
+
+    async fn flush(&mut self) -> io::Result<()> {
+        if std::mem::take(&mut self.bytes) == 0 {
+            return Ok(());
+        }
+        send(self.stream, std::mem::take(&mut self.parts)).await
+    }
 }
 
 fn length(part: &Part<LogSlice>) -> usize {

@@ -82,10 +82,10 @@ async fn send_slice(stream: &Stream, slice: LogSlice) -> io::Result<()> {
     let (mut offset, end) = (slice.position(), slice.position() + slice.len() as u64);
     while offset < end {
         let count = usize::try_from(end - offset).unwrap_or(usize::MAX).min(PIECE_BYTES);
-        offset += if is_cached(&slice, offset, count) {
+        offset += if is_cached(&slice, offset, count) || load(&slice, offset, count).await {
             send_file(stream, &slice, offset, count).await?
         } else {
-            // The disk is waited for elsewhere: a thread of the network never does.
+            // They are yet to be written, or unreadable, or the file system can't tell. A network thread never waits.
             let (file, theirs) = (Arc::clone(slice.file()), slice.clone());
             let read = move || {
                 let mut bytes = vec![0; count];
@@ -99,6 +99,13 @@ async fn send_slice(stream: &Stream, slice: LogSlice) -> io::Result<()> {
         };
     }
     Ok(())
+}
+
+/// Waits on another thread until the range is in the page cache; whether it is.
+async fn load(slice: &LogSlice, position: u64, len: usize) -> bool {
+    let file = Arc::clone(slice.file());
+    let loaded = tokio::task::spawn_blocking(move || file.load(position, len as u64)).await;
+    matches!(loaded, Ok(Ok(()))) && is_cached(slice, position, len)
 }
 
 /// Has the kernel send up to `count` bytes of the file from `offset` on; gives how many it took.

@@ -60,3 +60,15 @@ fn an_offset_fetch_is_answered_while_commits_are_always_in_flight() {
     }
     assert!(fetch.join().expect("an offset") >= 100);
 }
+
+#[test]
+fn more_abandoned_commits_than_a_connection_queues_rewind_no_group() {
+    let (server, mut client) = start();
+    send(&mut client, STANDALONE, 1000);
+    assert_eq!(receive(&mut client, 0), 0);
+    let mut abandoned = Client::connect(&server);
+    (0..100).for_each(|offset| send(&mut abandoned, STANDALONE, offset));
+    abandoned.hang_up();
+    (0..100).rev().for_each(|later| assert_eq!(receive(&mut abandoned, later), 7, "REQUEST_TIMED_OUT"));
+    assert_eq!(committed(&mut client, "g"), 1000);
+}
