@@ -4,13 +4,14 @@
 //! `cargo bench -p loggos-benches --bench end_to_end -- --runs 5 loggos kafka kafka-flushed`
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Parser;
+use loggos_benches::bare::Requests;
 use loggos_benches::broker::{Broker, Kind};
-use loggos_benches::kernel;
 use loggos_benches::load::{self, Latencies, Shape};
 use loggos_benches::table::{Figures, in_turn};
+use loggos_benches::{kernel, raw_disk};
 
 #[derive(Parser)]
 struct Options {
@@ -29,9 +30,9 @@ struct Options {
     /// Seconds of each paced load
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Only the measure of this name, such as thousand-partitions
-    #[arg(long, default_value = "")]
-    only: String,
+    /// Only these measures
+    #[arg(long, value_delimiter = ',', value_parser = MEASURES.map(|(name, _)| name))]
+    only: Vec<String>,
     /// Cargo passes this to every bench
     #[arg(long, hide = true)]
     bench: bool,
@@ -40,11 +41,6 @@ struct Options {
 #[expect(clippy::print_stderr, reason = "a bench reports its progress on stderr")]
 fn main() {
     let options = Options::parse();
-    if !options.only.is_empty() && !MEASURES.iter().any(|(name, _)| is_wanted(name, &options)) {
-        let names: Vec<&str> = MEASURES.iter().map(|(name, _)| *name).collect();
-        eprintln!("--only takes one of: {}", names.join(", "));
-        std::process::exit(2);
-    }
     in_turn(options.runs, &options.kinds, Kind::name, |kind, figures| {
         for measure in MEASURES.iter().filter(|(name, _)| is_wanted(name, &options)) {
             if let Err(error) = with_broker(kind, &options, figures, measure.1) {
@@ -56,14 +52,19 @@ fn main() {
 }
 
 fn is_wanted(name: &str, options: &Options) -> bool {
-    options.only.is_empty() || options.only == name
+    options.only.is_empty() || options.only.iter().any(|only| only == name)
 }
 
 type Measure = fn(&mut Broker, &Options, &mut Figures) -> Result<(), String>;
 
-const MEASURES: [(&str, Measure); 12] = [
+const MEASURES: [(&str, Measure); 17] = [
     ("cold-start", cold_start),
     ("throughput-1k", throughput_1k),
+    ("with-consumer", with_consumer),
+    ("large-batches", large_batches),
+    ("small-batches", small_batches),
+    ("raw-disk", raw_disk),
+    ("echo", echo),
     ("throughput-200b", throughput_200b),
     ("throughput-100b", throughput_100b),
     ("twelve-partitions", twelve_partitions),
@@ -90,25 +91,117 @@ fn shape(topic: &str, partitions: i32, record_bytes: usize, linger_ms: u32) -> S
     Shape { topic: topic.to_owned(), partitions, record_bytes, linger_ms }
 }
 
+/// Runs a load of `count` records, which returns its duration, and notes its rate and the broker's CPU time.
+fn note_rate(
+    broker: &Broker,
+    name: &str,
+    count: u64,
+    figures: &mut Figures,
+    load: impl FnOnce() -> Result<Duration, String>,
+) -> Result<(), String> {
+    let before = kernel::cpu_time(broker.pid());
+    let took = load()?;
+    let cpu = kernel::cpu_time(broker.pid()) - before;
+    figures.note(format!("{name}, records/s"), count as f64 / took.as_secs_f64());
+    figures.note(format!("{name}, broker CPU µs per record"), cpu.as_secs_f64() * 1e6 / count as f64);
+    Ok(())
+}
+
 fn throughput(broker: &Broker, count: u64, bytes: usize, figures: &mut Figures) -> Result<(), String> {
     let shape = shape("throughput", 6, bytes, 5);
     load::create_topic(&broker.bootstrap, &shape)?;
-    load::produce(&broker.bootstrap, &shape, count / 10)?;
-    let before = kernel::cpu_time(broker.pid());
-    let took = load::produce(&broker.bootstrap, &shape, count)?;
-    let cpu = kernel::cpu_time(broker.pid()) - before;
-    figures.note(format!("produce {bytes} B, records/s"), count as f64 / took.as_secs_f64());
-    figures
-        .note(format!("produce {bytes} B, broker CPU µs per record"), cpu.as_secs_f64() * 1e6 / count as f64);
-    let before = kernel::cpu_time(broker.pid());
-    let took = load::consume(&broker.bootstrap, &shape, count)?;
-    let cpu = kernel::cpu_time(broker.pid()) - before;
-    figures.note(format!("consume {bytes} B, records/s"), count as f64 / took.as_secs_f64());
-    figures
-        .note(format!("consume {bytes} B, broker CPU µs per record"), cpu.as_secs_f64() * 1e6 / count as f64);
-    figures.note(format!("resident MiB after {bytes} B"), kernel::memory_mib(broker.pid()).0);
+    // The same load runs once before, for a JVM to compile its hot code.
+    load::produce(&broker.bootstrap, &shape, count)?;
+    let before = kernel::written_bytes(broker.pid());
+    note_rate(broker, &format!("produce {bytes} B"), count, figures, || {
+        load::produce(&broker.bootstrap, &shape, count)
+    })?;
+    let written = (kernel::written_bytes(broker.pid()) - before) as f64 / (count as f64 * bytes as f64);
+    figures.note(format!("produce {bytes} B, bytes written per byte"), written);
+    note_rate(broker, &format!("consume {bytes} B"), count, figures, || {
+        load::consume(&broker.bootstrap, &shape, count)
+    })?;
+    figures.note(format!("peak resident MiB with {bytes} B"), kernel::memory_mib(broker.pid()).1);
     figures.note("start to first connection, ms", broker.started_in.as_secs_f64() * 1e3);
     Ok(())
+}
+
+/// A consumer reads along, so the records go through the page cache.
+fn with_consumer(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
+    let (shape, count, bootstrap) = (shape("read", 6, 1024, 5), options.records, &broker.bootstrap);
+    load::create_topic(bootstrap, &shape)?;
+    std::thread::scope(|scope| {
+        let consumer = scope.spawn(|| load::consume(bootstrap, &shape, 2 * count));
+        load::produce(bootstrap, &shape, count)?;
+        note_rate(broker, "produce and consume 1024 B at once", count, figures, || {
+            let began = Instant::now();
+            load::produce(bootstrap, &shape, count)?;
+            consumer.join().map_err(|_| "the consumer ended badly".to_owned())?.map(|_| began.elapsed())
+        })
+    })
+}
+
+/// A client that leaves the processors to the broker, as one on another machine does.
+fn bare(broker: &Broker, count: u64, per_batch: u64, figures: &mut Figures) -> Result<(), String> {
+    let (shape, batches) = (shape("bare", 6, 1024, 0), count / per_batch);
+    load::create_topic(&broker.bootstrap, &shape)?;
+    load::produce(&broker.bootstrap, &shape, 6)?;
+    let requests = Requests::produce(&shape, per_batch as usize).map_err(failed)?;
+    let send = |batches: u64| {
+        let began = Instant::now();
+        requests
+            .send(&broker.bootstrap, batches as u32, Duration::ZERO)
+            .map(|_| began.elapsed())
+            .map_err(failed)
+    };
+    send(batches)?;
+    let name = format!("bare requests of {per_batch} × 1024 B");
+    note_rate(broker, &name, batches * per_batch, figures, || send(batches))
+}
+
+/// librdkafka's `batch.size`.
+fn large_batches(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
+    bare(broker, options.records, 960, figures)
+}
+
+/// The Java producer's.
+fn small_batches(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
+    bare(broker, options.records / 2, 15, figures)
+}
+
+/// The broker is idle: this is the disk at the time of its turn.
+fn raw_disk(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
+    let latencies = raw_disk::overwrite_latencies(broker.dir(), 5_000).map_err(failed)?;
+    note_latencies(figures, "the disk alone: a durable page", &latencies);
+    let rate = raw_disk::append_rate(broker.dir(), 6, options.records * 1024).map_err(failed)?;
+    figures.note("the disk alone: durable appends to six files, KiB/s", rate / 1024.0);
+    Ok(())
+}
+
+/// Single records beside requests that write nothing.
+fn echo(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
+    // Slow enough for the processors to sleep, so that a virtual machine stays within its host's quota.
+    const RATE: u32 = 2_000;
+    let (shape, count) = (shape("echo", 6, 1024, 0), RATE * options.seconds as u32);
+    load::create_topic(&broker.bootstrap, &shape)?;
+    load::produce(&broker.bootstrap, &shape, 6)?;
+    for (name, requests) in
+        [("ApiVersions", Requests::echo()), ("Produce of 1 KiB", Requests::produce(&shape, 1))]
+    {
+        let (requests, name) = (requests.map_err(failed)?, format!("2,000/s bare {name}:"));
+        let send =
+            |count| requests.send(&broker.bootstrap, count, Duration::from_secs(1) / RATE).map_err(failed);
+        send(count / 2)?;
+        let before = kernel::cpu_time(broker.pid());
+        note_latencies(figures, &name, &send(count)?);
+        let cpu = kernel::cpu_time(broker.pid()) - before;
+        figures.note(format!("{name} broker CPU µs"), cpu.as_secs_f64() * 1e6 / f64::from(count));
+    }
+    Ok(())
+}
+
+fn failed(error: std::io::Error) -> String {
+    error.to_string()
 }
 
 fn throughput_1k(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
@@ -161,13 +254,13 @@ fn linger0(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Res
 /// From exec to the first acknowledged record, on an empty directory and on one that holds something.
 fn cold_start(broker: &mut Broker, _options: &Options, figures: &mut Figures) -> Result<(), String> {
     let shape = shape("first", 1, 100, 0);
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     load::create_topic(&broker.bootstrap, &shape)?;
     load::produce(&broker.bootstrap, &shape, 1)?;
     let took = broker.started_in + began.elapsed();
     figures.note("exec to first acknowledged record, topic made in between, ms", took.as_secs_f64() * 1e3);
     broker.restart().map_err(|error| error.to_string())?;
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     load::produce(&broker.bootstrap, &shape, 1)?;
     let took = broker.started_in + began.elapsed();
     figures.note("exec to first acknowledged record, again, ms", took.as_secs_f64() * 1e3);
@@ -193,7 +286,7 @@ fn twelve_partitions(broker: &mut Broker, options: &Options, figures: &mut Figur
 fn million(broker: &mut Broker, options: &Options, figures: &mut Figures) -> Result<(), String> {
     let shape = shape("million", 6, 200, 5);
     load::create_topic(&broker.bootstrap, &shape)?;
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     let producers: Vec<_> = (0..2)
         .map(|_| {
             let (bootstrap, shape, count) = (broker.bootstrap.clone(), shape.clone(), options.records);
@@ -217,7 +310,7 @@ fn ten_thousand_partitions(
     const PARTITIONS: i32 = 10_000;
     let before = kernel::memory_mib(broker.pid()).0;
     let shape = shape("many", PARTITIONS, 100, 5);
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     load::create_topic(&broker.bootstrap, &shape)?;
     load::produce(&broker.bootstrap, &shape, PARTITIONS as u64)?;
     figures.note("10,000 partitions: made, and a record in each, s", began.elapsed().as_secs_f64());
@@ -225,7 +318,7 @@ fn ten_thousand_partitions(
     figures.note("10,000 partitions: memory of each, KiB", kib);
     broker.restart().map_err(|error| error.to_string())?;
     figures.note("10,000 partitions: killed, to accepting again, s", broker.started_in.as_secs_f64());
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     load::produce(&broker.bootstrap, &shape, PARTITIONS as u64)?;
     let took = broker.started_in + began.elapsed();
     figures.note("10,000 partitions: killed, to a record in each again, s", took.as_secs_f64());

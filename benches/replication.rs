@@ -64,7 +64,7 @@ fn create(cluster: &Cluster, shape: &Shape) -> Result<(), String> {
 fn throughput(cluster: &Cluster, bytes: usize, count: u64, figures: &mut Figures) -> Result<(), String> {
     let shape = shape(&format!("throughput-{bytes}"), bytes, 5);
     create(cluster, &shape)?;
-    load::produce(&cluster.bootstrap(), &shape, count / 10)?;
+    load::produce(&cluster.bootstrap(), &shape, count)?;
     let before = cluster.cpu_time();
     let took = load::produce(&cluster.bootstrap(), &shape, count)?;
     let cpu = cluster.cpu_time() - before;

@@ -25,3 +25,9 @@ pub fn memory_mib(pid: u32) -> (f64, f64) {
     };
     (kib("VmRSS:") / 1024.0, kib("VmHWM:") / 1024.0)
 }
+
+/// Bytes that process `pid` has written to files on a disk, through the page cache or directly.
+pub fn written_bytes(pid: u32) -> u64 {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
+    text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok()).unwrap_or(0)
+}

@@ -2,12 +2,14 @@
 //! (Loggos or ZooKeeper) under test in processes of their own, their CPU time and memory from the kernel's
 //! accounting, and one client that treats both alike.
 
+pub mod bare;
 pub mod broker;
 pub mod cluster;
 pub mod ensemble;
 pub mod kernel;
 pub mod load;
 pub mod member;
+pub mod raw_disk;
 pub mod shipper;
 pub mod table;
 pub mod text;

@@ -16,6 +16,8 @@ use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
 /// No load waits longer than this for what is outstanding.
 pub const PATIENCE: Duration = Duration::from_secs(120);
+/// A producer's sleep. The crate's `poll` spins through any wait below a millisecond, and takes a core from the broker.
+const PAUSE: Duration = Duration::from_micros(130);
 /// Latencies are kept in microseconds, up to this many.
 const LATENCY_LIMIT_US: u64 = 120_000_000;
 
@@ -121,6 +123,22 @@ fn payloads(bytes: usize) -> Vec<Vec<u8>> {
         .collect()
 }
 
+/// Handles a delivery report, or pauses if there is none.
+fn take_deliveries(producer: &BaseProducer<Acknowledge>) {
+    let before = producer.in_flight_count();
+    producer.poll(Duration::ZERO);
+    if producer.in_flight_count() == before {
+        std::thread::sleep(PAUSE);
+    }
+}
+
+/// Waits until every record is acknowledged or has timed out. The crate's `flush` returns up to 100 ms late.
+fn flush(producer: &BaseProducer<Acknowledge>) {
+    while producer.in_flight_count() > 0 {
+        take_deliveries(producer);
+    }
+}
+
 /// Sends `count` records as fast as it goes; gives the time until the last is acknowledged.
 pub fn produce(bootstrap: &str, shape: &Shape, count: u64) -> Result<Duration, String> {
     let producer = producer(bootstrap, shape, false).map_err(|error| error.to_string())?;
@@ -133,13 +151,13 @@ pub fn produce(bootstrap: &str, shape: &Shape, count: u64) -> Result<Duration, S
             .payload(payload);
         while let Err((_, back)) = producer.send(record) {
             record = back;
-            producer.poll(Duration::from_millis(1));
+            take_deliveries(&producer);
         }
         if number % 256 == 0 {
             producer.poll(Duration::ZERO);
         }
     }
-    producer.flush(PATIENCE).map_err(|error| error.to_string())?;
+    flush(&producer);
     let took = began.elapsed();
     let delivered = producer.context().delivered.load(Ordering::Relaxed);
     if delivered == count { Ok(took) } else { Err(format!("{delivered} of {count} acknowledged")) }
@@ -198,7 +216,17 @@ pub fn pace(bootstrap: &str, shape: &Shape, rate: u64, time: Duration) -> Result
     };
     // The consumer must stand at the end before the first record comes.
     std::thread::sleep(Duration::from_secs(2));
-    let producer = producer(bootstrap, shape, true).map_err(|error| error.to_string())?;
+    let producer = Arc::new(producer(bootstrap, shape, true).map_err(|error| error.to_string())?);
+    // Connecting is not part of a record's latency.
+    producer.client().fetch_metadata(Some(&shape.topic), PATIENCE).map_err(|error| error.to_string())?;
+    let timing = {
+        let (producer, stop) = (Arc::clone(&producer), Arc::clone(&stop));
+        std::thread::spawn(move || {
+            while !stop.load(Ordering::Acquire) {
+                producer.poll(Duration::from_millis(500));
+            }
+        })
+    };
     let mut payloads = payloads(shape.record_bytes.max(8));
     let began = Instant::now();
     let mut number = 0_u64;
@@ -212,15 +240,16 @@ pub fn pace(bootstrap: &str, shape: &Shape, rate: u64, time: Duration) -> Result
                 .payload(&*payload);
             while let Err((_, back)) = producer.send(record) {
                 record = back;
-                producer.poll(Duration::from_millis(1));
+                std::thread::sleep(PAUSE);
             }
             number += 1;
         }
-        producer.poll(Duration::from_micros(200));
+        std::thread::sleep(PAUSE);
     }
-    producer.flush(PATIENCE).map_err(|error| error.to_string())?;
+    flush(&producer);
     std::thread::sleep(Duration::from_millis(500));
     stop.store(true, Ordering::Release);
+    timing.join().map_err(|_| "the producer ended badly".to_owned())?;
     let consumed = reading.join().map_err(|_| "the consumer ended badly".to_owned())?;
     let acknowledged =
         producer.context().latencies.lock().expect("no panic holds it").take().unwrap_or_else(latencies);
@@ -238,7 +267,7 @@ fn read_along(consumer: &BaseConsumer, stop: &AtomicBool) -> Latencies {
     consumed
 }
 
-fn unix_nanos() -> u64 {
+pub(crate) fn unix_nanos() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64)
 }
 

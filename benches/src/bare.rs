@@ -1,0 +1,107 @@
+//! Loads by requests that were encoded beforehand, so that the client costs little more than its system calls.
+
+use std::io::{self, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+use loggos_protocol::ids::Timestamp;
+use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use loggos_protocol::kafka::messages::{ApiVersionsRequest, ProduceRequest, TopicName};
+use loggos_protocol::kafka::{StrBytes, decode_response, encode_request};
+use loggos_storage::probe::incompressible;
+
+use crate::load::{self, Latencies, PATIENCE, Shape};
+
+const PRODUCE_VERSION: i16 = 9;
+
+/// Requests that are sent in turn.
+pub struct Requests {
+    frames: Vec<Bytes>,
+    check: fn(Bytes) -> io::Result<()>,
+}
+
+impl Requests {
+    /// For each partition, a Produce with `acks=all` and one batch of so many records.
+    pub fn produce(shape: &Shape, records: usize) -> io::Result<Self> {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        let timestamp = Timestamp::new((load::unix_nanos() / 1_000_000) as i64);
+        for value in incompressible(records * shape.record_bytes).chunks(shape.record_bytes) {
+            builder.push(&RecordView { key: None, value: Some(value), headers: &[], timestamp });
+        }
+        let batch = builder.build().to_bytes();
+        let frame = |partition| {
+            let data =
+                PartitionProduceData::default().with_index(partition).with_records(Some(batch.clone()));
+            let name = TopicName(StrBytes::from_string(shape.topic.clone()));
+            let topic = TopicProduceData::default().with_name(name).with_partition_data(vec![data]);
+            let request = ProduceRequest::default()
+                .with_acks(-1)
+                .with_timeout_ms(PATIENCE.as_millis() as i32)
+                .with_topic_data(vec![topic]);
+            encode_request(PRODUCE_VERSION, 0, None, &request).map_err(io::Error::other)
+        };
+        Ok(Self {
+            frames: (0..shape.partitions).map(frame).collect::<io::Result<_>>()?,
+            check: is_acknowledged,
+        })
+    }
+
+    /// A request that writes nothing.
+    pub fn echo() -> io::Result<Self> {
+        let frame = encode_request(0, 0, None, &ApiVersionsRequest::default()).map_err(io::Error::other)?;
+        Ok(Self { frames: vec![frame], check: |_| Ok(()) })
+    }
+
+    /// Sends `count` of them on one connection, one per `interval`, without waiting for responses. Returns the latencies.
+    pub fn send(&self, broker: &str, count: u32, interval: Duration) -> io::Result<Latencies> {
+        let socket = &TcpStream::connect(broker)?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_write_timeout(Some(PATIENCE))?;
+        let (sent, times) = mpsc::channel();
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                let (began, mut socket) = (Instant::now(), socket);
+                for (number, frame) in (0..count).zip(self.frames.iter().cycle()) {
+                    std::thread::sleep((interval * number).saturating_sub(began.elapsed()));
+                    // The reading side reports a failure.
+                    if sent.send(Instant::now()).is_err() || socket.write_all(frame).is_err() {
+                        return;
+                    }
+                }
+            });
+            self.receive(socket, count, times)
+        })
+    }
+
+    fn receive(
+        &self,
+        socket: &TcpStream,
+        count: u32,
+        times: mpsc::Receiver<Instant>,
+    ) -> io::Result<Latencies> {
+        let (mut socket, mut latencies) = (BufReader::new(socket), load::latencies());
+        for _ in 0..count {
+            let mut length = [0; 4];
+            socket.read_exact(&mut length)?;
+            let mut frame = vec![0; u32::from_be_bytes(length) as usize];
+            socket.read_exact(&mut frame)?;
+            latencies.saturating_record(times.recv().map_err(io::Error::other)?.elapsed().as_micros() as u64);
+            (self.check)(frame.into())?;
+        }
+        Ok(latencies)
+    }
+}
+
+fn is_acknowledged(frame: Bytes) -> io::Result<()> {
+    let (_, response) =
+        decode_response::<ProduceRequest>(frame, PRODUCE_VERSION).map_err(io::Error::other)?;
+    let partition = response.responses.first().and_then(|topic| topic.partition_responses.first());
+    match partition.map(|partition| partition.error_code) {
+        Some(0) => Ok(()),
+        code => Err(io::Error::other(format!("a batch was refused with {code:?}"))),
+    }
+}
