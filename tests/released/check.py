@@ -63,7 +63,9 @@ for archive, topics in (("stopped", "topics"), ("killed", "killed_topics")):
         got = server.read_topics(s.kafka)
         for name, rows in expected[topics].items():
             same(f"{archive}{again}: records of {name}", rows, got.get(name))
-        same(f"{archive}{again}: topics", sorted(expected[topics]), sorted(got))
+        # A later release may add internal topics.
+        names = [name for name in got if name in expected[topics] or not name.startswith("_")]
+        same(f"{archive}{again}: topics", sorted(expected[topics]), sorted(names))
         configs = server.read_configs(s.kafka)
         for name, want in expected["configs"].items():
             same(f"{archive}{again}: configs of {name}", want, {k: configs.get(name, {}).get(k) for k in want})
@@ -79,6 +81,8 @@ for archive, topics in (("stopped", "topics"), ("killed", "killed_topics")):
                 rows,
                 sorted([t.topic, t.partition, t.offset] for t in found if t.offset >= 0),
             )
+        if "access" in expected:
+            same(f"{archive}{again}: ACLs, users and quotas", expected["access"], server.read_access(exe, s.kafka))
         z = KazooClient(hosts=s.zk)
         z.start()
         z.add_auth("digest", "shop:secret")

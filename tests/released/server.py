@@ -2,14 +2,23 @@
 
 import atexit
 import hashlib
+import json
 import os
 import signal
 import socket
 import subprocess
 import time
 
-from confluent_kafka import Consumer, TopicPartition
-from confluent_kafka.admin import AdminClient, ConfigResource, ResourceType
+from confluent_kafka import Consumer, KafkaError, TopicPartition
+from confluent_kafka.admin import (
+    AclBindingFilter,
+    AclOperation,
+    AclPermissionType,
+    AdminClient,
+    ConfigResource,
+    ResourcePatternType,
+    ResourceType,
+)
 
 
 class Server:
@@ -21,7 +30,8 @@ class Server:
         assert self.proc.wait(30) == 0, "the stop was not clean"
 
 
-def start(exe, data):
+def start(exe: str, data: str, compacts: bool = False) -> Server:
+    """The cleaner is off by default, so that a compacted topic is compared as it was stored."""
     free = []
     for _ in range(5):
         s = socket.socket()
@@ -52,7 +62,7 @@ def start(exe, data):
             "--set",
             "loggos.journal.bytes=33554432",
             "--set",
-            "log.cleaner.enable=false",  # every stored record is compared
+            "log.cleaner.backoff.ms=200" if compacts else "log.cleaner.enable=false",
         ],
         stdout=log,
         stderr=log,
@@ -84,6 +94,7 @@ def read_topics(kafka):
                     "enable.auto.commit": False,
                     "auto.offset.reset": "error",
                     "check.crcs": True,
+                    "enable.partition.eof": True,
                     "fetch.wait.max.ms": 10,
                 }
             )
@@ -96,6 +107,10 @@ def read_topics(kafka):
             while next_ < high:
                 assert time.time() < end, f"{name}-{number} stands at {next_} of {high}"
                 for m in c.consume(1000, 0.1):
+                    # Transaction markers have offsets too.
+                    if m.error() and m.error().code() == KafkaError._PARTITION_EOF:
+                        next_ = m.offset()
+                        continue
                     assert m.error() is None, m.error()
                     sum_.update(repr((m.offset(), m.timestamp(), m.key(), m.value(), m.headers())).encode())
                     next_ = m.offset() + 1
@@ -113,3 +128,29 @@ def read_configs(kafka):
         r.name: {e.name: e.value for e in f.result(20).values() if not e.is_default}
         for r, f in sorted(got.items(), key=lambda i: i[0].name)
     }
+
+
+def read_access(exe: str, kafka: str) -> dict:
+    """ACLs, SCRAM users and quotas."""
+    admin = AdminClient({"bootstrap.servers": kafka})
+    every = AclBindingFilter(
+        ResourceType.ANY, None, ResourcePatternType.ANY, None, None, AclOperation.ANY, AclPermissionType.ANY
+    )
+    acls = [
+        [
+            a.restype.name,
+            a.name,
+            a.resource_pattern_type.name,
+            a.principal,
+            a.host,
+            a.operation.name,
+            a.permission_type.name,
+        ]
+        for a in admin.describe_acls(every).result(20)
+    ]
+    users = {
+        name: sorted([c.mechanism.name, c.iterations] for c in user.scram_credential_infos)
+        for name, user in admin.describe_user_scram_credentials().result(20).items()
+    }
+    quotas = subprocess.check_output([exe, "quota", "list", "--json", "--bootstrap", kafka], text=True)
+    return {"acls": sorted(acls), "users": users, "quotas": json.loads(quotas)}

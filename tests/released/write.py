@@ -30,6 +30,9 @@ from confluent_kafka.admin import (
     ConfigResource,
     NewTopic,
     ResourceType,
+    ScramCredentialInfo,
+    ScramMechanism,
+    UserScramCredentialUpsertion,
 )
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
@@ -38,7 +41,7 @@ exe, out = os.path.abspath(sys.argv[1]), os.path.abspath(sys.argv[2])
 os.makedirs(out, exist_ok=True)
 root = tempfile.mkdtemp(prefix="released")
 data = os.path.join(root, "data")
-s = server.start(exe, data)
+s = server.start(exe, data, compacts=True)
 expected = {
     "version": subprocess.run([exe, "--version"], capture_output=True, text=True).stdout.strip(),
     "topics": {},
@@ -50,7 +53,7 @@ admin = AdminClient({"bootstrap.servers": s.kafka})
 
 
 def topic(name, partitions, configs, records, codec):
-    admin.create_topics([NewTopic(name, partitions, 1, config=configs)])[name].result(20)
+    admin.create_topics([NewTopic(name, partitions, 1, config={"retention.ms": "-1", **configs})])[name].result(20)
     p = Producer(
         {
             "bootstrap.servers": s.kafka,
@@ -87,7 +90,7 @@ for codec in ("none", "gzip", "snappy", "lz4", "zstd"):
 topic(
     "kept.for_ever-1",
     1,
-    {"retention.ms": "-1", "cleanup.policy": "compact", "max.message.bytes": "2000000"},
+    {"cleanup.policy": "compact", "max.compaction.lag.ms": "1000", "max.message.bytes": "2000000"},
     500,
     "lz4",
 )
@@ -126,6 +129,31 @@ for group, protocol in (("classic group/α", "classic"), ("consumer-group", "con
     c.close()
     got = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)])[group].result(20).topic_partitions
     expected["offsets"][group] = sorted([t.topic, t.partition, t.offset] for t in got if t.offset >= 0)
+
+topic("transactional", 2, {}, 0, "none")
+topic("large", 1, {}, 0, "none")
+copier = Producer({"bootstrap.servers": s.kafka, "transactional.id": "copier/α"})
+copier.init_transactions(20)
+member = Consumer({"bootstrap.servers": s.kafka, "group.id": "copier"})
+for n in range(6):  # the odd ones are aborted
+    copier.begin_transaction()
+    for i in range(20):
+        copier.produce("transactional", f"transaction {n}, record {i}", partition=i % 2)
+    copier.send_offsets_to_transaction([TopicPartition("lines-none", 0, 100 + n)], member.consumer_group_metadata(), 20)
+    copier.flush(20)
+    (copier.abort_transaction if n % 2 else copier.commit_transaction)(20)
+member.close()
+expected["offsets"]["copier"] = [["lines-none", 0, 104]]
+
+user = UserScramCredentialUpsertion("shop", ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096), b"example")
+admin.alter_user_scram_credentials([user])["shop"].result(20)
+for line in (
+    "acl allow shop read,write topic lines*",
+    "acl deny shop write topic lines-lz4",
+    "quota set shop --produce 10MB/s",
+):
+    subprocess.run([exe, *line.split(), "--bootstrap", s.kafka], check=True, capture_output=True)
+expected["access"] = server.read_access(exe, s.kafka)
 
 z = KazooClient(hosts=s.zk)
 z.start()
@@ -174,6 +202,8 @@ s = server.start(exe, data)
 p = Producer({"bootstrap.servers": s.kafka, "acks": "all", "enable.idempotence": True, "linger.ms": 0})
 for i in range(300):
     p.produce("lines-zstd", f"last words {i}".encode(), partition=i % 3)
+for i in range(24):  # these bypass the journal
+    p.produce("large", f"large {i:04}".encode() * 90_000)
 assert p.flush(30) == 0
 killed = server.read_topics(s.kafka)
 os.kill(s.pid, signal.SIGKILL)
