@@ -76,9 +76,9 @@ impl Inode {
                     _ => rng.random_bool(0.5),
                 };
             let source = if from_cache { &self.cache } else { &self.platter };
-            for (offset, byte) in sector.iter_mut().enumerate() {
-                *byte = source.get(index * SECTOR + offset).copied().unwrap_or(0);
-            }
+            let rest = source.get(index * SECTOR..).unwrap_or_default();
+            let held = rest.len().min(sector.len());
+            sector[..held].copy_from_slice(&rest[..held]);
         }
         bytes
     }

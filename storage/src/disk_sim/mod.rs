@@ -32,6 +32,8 @@ pub struct Faults {
     pub crash_at: Option<u64>,
     /// Fail this step's sync with EIO; later ones succeed, and what the failed one covered is lost in a crash.
     pub fail_sync_at: Option<u64>,
+    /// Every write and sync fails with EIO.
+    pub is_failed: bool,
     /// Bytes that all files together may have; beyond it there is no space.
     pub capacity: Option<u64>,
     /// One in so many writes finds no space, also over what is there, as on file systems that copy each block.
@@ -46,7 +48,7 @@ pub struct SimDisk {
     state: Arc<Mutex<State>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct State {
     rng: SmallRng,
     faults: Faults,
@@ -125,11 +127,19 @@ impl SimDisk {
         let inodes = kept
             .into_iter()
             .map(|number| {
-                let mut inode = state.inodes.get(&number).cloned().unwrap_or_default();
+                let none = Inode::default();
+                let inode @ Inode { bad, reserved, .. } = state.inodes.get(&number).unwrap_or(&none);
                 let bytes = inode.survivors(&mut rng);
-                (inode.cache, inode.platter) = (bytes.clone(), bytes);
-                inode.dirty.clear();
-                (number, inode)
+                (
+                    number,
+                    Inode {
+                        cache: bytes.clone(),
+                        platter: bytes,
+                        bad: bad.clone(),
+                        reserved: *reserved,
+                        ..Inode::default()
+                    },
+                )
             })
             .collect();
         let next = Self::new(seed, faults);
@@ -147,15 +157,43 @@ impl SimDisk {
         next
     }
 
+    /// A second disk with the same content, cached and durable, and without faults or locks.
+    pub fn copy(&self) -> Self {
+        let mut state = self.state.lock().clone();
+        state.locks.clear();
+        (state.faults, state.crashed) = (Faults::default(), false);
+        let State { inodes, names, durable_names, .. } = &mut state;
+        inodes.retain(|number, _| names.values().chain(durable_names.values()).any(|named| named == number));
+        Self { state: Arc::new(Mutex::new(state)) }
+    }
+
+    /// The disk as the next process finds it after a kill, with the page cache. This one is of no use afterwards.
+    pub fn after_kill(&self) -> Self {
+        self.state.lock().crashed = true;
+        self.copy()
+    }
+
+    /// Every file, with its length.
+    pub fn files(&self) -> Vec<(PathBuf, usize)> {
+        let state = self.state.lock();
+        let len = |number| state.inodes.get(number).map_or(0, |inode| inode.cache.len());
+        state.names.iter().map(|(path, number)| (path.clone(), len(number))).collect()
+    }
+
     /// Flips one bit of a file, on the platter and in memory: rot.
     pub fn rot(&self, path: &Path, position: usize) {
+        self.flip(path, position, 0x10);
+    }
+
+    /// As [`SimDisk::rot`], for the bits of `mask`.
+    pub fn flip(&self, path: &Path, position: usize, mask: u8) {
         let mut state = self.state.lock();
         if let Some(number) = state.names.get(path).copied()
             && let Some(inode) = state.inodes.get_mut(&number)
         {
             for bytes in [&mut inode.cache, &mut inode.platter] {
                 if let Some(byte) = bytes.get_mut(position) {
-                    *byte ^= 0x10;
+                    *byte ^= mask;
                 }
             }
         }
@@ -180,6 +218,9 @@ impl State {
         if self.crashed {
             return Err(io::Error::other("the machine has crashed"));
         }
+        if self.faults.is_failed {
+            return Err(io::Error::from_raw_os_error(libc::EIO));
+        }
         self.steps += 1;
         if self.faults.crash_at == Some(self.steps) {
             self.crashed = true;
@@ -196,7 +237,11 @@ impl State {
         if self.crashed { Err(io::Error::other("the machine has crashed")) } else { Ok(value) }
     }
 
+    /// The bytes in use, if they are limited.
     fn used(&self) -> u64 {
+        if self.faults.capacity.is_none() {
+            return 0;
+        }
         self.names
             .values()
             .filter_map(|number| self.inodes.get(number))
@@ -367,8 +412,9 @@ impl SimFile {
     fn write_back(&self, is_sync: bool) -> io::Result<()> {
         let mut state = self.disk.state.lock();
         let state = &mut *state;
-        let crashes = state.step()?;
-        let fails = state.faults.fail_sync_at == Some(state.steps);
+        let is_failed = state.faults.is_failed && !state.crashed;
+        let crashes = !is_failed && state.step()?;
+        let fails = is_failed || state.faults.fail_sync_at == Some(state.steps);
         let is_full = state.happens(state.faults.full_sync_in);
         let inode = state.inodes.get_mut(&self.number).ok_or(io::ErrorKind::NotFound)?;
         if crashes {

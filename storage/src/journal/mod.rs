@@ -187,6 +187,8 @@ pub struct Journal {
     thread: Mutex<Option<JoinHandle<()>>>,
     /// The writer, where it runs in the caller's thread.
     inline: Option<Mutex<Writer>>,
+    /// Whether an inline journal's appends wait for [`Journal::write_queued`].
+    is_deferred: AtomicBool,
     reader: Reader,
     direct: bool,
     limit: usize,
@@ -251,16 +253,25 @@ impl Journal {
             crowded: AtomicBool::new(false),
             observer: OnceLock::new(),
         });
+        let is_deferred = AtomicBool::new(false);
         if options.inline {
             let inline = Some(Mutex::new(writer));
-            return Ok(Self { shared, thread: Mutex::new(None), inline, reader, direct, limit });
+            return Ok(Self { shared, thread: Mutex::new(None), inline, is_deferred, reader, direct, limit });
         }
         let theirs = Arc::clone(&shared);
         let thread = std::thread::Builder::new()
             .name("journal".to_owned())
             .spawn(move || writer.run(&theirs))
             .map_err(|source| JournalError::io("start the writer of", dir, source))?;
-        Ok(Self { shared, thread: Mutex::new(Some(thread)), inline: None, reader, direct, limit })
+        Ok(Self {
+            shared,
+            thread: Mutex::new(Some(thread)),
+            inline: None,
+            is_deferred,
+            reader,
+            direct,
+            limit,
+        })
     }
 
     /// Has the writer's thread call `observer` after each write. Only the first observer counts.
@@ -279,7 +290,7 @@ impl Journal {
             return Err(JournalError::TooLarge { length: bytes, limit: self.limit });
         }
         let append = Append { entries, bytes, done };
-        if let Some(writer) = &self.inline {
+        if let Some(writer) = self.inline.as_ref().filter(|_| !self.is_deferred.load(Ordering::Relaxed)) {
             let released = self.shared.queue.lock().released;
             let mut writer = writer.lock();
             let mut result = writer.write(std::slice::from_ref(&append), released);
@@ -316,6 +327,18 @@ impl Journal {
             self.shared.wake.notify_one();
         }
         Ok(())
+    }
+
+    /// Makes an inline journal queue its appends as any other does, so that a simulation decides when they are written.
+    pub fn defer_writes(&self) {
+        self.is_deferred.store(true, Ordering::Relaxed);
+    }
+
+    /// Writes what an inline journal has queued. Without space that stays queued, or fails unless the caller `can_wait`.
+    pub fn write_queued(&self, can_wait: bool) {
+        if let Some(writer) = &self.inline {
+            writer.lock().write_queued(&self.shared, can_wait);
+        }
     }
 
     /// Whether an appender should go on; if not, it waits for [`Journal::when_room`].
@@ -369,6 +392,7 @@ impl Journal {
 
     /// Writes what was appended, and ends. Later appends are refused.
     pub fn close(&self) {
+        self.write_queued(false);
         self.shared.queue.lock().closed = true;
         self.shared.wake.notify_one();
         if let Some(thread) = self.thread.lock().take() {

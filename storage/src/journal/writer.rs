@@ -73,6 +73,27 @@ impl Writer {
         }
     }
 
+    /// As [`Writer::run`], in the caller's thread, until nothing is queued or there is no space.
+    pub(super) fn write_queued(&mut self, shared: &Shared, can_wait: bool) {
+        loop {
+            let mut queue = shared.queue.lock();
+            let (group, released) = (self.take_group(&mut queue), queue.released);
+            drop(queue);
+            if group.is_empty() {
+                return;
+            }
+            let result = self.write(&group, released).transpose();
+            let mut queue = shared.queue.lock();
+            queue.starving = result.is_none() && can_wait;
+            if queue.starving {
+                self.give_up();
+                return group.into_iter().rev().for_each(|append| queue.appends.push_front(append));
+            }
+            drop(queue);
+            self.finish(shared, group, result.unwrap_or(Err(JournalError::Closed)));
+        }
+    }
+
     /// Takes the appends that fit into one write, and at least one.
     fn take_group(&self, queue: &mut Queue) -> Vec<Append> {
         let room = block::entries_room(self.group_bytes_max);
