@@ -110,6 +110,8 @@ const PURE: &[&str] = &[
     "broker/src/controller/election.rs",
     "broker/src/controller/reassignment.rs",
     "broker/src/controller/balance.rs",
+    "broker/src/controller/states.rs",
+    "broker/src/partition/fencing.rs",
     "broker/src/partition/divergence.rs",
     "client/registry/src/lease.rs",
     "client/registry/src/stalls.rs",

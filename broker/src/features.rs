@@ -3,8 +3,10 @@
 
 /// Following a log that compaction has rewritten.
 pub(crate) const COMPACTION: &str = "loggos.compaction";
+/// Eligible leader replicas: holding the high watermark for them, and leaving them with a replaced data directory.
+pub(crate) const ELR: &str = "loggos.elr";
 /// Transactions; level 2 is the protocol of KIP-890.
 pub(crate) const TRANSACTION_VERSION: &str = "transaction.version";
 
 /// The features of this broker, each with its highest level.
-pub(crate) const SUPPORTED: &[(&str, i16)] = &[(COMPACTION, 1), (TRANSACTION_VERSION, 2)];
+pub const SUPPORTED: &[(&str, i16)] = &[(COMPACTION, 1), (ELR, 1), (TRANSACTION_VERSION, 2)];

@@ -67,7 +67,8 @@ fn states(view: &View, me: BrokerId, min_isr: impl Fn(&TopicView) -> usize) -> S
 
 /// The brokers that are away, or run on another data directory, and hold what a partition's next leader must have.
 fn awaited(view: &View, partition: &PartitionView) -> BTreeSet<BrokerId> {
-    let away = partition.isr.iter().filter(|broker| !view.brokers.contains_key(broker));
+    let candidates = partition.isr.iter().chain(&partition.elr.replicas);
+    let away = candidates.filter(|broker| !view.brokers.contains_key(broker));
     away.chain(partition.awaited.keys()).copied().collect()
 }
 

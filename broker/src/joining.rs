@@ -109,7 +109,7 @@ async fn once(
     }
     let (epoch, session) = registered?;
     home.settle()?;
-    let metadata = Metadata::start(registry.clone(), cluster_id).await?;
+    let metadata = Metadata::start(registry.clone(), cluster_id, &options.configs).await?;
     Ok(Joined { registration, epoch, session, metadata })
 }
 

@@ -27,7 +27,7 @@
 //! | `last_life` | which session a restart after a kill may end |
 //! | `registration` | presence in the ensemble, and the lease that it gives |
 //! | `handover` | how a stopping broker leaves its partitions to the others |
-//! | `features` | what this broker supports and older ones lack |
+//! | [`features`] | what this broker supports and older ones lack |
 //! | `health` | partition health: metrics and messages |
 //! | [`facts`] | traffic, clients and history, for the console and the metrics |
 //! | `refusal_log` | rate-limited logging of refused clients |
@@ -47,7 +47,7 @@ mod dialer;
 mod duplicate_id;
 pub mod error;
 pub mod facts;
-mod features;
+pub mod features;
 pub mod group;
 mod handover;
 mod health;

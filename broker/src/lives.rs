@@ -1,7 +1,7 @@
 //! The lives (registrations) of a broker whose data a directory holds completely. A life is named by a random
 //! word when it begins; the registry remembers the last one of each broker, and only a directory that knows
 //! this name has what that broker had in sync. Pure. Called by `identity` and `registration`; the simulation
-//! in `tests/replication_sim` runs the same code.
+//! in `tests/cluster_sim` runs the same code.
 
 use serde::{Deserialize, Serialize};
 

@@ -12,11 +12,13 @@ use futures::{StreamExt, TryStreamExt};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid};
 use loggos_protocol::registry::endpoints::Endpoints;
 use loggos_protocol::registry::path::{self, Subject};
+use loggos_protocol::registry::record::Elr;
 use loggos_registry::{Registry, RegistryError, StoredState, StoredTopic, TreeWatch};
 use tokio::sync::{mpsc, watch};
 
 use crate::config::Configs;
 
+const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// Changes that wait to be read; a watcher waits when it is full.
 const CHANGES_MAX: usize = 8192;
 /// So many changes at once are likely to be followed by more, as when a broker comes or goes.
@@ -81,6 +83,8 @@ pub struct PartitionView {
     pub leader_epoch: LeaderEpoch,
     /// The replicas in sync.
     pub isr: Vec<BrokerId>,
+    /// The eligible leader replicas.
+    pub elr: Elr,
     /// Replicas that have everything too, in the data directory of that life, which isn't there.
     pub awaited: BTreeMap<BrokerId, String>,
     /// The version of its state's node; `None` before it has one.
@@ -110,6 +114,8 @@ pub struct View {
     pub names: BTreeMap<TopicId, TopicName>,
     /// Brokers' configs; those of all brokers under `None`.
     pub broker_configs: BTreeMap<Option<BrokerId>, Configs>,
+    /// The `min.insync.replicas` that this broker was started with.
+    pub static_min_in_sync: Option<usize>,
     /// Topics that are to go.
     pub deletions: BTreeSet<TopicName>,
 }
@@ -124,6 +130,7 @@ impl Default for PartitionView {
             leader: BrokerId::NONE,
             leader_epoch: LeaderEpoch::NONE,
             isr: Vec::new(),
+            elr: Elr::NONE,
             awaited: BTreeMap::new(),
             state_version: None,
             state_written: Zxid::new(0),
@@ -133,10 +140,12 @@ impl Default for PartitionView {
 }
 
 impl PartitionView {
-    fn set_state(&mut self, stored: StoredState) {
+    /// Takes a state from the registry.
+    pub fn set_state(&mut self, stored: StoredState) {
         self.leader = stored.state.leader;
         self.leader_epoch = stored.state.leader_epoch;
         self.isr = stored.state.isr;
+        self.elr = stored.state.elr;
         self.awaited = stored.state.awaited;
         self.controller_epoch = stored.state.controller_epoch;
         self.state_version = Some(stored.version);
@@ -166,6 +175,18 @@ impl View {
         self.names.get(&id).and_then(|name| self.topics.get(name))
     }
 
+    /// A topic's `min.insync.replicas`, unless its leader is configured unlike the other brokers.
+    pub fn min_in_sync(&self, topic: &TopicView) -> usize {
+        let dynamic = [Some(&topic.configs), self.broker_configs.get(&None)];
+        let dynamic = dynamic.into_iter().flatten().find_map(min_in_sync_of);
+        dynamic.or(self.static_min_in_sync).unwrap_or(1)
+    }
+
+    /// Whether a live broker is of a version without this feature.
+    pub fn lacks(&self, broker: BrokerId, feature: &str) -> bool {
+        self.brokers.get(&broker).is_some_and(|known| !known.features.contains(feature))
+    }
+
     fn set_topic(&mut self, name: &TopicName, stored: Option<StoredTopic>) {
         if let Some(gone) = self.topics.remove(name) {
             self.names.remove(&gone.id);
@@ -189,6 +210,10 @@ impl View {
             }
         }
     }
+}
+
+fn min_in_sync_of(configs: &Configs) -> Option<usize> {
+    configs.get(MIN_IN_SYNC)?.trim().parse().ok()
 }
 
 fn topic_view(name: &TopicName, stored: StoredTopic) -> TopicView {
@@ -224,9 +249,14 @@ impl Metadata {
     ///
     /// # Errors
     /// Those of the registry's session.
-    pub async fn start(registry: Registry, cluster_id: String) -> Result<Self, RegistryError> {
+    pub async fn start(
+        registry: Registry,
+        cluster_id: String,
+        start: &Configs,
+    ) -> Result<Self, RegistryError> {
         let (changes, watches) = watch_all(&registry).await?;
-        let view = read_all(&registry, &cluster_id).await?;
+        let given = View { cluster_id, static_min_in_sync: min_in_sync_of(start), ..View::default() };
+        let view = read_all(&registry, &given).await?;
         let (publish, views) = watch::channel(Arc::new(view));
         let follower = Follower { registry, publish };
         tokio::spawn(follower.run(changes, watches));
@@ -274,9 +304,16 @@ async fn forward(mut watch: TreeWatch, sender: mpsc::Sender<String>) {
     }
 }
 
-async fn read_all(registry: &Registry, cluster_id: &str) -> Result<View, RegistryError> {
+/// The view after `before`, of which it keeps only what is not in the registry.
+async fn read_all(registry: &Registry, before: &View) -> Result<View, RegistryError> {
     let session = Some(registry.session().id());
-    let mut view = View { version: 1, session, cluster_id: cluster_id.to_owned(), ..View::default() };
+    let mut view = View {
+        version: before.version + 1,
+        session,
+        cluster_id: before.cluster_id.clone(),
+        static_min_in_sync: before.static_min_in_sync,
+        ..View::default()
+    };
     read(registry, &mut view, BTreeSet::from([Subject::Brokers, Subject::Topics])).await?;
     read(
         registry,
@@ -452,12 +489,11 @@ impl Follower {
                 self.registry.session().sync().await?;
                 self.registry.check_cluster(&before.cluster_id).await?;
                 let watches = watch_all(&self.registry).await?;
-                let view = read_all(&self.registry, &before.cluster_id).await?;
+                let view = read_all(&self.registry, &before).await?;
                 Ok::<_, RegistryError>((watches, view))
             };
             match begun.await {
-                Ok((watches, mut view)) => {
-                    view.version = before.version + 1;
+                Ok((watches, view)) => {
                     self.publish.send_replace(Arc::new(view));
                     return watches;
                 }

@@ -60,7 +60,8 @@ async fn states(
 ) -> Result<Vec<NewState>, RegistryError> {
     let mut concerned = topic.partitions.iter().filter_map(|(id, partition)| {
         let stored = partition.state.as_ref()?;
-        stored.state.isr.contains(&last.0).then_some((*id, stored))
+        let is_candidate = stored.state.isr.contains(&last.0) || stored.state.elr.replicas.contains(&last.0);
+        is_candidate.then_some((*id, stored))
     });
     let Some(first) = concerned.next() else { return Ok(Vec::new()) };
     // Read after the states: a broker that isn't registered now has led in none of them since.
@@ -97,7 +98,7 @@ fn lost(me: BrokerId, topic: &StoredTopic, states: &[NewState]) -> Vec<Partition
     let lost = topic.partitions.iter().filter_map(|(id, partition)| {
         let written = states.iter().find(|new| new.partition == *id).map(|new| &new.state);
         let state = written.or_else(|| partition.state.as_ref().map(|stored| &stored.state))?;
-        (state.isr.is_empty() && state.awaited.contains_key(&me)).then_some(*id)
+        (state.isr.is_empty() && state.elr.is_empty() && state.awaited.contains_key(&me)).then_some(*id)
     });
     lost.collect()
 }

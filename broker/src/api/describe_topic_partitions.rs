@@ -76,7 +76,7 @@ fn entry(name: &TopicName, code: ErrorCode) -> DescribeTopicPartitionsResponseTo
         .with_topic_authorized_operations(operations::TOPIC)
 }
 
-/// A partition without a leader is no error here. Its eligible leader replicas are those whose data directory is awaited.
+/// A partition without a leader is no error here. The last known eligible replicas are those whose data directory is awaited.
 fn partition(
     id: PartitionId,
     found: &PartitionView,
@@ -90,6 +90,6 @@ fn partition(
         .with_replica_nodes(described.replica_nodes)
         .with_isr_nodes(described.isr_nodes)
         .with_offline_replicas(described.offline_replicas)
-        .with_eligible_leader_replicas(Some(found.awaited.keys().copied().map(names::broker).collect()))
-        .with_last_known_elr(Some(Vec::new()))
+        .with_eligible_leader_replicas(Some(found.elr.replicas.iter().copied().map(names::broker).collect()))
+        .with_last_known_elr(Some(found.awaited.keys().copied().map(names::broker).collect()))
 }

@@ -105,6 +105,7 @@ async fn handle(
     session.follows = matches!(asker, Asker::Follower(..));
     update(context, header, &body, &mut session);
     if let Asker::Follower(follower, _) = asker {
+        context.table.fencing().follower_fetched(follower, loggos_registry::clock::moment());
         session.repeat(follower, arrived.into_std());
     } else {
         sessions.client.fetches(

@@ -72,11 +72,13 @@ fn answer(
         .with_leader_epoch(-1);
     let failed = |code: ErrorCode| response.clone().with_error_code(code.raw());
     let believed = LeaderEpoch::new(asked.current_leader_epoch);
-    let (partition, epoch) = match partition.and_then(|found| Ok((found, found.check_leader(believed)?))) {
+    let is_earliest = matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL);
+    let check = if is_earliest { Partition::check_committed } else { Partition::check_latest };
+    let (partition, epoch) = match partition.and_then(|found| Ok((found, check(found, believed)?))) {
         Ok(led) => led,
         Err(code) => return failed(code),
     };
-    if !partition.knows_its_end() && !matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL) {
+    if !partition.knows_its_end() && !is_earliest {
         // A moment after an election: the end would be told too low (KIP-207).
         let newer = version >= NOT_AVAILABLE;
         return failed(if newer { ErrorCode::OFFSET_NOT_AVAILABLE } else { ErrorCode::LEADER_NOT_AVAILABLE });

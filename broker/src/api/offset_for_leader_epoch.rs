@@ -42,7 +42,7 @@ fn end_of(
     asked: &OffsetForLeaderPartition,
 ) -> Result<Option<(LeaderEpoch, Offset)>, ErrorCode> {
     let partition = context.replica(Topic::Name(topic), PartitionId::new(asked.partition))?;
-    let current = partition.check_leader(LeaderEpoch::new(asked.current_leader_epoch))?;
+    let current = partition.check_latest(LeaderEpoch::new(asked.current_leader_epoch))?;
     let (epoch, log) = (LeaderEpoch::new(asked.leader_epoch), partition.log());
     if epoch == current {
         return Ok(Some((epoch, log.log_end())));

@@ -219,6 +219,8 @@ pub struct TopicConfig {
     pub max_message_bytes: usize,
     /// `min.insync.replicas`.
     pub min_insync_replicas: usize,
+    /// `unclean.leader.election.enable`.
+    pub elects_uncleanly: bool,
     /// Whether `cleanup.policy` is `compact` without `delete`: DeleteRecords is refused.
     pub is_only_compacted: bool,
     /// Whether records get the time of their append.
@@ -273,6 +275,7 @@ impl TopicConfig {
             is_only_compacted: has_policy("compact") && !has_policy("delete"),
             max_message_bytes: usize::try_from(number("max.message.bytes")).unwrap_or(usize::MAX),
             min_insync_replicas: usize::try_from(number("min.insync.replicas")).unwrap_or(1),
+            elects_uncleanly: text("unclean.leader.election.enable") == "true",
             append_time: text("message.timestamp.type") == "LogAppendTime",
             before_max_ms: number("message.timestamp.before.max.ms"),
             after_max_ms: number("message.timestamp.after.max.ms"),

@@ -8,16 +8,15 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use loggos_protocol::ids::{BrokerId, PartitionId};
-use loggos_protocol::registry::record::PartitionState;
 use loggos_registry::clock;
 use loggos_registry::{Assignment, Fate, Fence, NewState, Op, Registry, RegistryError};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::election::{self, Elected};
+use super::states::{Due, due_elections, new_state};
 use super::{balance, reassignment};
-use crate::config::{BrokerConfigs, Configs, topic_key};
-use crate::metadata::{Metadata, PartitionView, TopicView, View};
+use crate::config::{BrokerConfigs, Configs};
+use crate::metadata::{Metadata, TopicView, View};
 
 /// Pause after the registry has refused.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -121,7 +120,8 @@ impl Controller {
     ) -> Result<(), Interrupted> {
         // First what somebody waits for.
         let topics = || view.topics.values().filter(|topic| !view.deletions.contains(&topic.name));
-        let due: Vec<Due> = topics().flat_map(|topic| due_elections(view, topic, configs, fence)).collect();
+        let due: Vec<Due> =
+            topics().flat_map(|topic| due_elections(view, topic, configs, fence.epoch)).collect();
         if !due.is_empty() {
             let partitions = due.iter().filter(|one| one.state.state.leader != BrokerId::NONE).count();
             let without = due.len() - partitions;
@@ -155,7 +155,9 @@ impl Controller {
         let percentage = configs.number("leader.imbalance.per.broker.percentage");
         let due: Vec<Due> = balance::due(view, percentage)
             .into_iter()
-            .filter_map(|(topic, id, elected)| new_state(view.topics.get(&topic)?, id, elected, fence))
+            .filter_map(|(topic, id, elected)| {
+                new_state(view, view.topics.get(&topic)?, id, elected, fence.epoch)
+            })
             .map(|state| Due { state, checks: Vec::new() })
             .collect();
         if !due.is_empty() {
@@ -201,7 +203,7 @@ impl Controller {
         for (id, partition) in topic.partitions.iter().filter(|(_, partition)| partition.is_reassigning()) {
             let Some(step) = reassignment::complete(partition, is_alive) else { continue };
             changed.insert(*id, step.assignment);
-            states.extend(step.state.and_then(|elected| new_state(topic, *id, elected, fence)));
+            states.extend(step.state.and_then(|elected| new_state(view, topic, *id, elected, fence.epoch)));
         }
         if changed.is_empty() {
             return Ok(());
@@ -233,25 +235,6 @@ impl From<RegistryError> for Interrupted {
     }
 }
 
-/// The state that an election gives a partition.
-pub(super) fn new_state(
-    topic: &TopicView,
-    id: PartitionId,
-    elected: Elected,
-    fence: &Fence,
-) -> Option<NewState> {
-    let version = topic.partitions.get(&id)?.state_version?;
-    let state = PartitionState::new(elected.leader, elected.leader_epoch, fence.epoch, elected.isr);
-    Some(NewState { topic: topic.name.clone(), topic_id: topic.id, partition: id, state, version })
-}
-
-/// A state that is due.
-struct Due {
-    state: NewState,
-    /// Further preconditions of the write.
-    checks: Vec<Op>,
-}
-
 /// Whether `view` has this state or a later one, or has lost its partition.
 pub(super) fn shows(view: &View, new: &NewState) -> bool {
     let partition = view.topic_by_id(new.topic_id).and_then(|topic| topic.partitions.get(&new.partition));
@@ -263,42 +246,11 @@ fn is_unclean(view: &View, new: &NewState) -> bool {
     let leader = new.state.leader;
     let before = view.topics.get(&new.topic).and_then(|topic| topic.partitions.get(&new.partition));
     let before = before.filter(|before| before.state_version.is_some() && leader != BrokerId::NONE);
-    before.is_some_and(|before| !before.isr.contains(&leader) && !before.awaited.contains_key(&leader))
-}
-
-/// The elections that a topic's partitions need.
-fn due_elections(view: &View, topic: &TopicView, configs: &BrokerConfigs, fence: &Fence) -> Vec<Due> {
-    let unclean = || {
-        let key = topic_key("unclean.leader.election.enable").expect("the name is in the table");
-        configs.topic(&topic.configs, key).first().is_some_and(|found| found.converted() == "true")
-    };
-    let needs = |partition: &PartitionView| {
-        let leader = view.brokers.get(&partition.leader);
-        leader.is_none_or(|leader| partition.is_older_than(leader.epoch))
-    };
-    // Most need nothing: what costs more is asked only for those that do.
-    let due: Vec<_> = topic.partitions.iter().filter(|(_, partition)| needs(partition)).collect();
-    if due.is_empty() {
-        return Vec::new();
-    }
-    let unclean = unclean();
-    let elected = due.into_iter().filter_map(|(id, partition)| {
-        let is_alive = |broker: BrokerId| view.brokers.contains_key(&broker);
-        let leader = view.brokers.get(&partition.leader);
-        let has_restarted = leader.is_some_and(|leader| partition.is_older_than(leader.epoch));
-        let holds = |broker: BrokerId, life: &str| {
-            view.brokers.get(&broker).is_some_and(|known| known.held.iter().any(|held| held == life))
-        };
-        let returned = election::returned(partition, holds);
-        // It may have gone since, and its number may belong to another data directory: then this must fail.
-        let lives = returned.iter().filter_map(|broker| Some((*broker, view.brokers.get(broker)?.lives)));
-        let checks = lives.map(|(broker, lives)| Registry::check_life(broker, lives)).collect();
-        let rejoined = (!returned.is_empty()).then(|| election::rejoined(partition, &returned));
-        let partition = rejoined.as_ref().unwrap_or(partition);
-        let elected = election::elect(partition, is_alive, has_restarted, unclean);
-        Some(Due { state: new_state(topic, *id, elected?, fence)?, checks })
-    });
-    elected.collect()
+    before.is_some_and(|before| {
+        !before.isr.contains(&leader)
+            && !before.elr.replicas.contains(&leader)
+            && !before.awaited.contains_key(&leader)
+    })
 }
 
 #[cfg(test)]
@@ -309,6 +261,7 @@ mod tests {
 
     use loggos_coordinator::{Coordinator, CoordinatorOptions};
     use loggos_protocol::ids::{LeaderEpoch, TopicId, TopicName};
+    use loggos_protocol::registry::record::PartitionState;
     use loggos_registry::NewTopic;
 
     use super::*;

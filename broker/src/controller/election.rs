@@ -1,9 +1,7 @@
 //! Elects a partition's leader after a broker has left, returned or restarted. Pure. Called by `controller`.
 
-use std::collections::BTreeMap;
-
 use loggos_protocol::ids::{BrokerId, LeaderEpoch};
-use loggos_protocol::registry::record::PartitionState;
+use loggos_protocol::registry::record::{Elr, PartitionState};
 
 use crate::metadata::PartitionView;
 
@@ -16,12 +14,22 @@ pub struct Elected {
     pub leader_epoch: LeaderEpoch,
     /// The replicas in sync.
     pub isr: Vec<BrokerId>,
+    /// The other replicas that have every committed record. They are recorded only if the ISR is too small.
+    pub elr: Elr,
+}
+
+impl Elected {
+    /// The next epoch, in which the replicas that leave the ISR are eligible.
+    fn next(partition: &PartitionView, leader: BrokerId, isr: Vec<BrokerId>) -> Self {
+        let elr = partition.elr.joined_by(partition.isr.iter().copied(), |broker| !isr.contains(broker));
+        Self { leader, leader_epoch: partition.leader_epoch.next(), isr, elr }
+    }
 }
 
 /// Decides; `None` when all is as it should be.
 ///
-/// A replica in sync leads, the preferred one first. With none alive the partition has no leader and its last
-/// replicas in sync are remembered, unless `unclean` allows any live replica to lead at the price of records.
+/// A replica in sync leads, the preferred one first, or else an eligible one. With none alive the partition has no leader
+/// and its last replicas in sync are remembered, unless `unclean` allows any live replica to lead at the price of records.
 /// A leader that `has_restarted` gets a new epoch, for it may have lost offsets that it gave out and never
 /// flushed (docs/decisions/0005).
 pub fn elect(
@@ -42,43 +50,68 @@ pub fn elect(
         let alive = || partition.replicas.iter().copied().filter(|replica| is_alive(*replica));
         alive().find(|replica| !partition.awaited.contains_key(replica)).or_else(|| alive().next())
     };
-    let (leader, isr) = match best {
-        Some(leader) => (leader, alive_in_sync),
-        None if unclean => match any() {
-            Some(leader) => (leader, vec![leader]),
-            None => (BrokerId::NONE, partition.isr.clone()),
-        },
-        None => (BrokerId::NONE, partition.isr.clone()),
+    let eligible = || {
+        let is_eligible = |replica: &BrokerId| partition.elr.replicas.contains(replica) && is_alive(*replica);
+        partition.replicas.iter().copied().find(is_eligible)
     };
-    if leader == BrokerId::NONE && partition.leader == BrokerId::NONE {
-        return None;
+    if let Some(leader) = best {
+        Some(Elected::next(partition, leader, alive_in_sync))
+    } else if let Some(leader) = eligible() {
+        Some(Elected::next(partition, leader, vec![leader]))
+    } else if let Some(leader) = any().filter(|_| unclean) {
+        Some(Elected { elr: Elr::NONE, ..Elected::next(partition, leader, vec![leader]) })
+    } else {
+        let leaderless = Elected::next(partition, BrokerId::NONE, partition.isr.clone());
+        (partition.leader != BrokerId::NONE).then_some(leaderless)
     }
-    Some(Elected { leader, leader_epoch: partition.leader_epoch.next(), isr })
 }
 
 /// The state of a partition from the moment that `broker` begins to live on another data directory than that of its last
-/// `life`: it isn't in sync any more. Where nobody leads who could have taken records without it, it is awaited: should
-/// that directory come back, it has everything that was acknowledged. `None` when it wasn't in sync.
+/// `life`: it is neither in sync nor eligible any more. Where nobody leads who could have taken records without it, it is
+/// awaited: should that directory come back, it has everything that was acknowledged. `None` when it was neither.
 pub fn disown(
     state: &PartitionState,
     (broker, life): (BrokerId, &str),
     is_alive: impl Fn(BrokerId) -> bool,
 ) -> Option<PartitionState> {
-    let isr: Vec<BrokerId> = state.isr.iter().copied().filter(|other| *other != broker).collect();
-    if isr.len() == state.isr.len() {
+    let mut next = without(state, broker)?;
+    if next.leader != BrokerId::NONE && is_alive(next.leader) {
+        next.awaited.clear();
+    } else {
+        next.leader = BrokerId::NONE;
+        next.awaited.insert(broker, life.to_owned());
+    }
+    Some(next)
+}
+
+/// The state of a partition once the log of `broker` is known to be corrupt: it is neither in sync nor eligible. `None` when
+/// it was neither, or when no other replica could ever lead.
+pub fn distrust(
+    state: &PartitionState,
+    broker: BrokerId,
+    is_alive: impl Fn(BrokerId) -> bool,
+) -> Option<PartitionState> {
+    let mut next = without(state, broker).filter(|next| !next.isr.is_empty() || !next.elr.is_empty())?;
+    if state.leader == broker {
+        next.leader = next.isr.iter().copied().find(|other| is_alive(*other)).unwrap_or(BrokerId::NONE);
+    }
+    Some(next)
+}
+
+/// The state in which `broker` is no candidate for leadership; `None` when it is none already.
+fn without(state: &PartitionState, broker: BrokerId) -> Option<PartitionState> {
+    if !state.isr.contains(&broker) && !state.elr.replicas.contains(&broker) {
         return None;
     }
-    let is_led = state.leader != BrokerId::NONE && state.leader != broker && is_alive(state.leader);
-    let (leader, awaited) = if is_led {
-        (state.leader, BTreeMap::new())
-    } else {
-        let mut awaited = state.awaited.clone();
-        awaited.insert(broker, life.to_owned());
-        (BrokerId::NONE, awaited)
-    };
+    let mut next = state.clone();
+    next.isr.retain(|other| *other != broker);
+    next.elr = state.elr.filtered(|other| *other != broker);
+    if state.leader == broker {
+        next.leader = BrokerId::NONE;
+    }
     // A new epoch in any case, as in `leave`.
-    let epoch = state.leader_epoch.next();
-    Some(PartitionState::new(leader, epoch, state.controller_epoch, isr).awaiting(awaited))
+    next.leader_epoch = state.leader_epoch.next();
+    Some(next)
 }
 
 /// The awaited replicas that are back: `is_back` says whether a broker lives on the data directory of a life.
@@ -119,7 +152,7 @@ pub fn prefer(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) ->
     if !is_alive(preferred) || !partition.isr.contains(&preferred) {
         return Err(NotElected::PreferredNotAvailable);
     }
-    Ok(Elected { leader: preferred, leader_epoch: partition.leader_epoch.next(), isr: partition.isr.clone() })
+    Ok(Elected::next(partition, preferred, partition.isr.clone()))
 }
 
 /// Lets any live replica lead where none does, at the price of records.
@@ -137,7 +170,7 @@ pub fn elect_unclean(
     if elected.leader == BrokerId::NONE { Err(NotElected::NoneEligible) } else { Ok(elected) }
 }
 
-/// Takes `broker` out of the replicas in sync: because it stops, or has lost what it had. `None` when it isn't one of
+/// Takes `broker` out of the replicas in sync: because it stops, or its disk is sick. `None` when it isn't one of
 /// them, or the only one: then there is nobody to leave it to.
 pub fn leave(
     partition: &PartitionView,
@@ -154,10 +187,10 @@ pub fn leave(
     let leader = next.unwrap_or(BrokerId::NONE);
     // Always a new epoch: a state that the leader didn't write must not look like the election of a leader
     // that has restarted meanwhile (docs/decisions/0005).
-    Some(Elected { leader, leader_epoch: partition.leader_epoch.next(), isr })
+    Some(Elected::next(partition, leader, isr))
 }
 
-/// Keeps only `kept` of the replicas in sync, at the end of a reassignment; the leader is one of them. `None` when
+/// Keeps only `kept` of the replicas that are in sync or eligible, at the end of a reassignment; the leader is one of them. `None` when
 /// nothing changes.
 ///
 /// # Errors
@@ -172,7 +205,8 @@ pub fn keep_only(
         return Err(NotElected::NoneEligible);
     }
     let may_lead = |broker: &BrokerId| isr.contains(broker) && is_alive(*broker);
-    if kept.contains(&partition.leader) && isr.len() == partition.isr.len() {
+    let keeps_elr = partition.elr.replicas.iter().all(|broker| kept.contains(broker));
+    if kept.contains(&partition.leader) && isr.len() == partition.isr.len() && keeps_elr {
         return Ok(None);
     }
     let keeps = kept.contains(&partition.leader) && may_lead(&partition.leader);
@@ -180,7 +214,8 @@ pub fn keep_only(
         if keeps { Some(partition.leader) } else { kept.iter().copied().find(|broker| may_lead(broker)) };
     let leader = next.unwrap_or(BrokerId::NONE);
     // Always a new epoch, as in Kafka: a removed replica must no longer be counted.
-    Ok(Some(Elected { leader, leader_epoch: partition.leader_epoch.next(), isr }))
+    let elr = partition.elr.filtered(|broker| kept.contains(broker));
+    Ok(Some(Elected { elr, ..Elected::next(partition, leader, isr) }))
 }
 
 #[cfg(test)]
@@ -220,6 +255,37 @@ mod tests {
         assert_eq!(elected(&partition(-1, &[1]), &[2, 3], false, false), None);
         assert_eq!(elected(&partition(-1, &[1]), &[1, 2], false, false), Some((1, 6, vec![1])));
         assert_eq!(elected(&partition(1, &[1]), &[2, 3], false, true), Some((2, 6, vec![2])));
+    }
+
+    fn elr(replicas: &[i32]) -> Elr {
+        Elr::NONE.joined_by(replicas.iter().copied().map(BrokerId::new), |_| true)
+    }
+
+    #[test]
+    fn an_eligible_replica_leads_when_none_in_sync_is_alive() {
+        let alone = PartitionView { elr: elr(&[3]), ..partition(1, &[1]) };
+        assert_eq!(elected(&alone, &[2], false, false), Some((-1, 6, vec![1])));
+        assert_eq!(elected(&alone, &[1, 3], true, false), Some((1, 6, vec![1])), "the ISR comes first");
+        let eligible = |alive: &[i32]| {
+            let elected = elect(&alone, |broker| alive.contains(&broker.raw()), false, true).expect("due");
+            (elected.leader.raw(), elected.elr)
+        };
+        assert_eq!(eligible(&[2, 3]), (3, elr(&[1])), "before any unclean election");
+        assert_eq!(eligible(&[2]), (2, Elr::NONE), "nobody has what an unclean leader commits");
+    }
+
+    #[test]
+    fn a_replica_that_may_lack_records_is_not_eligible() {
+        let [one, two, three] = [1, 2, 3].map(BrokerId::new);
+        let state = PartitionState::new(one, LeaderEpoch::new(5), 0, vec![one]).with_elr(elr(&[2, 3]));
+        assert_eq!(disown(&state, (two, "last"), |_| true).map(|next| next.elr), Some(elr(&[3])));
+        let next = distrust(&state, one, |_| true).expect("others are eligible");
+        assert_eq!((next.leader, next.isr.len()), (BrokerId::NONE, 0));
+        let last = distrust(&next, two, |_| true).expect("one is left");
+        assert_eq!(distrust(&last, three, |_| true), None, "the last candidate stays");
+        let moved =
+            keep_only(&PartitionView { elr: elr(&[2, 3]), ..partition(1, &[1]) }, &[one, two], |_| true);
+        assert_eq!(moved.expect("in sync").map(|elected| elected.elr), Some(elr(&[2])));
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! | `mod` | [`Admin`]: requests on topics, configs, producer ids |
 //! | `moves` | requested elections, reassignments, controlled shutdown |
 //! | `active` | the controller's loop |
+//! | `states` | the partition states that elections lead to (pure) |
 //! | `placement`, `election`, `reassignment`, `balance` | which brokers keep and lead what (pure) |
 
 mod active;
@@ -15,6 +16,7 @@ pub mod election;
 mod moves;
 pub mod placement;
 pub mod reassignment;
+pub mod states;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -9,9 +9,10 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::{Assignment, Fate, Fence, NewState, Registry, RegistryError};
 use tokio::time::Instant;
 
-use super::active::{new_state, shows};
+use super::active::shows;
 use super::election::{self, Elected, NotElected};
 use super::reassignment::{self, Step};
+use super::states::new_state;
 use super::{ATTEMPTS, Admin, AdminError, RETRY_PAUSE, check_assignment_size};
 use crate::metadata::{PartitionView, TopicView, View};
 
@@ -97,7 +98,7 @@ impl Admin {
                 last = error;
                 break;
             }
-            match self.write_steps(topic, &steps).await {
+            match self.write_steps(&view, topic, &steps).await {
                 Ok(()) => {
                     let done = steps.keys().map(|id| (*id, Ok(())));
                     return refused.into_iter().chain(done).collect();
@@ -126,6 +127,7 @@ impl Admin {
 
     async fn write_steps(
         &self,
+        view: &View,
         topic: &TopicView,
         steps: &BTreeMap<PartitionId, Step>,
     ) -> Result<(), RegistryError> {
@@ -134,7 +136,7 @@ impl Admin {
             steps.iter().map(|(id, step)| (*id, step.assignment.clone())).collect();
         let states: Vec<NewState> = steps
             .iter()
-            .filter_map(|(id, step)| new_state(topic, *id, step.state.clone()?, &fence))
+            .filter_map(|(id, step)| new_state(view, topic, *id, step.state.clone()?, fence.epoch))
             .collect();
         self.registry.reassign((&topic.name, topic.id, topic.version), &changed, &states, &fence).await
     }
@@ -239,7 +241,7 @@ impl Admin {
                 let elected = is_left.then(|| election::leave(partition, self.me, is_alive)).flatten();
                 // Nobody gains by a partition without a leader.
                 let elected = elected.filter(|elected| elected.leader != BrokerId::NONE);
-                due.extend(elected.and_then(|elected| new_state(topic, *id, elected, fence)));
+                due.extend(elected.and_then(|elected| new_state(view, topic, *id, elected, fence.epoch)));
             }
         }
         due
@@ -262,7 +264,7 @@ fn election_of(
         election::prefer(partition, is_alive)
     };
     let elected = elected.map_err(|reason| not_elected(reason, partition))?;
-    new_state(topic, *id, elected, fence).ok_or_else(unknown)
+    new_state(view, topic, *id, elected, fence.epoch).ok_or_else(unknown)
 }
 
 fn steps_of(

@@ -188,6 +188,7 @@ impl Commit {
             let _ = sender.send(result);
         });
         self.journal.append(entries, done)?;
+        self.journal.write_queued(false);
         match answer.recv() {
             Ok(result) => result.map_err(LogError::from),
             Err(_) => Err(LogError::Closed),

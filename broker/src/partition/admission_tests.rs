@@ -10,10 +10,10 @@ use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, Marker, 
 use loggos_protocol::ids::*;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
-use loggos_registry::lease::Lease;
 use loggos_storage::disk_sim::{Faults, SimDisk};
 use tokio::sync::{mpsc, oneshot};
 
+use super::fencing::Fencing;
 use super::replication::Role;
 use super::{Acks, Partition, RETRY_BATCH, TransactionalBatch};
 use crate::config::{BrokerConfigs, TopicConfig};
@@ -39,11 +39,11 @@ impl Leader {
         let config = Arc::new(TopicConfig::new(&BTreeMap::new(), &BrokerConfigs::default()));
         let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
         let log = dir.create(&wanted, &config.log).unwrap().remove(0);
-        let lease = Arc::new(Lease::default());
-        lease.extend(clock::moment().plus(Duration::from_secs(3600)));
+        let fencing = Arc::new(Fencing::default());
+        fencing.lease().extend(clock::moment().plus(Duration::from_secs(3600)));
         let (ask, asked) = mpsc::channel(8);
         let leader = Self {
-            partition: Partition::new(ME, log, config, lease),
+            partition: Partition::new(ME, log, config, fencing),
             ask,
             asked,
             producer_epoch: ProducerEpoch::new(0),
@@ -58,6 +58,7 @@ impl Leader {
         self.partition.set_role(Role {
             leader: ME,
             leader_epoch,
+            elr: Default::default(),
             isr: [ME].into(),
             replicas: vec![ME],
             version: epoch,

@@ -13,7 +13,7 @@ use super::Partition;
 use crate::metadata::{PartitionView, TopicView, View};
 
 /// Partitions, each once.
-pub(super) type PartitionSet = BTreeMap<(TopicId, PartitionId), Arc<Partition>>;
+pub type PartitionSet = BTreeMap<(TopicId, PartitionId), Arc<Partition>>;
 
 /// Adds partitions to a set. Each replaces an earlier replica of itself.
 pub(super) fn add(set: &mut PartitionSet, partitions: impl IntoIterator<Item = Arc<Partition>>) {
@@ -47,7 +47,7 @@ pub(super) fn changed_topics<'a>(other: &View, view: &'a View) -> Vec<ChangedTop
 }
 
 /// Collects the partitions that are created, changed or closed, until it is dropped.
-pub(super) struct Subscription(Arc<Mutex<PartitionSet>>);
+pub struct Subscription(Arc<Mutex<PartitionSet>>);
 
 impl Subscription {
     /// Those since the last call.

@@ -182,10 +182,10 @@ impl ReplicaFetcher {
 }
 
 /// The pending flushes, and the members that failed.
-type Taken = (Vec<tokio::sync::oneshot::Receiver<waiters::Answer>>, Vec<Member>);
+pub type Taken = (Vec<tokio::sync::oneshot::Receiver<waiters::Answer>>, Vec<Member>);
 
 /// Whether all that comes is a few records: nothing is cut, no log begins later.
-fn is_small(parts: &[(Member, PartitionData)]) -> bool {
+pub fn is_small(parts: &[(Member, PartitionData)]) -> bool {
     let is_plain = |(member, data): &(Member, PartitionData)| {
         data.error_code == 0
             && data.diverging_epoch.epoch < 0
@@ -195,7 +195,8 @@ fn is_small(parts: &[(Member, PartitionData)]) -> bool {
     bytes <= INLINE_BYTES && parts.len() <= INLINE_PARTITIONS && parts.iter().all(is_plain)
 }
 
-fn take(parts: Vec<(Member, PartitionData)>) -> Taken {
+/// Applies the parts of a fetch response to their logs. Waits for the disk if a log is truncated or its start moves.
+pub fn take(parts: Vec<(Member, PartitionData)>) -> Taken {
     let (mut waits, mut failed) = (Vec::new(), Vec::new());
     for (member, data) in parts {
         match take_one(&member, data) {

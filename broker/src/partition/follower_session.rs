@@ -39,7 +39,8 @@ type Key = (TopicId, PartitionId);
 
 /// A partition that is copied.
 #[derive(Clone)]
-pub(super) struct Member {
+pub struct Member {
+    /// The replica.
     pub partition: Arc<Partition>,
     /// In which epoch of its leader.
     pub epoch: LeaderEpoch,
@@ -78,7 +79,7 @@ struct Backoff {
 }
 
 /// A follower's side of a session.
-pub(super) struct FollowerSession {
+pub struct FollowerSession {
     me: BrokerId,
     life: BrokerEpoch,
     leader: BrokerId,
@@ -96,7 +97,8 @@ pub(super) struct FollowerSession {
 }
 
 impl FollowerSession {
-    pub(super) fn new(me: BrokerId, leader: BrokerId) -> Self {
+    /// A session of broker `me` with `leader`, on a new connection.
+    pub fn new(me: BrokerId, leader: BrokerId) -> Self {
         Self {
             me,
             life: BrokerEpoch::new(-1),
@@ -112,7 +114,7 @@ impl FollowerSession {
     }
 
     /// Adds those of the `changed` partitions that follow this leader now, and removes the others.
-    pub(super) fn take_up(&mut self, table: &Table, changed: PartitionSet) {
+    pub fn take_up(&mut self, table: &Table, changed: PartitionSet) {
         let life = table.epoch();
         if std::mem::replace(&mut self.life, life) != life {
             // Positions sent in an earlier broker epoch don't count in this one.
@@ -139,13 +141,14 @@ impl FollowerSession {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    /// Whether there is nothing to request.
+    pub fn is_empty(&self) -> bool {
         self.members.is_empty() && self.left.is_empty()
     }
 
     /// The next request. Left out are partitions that rest, those of which not everything is flushed, and throttled ones
     /// when `may_copy` says so.
-    pub(super) fn request(&mut self, now: Instant, may_copy: impl Fn() -> bool) -> FetchRequest {
+    pub fn request(&mut self, now: Instant, may_copy: impl Fn() -> bool) -> FetchRequest {
         let (mut topics, mut forgotten) = (Vec::new(), Vec::new());
         for (topic, partition) in std::mem::take(&mut self.left) {
             forget(&mut forgotten, (topic, partition));
@@ -198,7 +201,7 @@ impl FollowerSession {
     }
 
     /// Leaves out, for a while, the members whose parts of the last answer could not be taken.
-    pub(super) fn rest(&mut self, failed: &[Member], now: Instant) {
+    pub fn rest(&mut self, failed: &[Member], now: Instant) {
         let before = std::mem::take(&mut self.backoffs);
         for member in failed {
             let pause =
@@ -210,7 +213,7 @@ impl FollowerSession {
     }
 
     /// The parts of an answer with the partitions that they are for.
-    pub(super) fn answered(&mut self, answer: FetchResponse) -> Vec<(Member, PartitionData)> {
+    pub fn answered(&mut self, answer: FetchResponse) -> Vec<(Member, PartitionData)> {
         self.session = answer.session_id;
         let mut parts = Vec::new();
         for topic in answer.responses {

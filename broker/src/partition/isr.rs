@@ -4,19 +4,20 @@
 //!
 //! Run as a task by `broker`.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
-use loggos_protocol::registry::record::PartitionState;
+use loggos_protocol::registry::record::{Elr, PartitionState};
 use loggos_registry::{Fate, NewState, Op, Registry};
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use super::changes::{self, PartitionSet};
+use super::replication::IsrChange;
 use super::{Partition, Table};
+use crate::features;
 use crate::metadata::{Metadata, View};
 
 /// How often the partitions are checked that wait for a follower to catch up, or for the outcome of a change.
@@ -83,18 +84,24 @@ async fn check(
 }
 
 /// A change that is due.
-struct Due {
+pub struct Due {
     partition: Arc<Partition>,
-    state: NewState,
-    /// The same with the replicas in sync as they are.
-    unchanged: NewState,
+    /// The new state.
+    pub state: NewState,
+    /// The state as it is. It is written instead if a check fails.
+    pub unchanged: NewState,
     /// Checks that joining replicas still have the broker epoch in which they caught up (KIP-903).
-    checks: Vec<Op>,
+    pub checks: Vec<Op>,
 }
 
-fn due(view: &View, partition: &Arc<Partition>, lag_ms: i64) -> Option<Due> {
+/// The change that is due for a partition, if this broker leads it.
+pub fn due(view: &View, partition: &Arc<Partition>, lag_ms: i64) -> Option<Due> {
     let life_of = |broker: BrokerId| view.brokers.get(&broker).map(|broker| broker.epoch);
-    let change = partition.isr_change(lag_ms, life_of)?;
+    let mut change = partition.isr_change(lag_ms, life_of)?;
+    if view.lacks(change.leader, features::ELR) {
+        // An older leader would advance the high watermark past the eligible replicas.
+        change.elr = Elr::NONE;
+    }
     let role = partition.role();
     let topic = view.topic_by_id(partition.topic_id());
     // Without a topic there is nothing to be in sync with: the partition goes.
@@ -104,20 +111,24 @@ fn due(view: &View, partition: &Arc<Partition>, lag_ms: i64) -> Option<Due> {
     };
     // A joining replica whose broker epoch has ended may return with less data: cancel the change.
     let joining: Option<Vec<_>> = change.joining.iter().map(lives).collect();
-    let isr = if joining.is_some() { &change.isr } else { &role.isr };
+    let is_cancelled = joining.is_none();
     let checks = joining.unwrap_or_default().into_iter();
     let checks = checks.map(|(broker, lives)| Registry::check_life(broker, lives)).collect();
-    let state = |isr: &BTreeSet<BrokerId>| {
-        let isr = role.replicas.iter().copied().filter(|replica| isr.contains(replica)).collect();
+    let state = |change: &IsrChange| {
+        let isr = role.replicas.iter().copied().filter(|replica| change.isr.contains(replica)).collect();
+        let epoch = if change.leader == role.leader { role.leader_epoch } else { role.leader_epoch.next() };
+        let state = PartitionState::new(change.leader, epoch, known.controller_epoch, isr);
         NewState {
             topic: partition.topic().clone(),
             topic_id: partition.topic_id(),
             partition: partition.id(),
-            state: PartitionState::new(role.leader, role.leader_epoch, known.controller_epoch, isr),
+            state: state.with_elr(change.elr.clone()),
             version: change.version,
         }
     };
-    let (state, unchanged) = (state(isr), state(&role.isr));
+    let none =
+        IsrChange { leader: role.leader, isr: role.isr.clone(), elr: role.elr.clone(), ..change.clone() };
+    let (state, unchanged) = (state(if is_cancelled { &none } else { &change }), state(&none));
     Some(Due { partition: Arc::clone(partition), checks, state, unchanged })
 }
 
@@ -142,6 +153,10 @@ async fn write(registry: &Registry, table: &Table, due: Vec<Due>) {
         tracing::info!(partitions = taken.len(), "ISR changed");
     }
     for one in with(Fate::Written) {
+        let (topic, partition, leader) = (&one.state.topic, one.state.partition, one.state.state.leader);
+        if leader != one.unchanged.state.leader {
+            tracing::warn!(%topic, %partition, %leader, "no follower can fetch from this broker; an eligible replica leads instead");
+        }
         let (before, after) = (&one.unchanged.state.isr, &one.state.state.isr);
         for (change, has, lacks) in [("shrink", before, after), ("expand", after, before)] {
             let replicas = has.iter().filter(|replica| !lacks.contains(replica)).count();

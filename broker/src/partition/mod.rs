@@ -7,6 +7,7 @@
 //! | `retention` | records that expire, or are deleted on request |
 //! | `compaction` | how far the log may be cleaned; failures of the cleaner |
 //! | `replication` | what consumers may see (pure) |
+//! | `fencing` | whether a leader may act, with or without a lease (pure) |
 //! | `divergence` | where two replicas' logs part, and what is done about it (pure) |
 //! | `throttle` | how fast replicas catch up (pure) |
 //! | `waiters` | parked producers and fetches |
@@ -22,12 +23,13 @@
 pub mod admission;
 #[cfg(test)]
 mod admission_tests;
-mod changes;
+pub mod changes;
 mod compaction;
 pub mod divergence;
+pub mod fencing;
 pub mod follower;
 mod follower_log;
-mod follower_session;
+pub mod follower_session;
 pub mod isr;
 mod read;
 mod refusals;
@@ -48,7 +50,6 @@ use loggos_protocol::ids::{
 };
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
-use loggos_registry::lease::Lease;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -56,6 +57,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::config::TopicConfig;
 use crate::log::{Appended, Log, LogError, LogListener, SequenceError};
 use admission::Parked;
+use fencing::Fencing;
 use refusals::Refusals;
 use replication::{IsrChange, Policy, Replication, Role};
 use waiters::{Answer, FetchWatch, Goal, Waiters};
@@ -134,7 +136,9 @@ pub struct Partition {
 /// The state that the log's thread advances.
 struct Progress {
     replication: Mutex<Replication>,
-    lease: Arc<Lease>,
+    fencing: Arc<Fencing>,
+    /// Whether the topic allows unclean elections, after which only the lease stops the old leader.
+    needs_lease: AtomicBool,
     /// A copy for lock-free reads.
     high_watermark: AtomicI64,
     flushed: AtomicI64,
@@ -153,7 +157,7 @@ impl Progress {
             (given, reached, before != reached.high_watermark.raw())
         };
         let flushed = Offset::new(self.flushed.load(Ordering::Acquire));
-        self.waiters.reached(flushed, reached.high_watermark, |goal| self.verdict(goal, reached.enough));
+        self.waiters.reached(flushed, reached.high_watermark, |goal| self.verdict(goal, reached));
         if moved {
             self.waiters.moved();
         }
@@ -161,11 +165,13 @@ impl Progress {
     }
 
     /// The answer to a producer whose goal is reached.
-    fn verdict(&self, goal: Goal, enough: bool) -> Answer {
-        if !self.lease.holds(clock::moment()) {
+    fn verdict(&self, goal: Goal, reached: replication::Progress) -> Answer {
+        // Every possible successor has a committed record, so that needs no lease.
+        let needs_lease = goal == Goal::Flushed || self.needs_lease.load(Ordering::Relaxed);
+        if needs_lease && (reached.is_resigning || !self.fencing.lease().holds(clock::moment())) {
             // Somebody else may lead already; the producer asks who.
             Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
-        } else if goal == Goal::Committed && !enough {
+        } else if goal == Goal::Committed && !reached.enough {
             Err(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND)
         } else {
             Ok(())
@@ -179,7 +185,7 @@ impl Progress {
             Goal::Flushed => Offset::new(self.flushed.load(Ordering::Acquire)),
             Goal::Committed => reached.high_watermark,
         };
-        mark >= end && self.verdict(goal, reached.enough).is_ok()
+        mark >= end && self.verdict(goal, reached).is_ok()
     }
 }
 
@@ -196,11 +202,12 @@ impl LogListener for Progress {
 
 impl Partition {
     /// A partition whose log is open.
-    pub fn new(me: BrokerId, log: Arc<Log>, config: Arc<TopicConfig>, lease: Arc<Lease>) -> Arc<Self> {
+    pub fn new(me: BrokerId, log: Arc<Log>, config: Arc<TopicConfig>, fencing: Arc<Fencing>) -> Arc<Self> {
         let replication = Replication::new(me, log.flushed_end(), log.log_end());
         let progress = Arc::new(Progress {
             replication: Mutex::new(replication),
-            lease,
+            fencing,
+            needs_lease: AtomicBool::new(false),
             high_watermark: AtomicI64::new(0),
             flushed: AtomicI64::new(log.flushed_end().raw()),
             waiters: Waiters::default(),
@@ -256,6 +263,7 @@ impl Partition {
         self.log.set_config(config.log.clone());
         let policy =
             Policy { exposes_appended: config.log.exposes_appended, min_in_sync: config.min_insync_replicas };
+        self.progress.needs_lease.store(config.elects_uncleanly, Ordering::Relaxed);
         *self.config.write() = config;
         self.progress.change(|replication| replication.set_policy(policy));
     }
@@ -316,15 +324,56 @@ impl Partition {
     /// `NOT_LEADER_OR_FOLLOWER`, also when our lease is over and somebody else may lead already;
     /// `FENCED_LEADER_EPOCH` when the client is behind, `UNKNOWN_LEADER_EPOCH` when we are.
     pub fn check_leader(&self, believed: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+        self.check_role(believed, self.has_lease())
+    }
+
+    /// As [`Partition::check_leader`], for a request about the log's end. Without a lease it is served while the followers
+    /// fetch, or once clients have had the time to find a successor.
+    ///
+    /// # Errors
+    /// As [`Partition::check_leader`].
+    pub fn check_latest(&self, believed: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+        self.check_role(
+            believed,
+            self.is_confirmed() || self.progress.fencing.has_redirected(clock::moment()),
+        )
+    }
+
+    /// As [`Partition::check_leader`], for a request about committed records, which even a deposed leader has right.
+    ///
+    /// # Errors
+    /// As [`Partition::check_leader`].
+    pub fn check_committed(&self, believed: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+        self.check_role(believed, true)
+    }
+
+    /// As [`Partition::check_leader`], for an append that is acknowledged only when it is committed.
+    fn check_writable(&self, believed: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
+        let needs_lease = self.progress.needs_lease.load(Ordering::Relaxed);
+        self.check_role(believed, if needs_lease { self.has_lease() } else { self.is_confirmed() })
+    }
+
+    fn check_role(&self, believed: LeaderEpoch, may_act: bool) -> Result<LeaderEpoch, ErrorCode> {
         let (leads, epoch) = {
             let replication = self.progress.replication.lock();
             (replication.leads(), replication.role().leader_epoch)
         };
-        if !leads || !self.progress.lease.holds(clock::moment()) {
+        if !leads || !may_act {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         check_epoch(epoch, believed)?;
         Ok(epoch)
+    }
+
+    fn has_lease(&self) -> bool {
+        self.progress.fencing.lease().holds(clock::moment())
+    }
+
+    /// Whether the coordinator or all followers in sync confirm this broker as the leader.
+    fn is_confirmed(&self) -> bool {
+        let fencing = &self.progress.fencing;
+        self.has_lease()
+            || fencing.is_followed_by(self.progress.replication.lock().in_sync_followers(), clock::moment())
     }
 
     /// Appends a producer's batch. The append is done when this returns; the ticket's answer says when enough
@@ -356,7 +405,10 @@ impl Partition {
             code
         };
         let turn = self.turn.read();
-        let epoch = self.check_leader(epoch).map_err(|_| refuse(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
+        let epoch = self.check_writable(epoch).map_err(|_| refuse(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
+        // Without a lease, only the followers can prove that a record will outlast this leader.
+        let is_leased = self.progress.fencing.lease().holds(moment);
+        let acks = if acks == Acks::Leader && !is_leased { Acks::All } else { acks };
         if acks == Acks::All && !self.has_enough_in_sync() {
             return Err(refuse(ErrorCode::NOT_ENOUGH_REPLICAS));
         }
@@ -366,7 +418,12 @@ impl Partition {
             _ => refuse(code_of(&error)),
         })?;
         refusals.taken(&header);
-        self.progress.change(|replication| replication.appended(appended.end, clock::moment()));
+        self.progress.change(|replication| {
+            replication.appended(appended.end, clock::moment());
+            if acks == Acks::Leader {
+                replication.acknowledges_alone(appended.end);
+            }
+        });
         drop(turn);
         self.progress.waiters.appended();
         let answer = self.wait(acks, appended.end, config.log.exposes_appended);
@@ -409,11 +466,12 @@ impl Partition {
         asked.or_else(|| replication.isr_change(clock::moment(), lag_ms, life_of))
     }
 
-    /// Whether this broker leads, and a live replica is outside the ISR.
+    /// Whether this broker leads, and a live replica is outside the ISR or has yet to report its offset.
     fn awaits_follower(&self, is_alive: impl Fn(&BrokerId) -> bool) -> bool {
         let replication = self.progress.replication.lock();
         let Role { replicas, isr, .. } = replication.role();
-        replication.leads() && replicas.iter().any(|replica| !isr.contains(replica) && is_alive(replica))
+        let is_missing = |replica| !isr.contains(replica) && is_alive(replica);
+        replication.leads() && (replicas.iter().any(is_missing) || !replication.knows_its_end())
     }
 
     /// Whether this broker leads, and knows that `follower` has flushed everything.

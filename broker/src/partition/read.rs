@@ -84,7 +84,7 @@ impl Partition {
         let _turn = self.turn.read();
         let leads = match wanted.asker {
             Asker::NearConsumer => self.check_replica(believed)?,
-            Asker::Consumer | Asker::Follower(..) => self.check_leader(believed).map(|_| true)?,
+            Asker::Consumer | Asker::Follower(..) => self.check_committed(believed).map(|_| true)?,
         };
         if let Asker::Follower(broker, _) = wanted.asker
             && !self.progress.replication.lock().role().replicas.contains(&broker)
@@ -99,7 +99,17 @@ impl Partition {
             // The last record that it read is deleted, perhaps with its epoch, and it has missed nothing.
             asked.last_epoch = LeaderEpoch::NONE;
         }
-        match divergence::judge(asked, self.log.as_ref()) {
+        let verdict = divergence::judge(asked, self.log.as_ref());
+        if leads && !is_follower && !self.is_confirmed() {
+            if verdict != Verdict::Serve && wanted.offset >= self.log.log_start() {
+                // A successor may have these records, and the consumer would reset its position for nothing.
+                return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            }
+            if wanted.offset >= self.high_watermark() {
+                self.check_latest(believed)?;
+            }
+        }
+        match verdict {
             Verdict::Serve => {}
             Verdict::Diverging { epoch, end } if leads => {
                 return Ok(Read { diverging: Some((epoch, end)), ..self.empty_read() });
@@ -157,7 +167,7 @@ impl Partition {
     /// Checks that we are a replica that a consumer may read; whether we lead.
     fn check_replica(&self, believed: LeaderEpoch) -> Result<bool, ErrorCode> {
         if self.leads() {
-            return self.check_leader(believed).map(|_| true);
+            return self.check_committed(believed).map(|_| true);
         }
         let (leader, epoch) = self.leader();
         if leader == BrokerId::NONE {

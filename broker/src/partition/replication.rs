@@ -2,13 +2,18 @@
 //! the least flushed end of all replicas in sync. Pure.
 //!
 //! The minimum runs over the committed and the pending set of replicas in sync: a smaller set counts only when the
-//! registry has taken it, a larger one from the moment that it is asked for (KIP-497). Called by `partition`; the
-//! simulation in `tests/replication_sim` runs the same code.
+//! registry has taken it, a larger one from the moment that it is asked for (KIP-497). Below
+//! `min.insync.replicas` it stands still, so that the replicas that left last stay eligible to lead (KIP-966).
+//! Called by `partition`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
+use loggos_protocol::registry::record::Elr;
 use loggos_registry::lease::Moment;
+
+/// How long a new leader without enough replicas waits for an eligible one, before it commits its log without them.
+const ELR_WAIT_MS: i64 = 2_000;
 
 /// The role that the registry gives a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +24,8 @@ pub struct Role {
     pub leader_epoch: LeaderEpoch,
     /// The replicas in sync.
     pub isr: BTreeSet<BrokerId>,
+    /// The eligible leader replicas.
+    pub elr: Elr,
     /// All replicas.
     pub replicas: Vec<BrokerId>,
     /// The version of the state that says so: views may come late, but a later state counts.
@@ -48,6 +55,8 @@ pub struct Progress {
     pub high_watermark: Offset,
     /// Whether there are enough replicas in sync for a producer that wants to hear of all of them.
     pub enough: bool,
+    /// Whether the leader is handing the partition over, so that records that only it has would be truncated.
+    pub is_resigning: bool,
 }
 
 /// A follower that asks for what comes next.
@@ -76,8 +85,12 @@ struct Follower {
 /// An ISR change to write to the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrChange {
+    /// The leader: another broker only if no follower can reach this one.
+    pub leader: BrokerId,
     /// The new ISR.
     pub isr: BTreeSet<BrokerId>,
+    /// The new eligible leader replicas.
+    pub elr: Elr,
     /// The joining replicas, each with the broker epoch in which it caught up.
     pub joining: Vec<(BrokerId, BrokerEpoch)>,
     /// The version of the state that the change is based on.
@@ -103,6 +116,12 @@ pub struct Replication {
     epoch_start: Offset,
     /// When our leadership began.
     led_since: Moment,
+    /// Where our log ended when we took over from another leader, which may have committed all of it.
+    inherited_end: Offset,
+    /// The end of the last batch that a producer sent us with `acks=1`.
+    leader_acknowledged: Offset,
+    /// When any follower fetched last.
+    fetched_at: Moment,
     policy: Policy,
 }
 
@@ -113,6 +132,7 @@ impl Replication {
             leader: BrokerId::NONE,
             leader_epoch: LeaderEpoch::NONE,
             isr: BTreeSet::new(),
+            elr: Elr::NONE,
             replicas: Vec::new(),
             version: -1,
         };
@@ -127,6 +147,9 @@ impl Replication {
             high_watermark: Offset::ZERO,
             epoch_start: Offset::ZERO,
             led_since: Moment::new(0),
+            inherited_end: Offset::ZERO,
+            leader_acknowledged: Offset::ZERO,
+            fetched_at: Moment::new(0),
             policy: Policy::default(),
         }
     }
@@ -149,7 +172,7 @@ impl Replication {
     /// Whether a new leader knows again how far its predecessor's high watermark was: until then it must not tell
     /// anybody where the log ends (KIP-207).
     pub fn knows_its_end(&self) -> bool {
-        self.high_watermark >= self.epoch_start
+        self.high_watermark >= self.role.elr.high_watermark.unwrap_or(self.inherited_end)
     }
 
     /// Whether this replica is one of those in sync.
@@ -159,9 +182,8 @@ impl Replication {
 
     /// The least log start of the replicas in sync, ours being `own`.
     pub fn low_watermark(&self, own: Offset) -> Offset {
-        let others = self.role.isr.iter().filter(|broker| **broker != self.me);
-        others
-            .map(|broker| self.followers.get(broker).map_or(Offset::ZERO, |known| known.start))
+        self.in_sync_followers()
+            .map(|broker| self.followers.get(&broker).map_or(Offset::ZERO, |known| known.start))
             .fold(own, Offset::min)
     }
 
@@ -176,8 +198,18 @@ impl Replication {
     pub fn progress(&self) -> Progress {
         Progress {
             high_watermark: self.high_watermark,
-            enough: self.role.isr.len() >= self.policy.min_in_sync.min(self.role.replicas.len()),
+            enough: self.role.isr.len() >= self.min_in_sync(),
+            is_resigning: self.pending.as_ref().is_some_and(|pending| pending.leader != self.me),
         }
+    }
+
+    fn min_in_sync(&self) -> usize {
+        self.policy.min_in_sync.min(self.role.replicas.len())
+    }
+
+    /// The other replicas in sync.
+    pub fn in_sync_followers(&self) -> impl Iterator<Item = BrokerId> {
+        self.role.isr.iter().copied().filter(|broker| *broker != self.me)
     }
 
     /// The registry says who leads; what is older than what we know is ignored. Whether it was news.
@@ -189,7 +221,11 @@ impl Replication {
             self.followers.clear();
             self.pending = None;
             self.epoch_start = self.own_end;
-            self.led_since = now;
+            (self.led_since, self.fetched_at) = (now, now);
+            if !(self.leads() && role.leader == self.me && role.leader_epoch == self.role.leader_epoch.next())
+            {
+                (self.inherited_end, self.leader_acknowledged) = (self.own_end, Offset::ZERO);
+            }
         }
         // A view from before our change, come late, says nothing about it.
         self.pending.take_if(|pending| role.version > pending.version);
@@ -222,6 +258,11 @@ impl Replication {
         self.advance_high_watermark();
     }
 
+    /// The records before `end` are acknowledged without the followers.
+    pub fn acknowledges_alone(&mut self, end: Offset) {
+        self.leader_acknowledged = self.leader_acknowledged.max(end);
+    }
+
     /// Our own log was cut.
     pub fn truncated(&mut self, end: Offset) {
         self.own_end = end;
@@ -244,14 +285,14 @@ impl Replication {
         if known.life < by.life {
             *known = fresh;
         }
-        known.flushed = by.end;
+        (known.flushed, self.fetched_at) = (by.end, now);
         if by.end >= self.own_end {
             known.caught_up = now;
         }
         self.advance_high_watermark();
     }
 
-    /// The new ISR, if it differs from the current one: without those that are dead or have lagged for longer
+    /// The new ISR and ELR, if they differ from the current ones: without those that are dead or have lagged for longer
     /// than `lag_ms`, with those that have caught up in the life that `life_of` says they are in. A joining
     /// replica counts towards the high watermark at once, until a later state is seen.
     pub fn isr_change(
@@ -279,13 +320,48 @@ impl Replication {
             }
         }
         joining.retain(|(broker, _)| !self.role.isr.contains(broker));
-        if isr == self.role.isr {
+        assert_eq!(isr.contains(&self.me), self.is_in_sync(), "a leader changes its own place in the ISR");
+        let is_alive = |broker: &BrokerId| life_of(*broker).is_some();
+        let mut leader = self.me;
+        if isr == self.role.isr
+            && let Some(successor) = self.successor(now, lag_ms, is_alive)
+        {
+            (leader, isr) = (successor, BTreeSet::from([successor]));
+        }
+        let elr = self.elr_beside(&isr, now, is_alive);
+        if isr == self.role.isr && elr == self.role.elr {
             return None;
         }
-        assert_eq!(isr.contains(&self.me), self.is_in_sync(), "a leader changes its own place in the ISR");
-        let change = IsrChange { isr, joining, version: self.role.version };
+        let change = IsrChange { leader, isr, elr, joining, version: self.role.version };
         self.pending = Some(change.clone());
         Some(change)
+    }
+
+    /// The eligible leader replicas that go with a new ISR.
+    fn elr_beside(&self, isr: &BTreeSet<BrokerId>, now: Moment, is_alive: impl Fn(&BrokerId) -> bool) -> Elr {
+        if isr.len() >= self.min_in_sync() {
+            return Elr::NONE;
+        }
+        let mut elr = self.role.elr.joined_by(self.role.isr.iter().copied(), |broker| !isr.contains(broker));
+        if self.knows_its_end() {
+            elr.high_watermark = (!elr.is_empty()).then_some(self.high_watermark);
+        } else if now.since(self.led_since) > ELR_WAIT_MS && !elr.replicas.iter().any(is_alive) {
+            // The inherited records may be acknowledged and must be served, but the eligible replicas may lack them.
+            return Elr::NONE;
+        }
+        elr
+    }
+
+    /// The eligible replica that is to lead, because we have too few replicas and none of the live ones reaches us.
+    fn successor(&self, now: Moment, lag_ms: i64, is_alive: impl Fn(&BrokerId) -> bool) -> Option<BrokerId> {
+        let is_unreachable = now.since(self.fetched_at) > lag_ms.saturating_mul(2);
+        if !is_unreachable || self.progress().enough || self.leader_acknowledged > self.high_watermark {
+            return None;
+        }
+        let mut others =
+            self.role.replicas.iter().copied().filter(|broker| *broker != self.me && is_alive(broker));
+        let are_enough = others.clone().count() >= self.min_in_sync();
+        others.find(|broker| are_enough && self.role.elr.replicas.contains(broker))
     }
 
     /// A change whose outcome in the registry is unknown: it is retried until that is known.
@@ -340,7 +416,14 @@ impl Replication {
             let least = others
                 .map(|broker| self.followers.get(broker).map_or(Offset::ZERO, |known| known.flushed))
                 .fold(self.exposable(), Offset::min);
-            self.high_watermark = self.high_watermark.max(least);
+            let committed = if !self.role.elr.is_empty() {
+                self.role.elr.high_watermark.unwrap_or(Offset::ZERO).min(self.exposable())
+            } else if self.role.isr.len() < self.min_in_sync() {
+                least.min(self.inherited_end)
+            } else {
+                least
+            };
+            self.high_watermark = self.high_watermark.max(committed);
         } else {
             self.high_watermark = self.high_watermark.max(self.announced.min(self.exposable()));
         }

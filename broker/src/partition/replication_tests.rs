@@ -1,4 +1,4 @@
-//! Tests of a single replica, change by change; N replicas together are in `tests/replication_sim`.
+//! Tests of a single replica, change by change; N replicas together are in `tests/cluster_sim`.
 
 use super::*;
 
@@ -11,7 +11,14 @@ const AT: Moment = Moment::new(1000);
 fn role(leader: i32, epoch: i32, isr: &[i32], version: i32) -> Role {
     let isr: BTreeSet<BrokerId> = isr.iter().copied().map(BrokerId::new).collect();
     let replicas = [1, 2, 3].map(BrokerId::new).to_vec();
-    Role { leader: BrokerId::new(leader), leader_epoch: LeaderEpoch::new(epoch), isr, replicas, version }
+    Role {
+        leader: BrokerId::new(leader),
+        leader_epoch: LeaderEpoch::new(epoch),
+        isr,
+        elr: Elr::NONE,
+        replicas,
+        version,
+    }
 }
 
 fn replica(flushed: i64, end: i64) -> Replication {
@@ -37,8 +44,70 @@ fn alone_everything_flushed_is_seen_and_nothing_else() {
     assert_eq!(replica.high_watermark(), Offset::new(5));
     replica.flushed(Offset::new(7));
     assert_eq!(replica.high_watermark(), Offset::new(7));
+    replica.set_policy(Policy { exposes_appended: true, min_in_sync: 1 });
+    assert_eq!(replica.high_watermark(), Offset::new(9));
     replica.set_policy(Policy { exposes_appended: true, min_in_sync: 2 });
-    assert_eq!(replica.progress(), Progress { high_watermark: Offset::new(9), enough: false });
+    replica.appended(Offset::new(12), AT);
+    let held = Progress { high_watermark: Offset::new(9), enough: false, is_resigning: false };
+    assert_eq!(replica.progress(), held, "below the minimum nothing is committed");
+}
+
+/// The leader of three replicas, of which two must be in sync, after both followers have lagged at offset 10.
+fn deserted() -> Replication {
+    let mut replica = replica(10, 10);
+    replica.set_policy(Policy { exposes_appended: false, min_in_sync: 2 });
+    replica.set_role(role(1, 3, &[1, 2, 3], 0), AT);
+    fetched(&mut replica, TWO, 10, 1000);
+    fetched(&mut replica, THREE, 10, 1000);
+    replica.appended(Offset::new(12), AT);
+    replica.flushed(Offset::new(12));
+    let change = replica.isr_change(Moment::new(1600), 500, lives).expect("both lag");
+    assert_eq!(change.elr, Elr { replicas: vec![TWO, THREE], high_watermark: Some(Offset::new(10)) });
+    replica.set_role(Role { elr: change.elr, ..role(1, 3, &[1], 1) }, AT);
+    replica
+}
+
+#[test]
+fn the_high_watermark_waits_for_eligible_replicas_whatever_the_minimum_becomes() {
+    let mut replica = deserted();
+    replica.set_policy(Policy::default());
+    assert_eq!(replica.high_watermark(), Offset::new(10));
+    assert_eq!(replica.isr_change(AT, 500, lives).map(|change| change.elr), Some(Elr::NONE));
+    replica.set_role(role(1, 3, &[1], 2), AT);
+    assert_eq!(replica.high_watermark(), Offset::new(12));
+}
+
+#[test]
+fn a_leader_that_nobody_reaches_resigns_unless_that_truncates_acknowledged_records() {
+    let leader_at = |mut replica: Replication, at| {
+        replica.isr_change(Moment::new(at), 500, lives).map(|change| (change.leader, change.elr.replicas))
+    };
+    assert_eq!(leader_at(deserted(), 2000), None);
+    assert_eq!(leader_at(deserted(), 2001), Some((TWO, vec![ME, THREE])));
+    let mut replica = deserted();
+    replica.acknowledges_alone(Offset::new(12));
+    assert_eq!(leader_at(replica, 9000), None);
+}
+
+#[test]
+fn a_lone_successor_serves_what_may_have_been_acknowledged() {
+    let elected = |high_watermark| {
+        let mut replica = replica(12, 12);
+        replica.set_policy(Policy { exposes_appended: false, min_in_sync: 2 });
+        replica
+            .set_role(Role { elr: Elr { replicas: vec![TWO], high_watermark }, ..role(1, 4, &[1], 5) }, AT);
+        replica
+    };
+    let (alone, later) = (|broker| (broker == ME).then_some(LIFE), Moment::new(9000));
+    let mut knows = elected(Some(Offset::new(10)));
+    assert_eq!((knows.high_watermark(), knows.knows_its_end()), (Offset::new(10), true));
+    assert_eq!(knows.isr_change(later, 500, alone), None);
+    let mut unsure = elected(None);
+    assert_eq!((unsure.high_watermark(), unsure.knows_its_end()), (Offset::ZERO, false));
+    assert_eq!(unsure.isr_change(AT, 500, alone), None);
+    assert_eq!(unsure.isr_change(later, 500, alone).map(|change| change.elr), Some(Elr::NONE));
+    unsure.set_role(role(1, 4, &[1], 6), later);
+    assert_eq!(unsure.high_watermark(), Offset::new(12));
 }
 
 #[test]

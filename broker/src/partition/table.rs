@@ -17,6 +17,7 @@ use tokio::sync::watch;
 
 use super::Partition;
 use super::changes::{ChangedTopic, Subscribers, Subscription, changed_topics};
+use super::fencing::Fencing;
 use super::replication::Role;
 use super::throttle::Bucket;
 use crate::config::{BrokerConfigs, TopicConfig};
@@ -43,7 +44,7 @@ pub struct Table {
     configs: RwLock<Arc<BrokerConfigs>>,
     /// Which life of this broker it is.
     epoch: Mutex<BrokerEpoch>,
-    lease: Arc<Lease>,
+    fencing: Arc<Fencing>,
     given: Bucket,
     copied: Bucket,
     applying: Mutex<Arc<View>>,
@@ -69,7 +70,7 @@ impl Table {
             names: RwLock::new(HashMap::new()),
             configs: RwLock::new(Arc::new(configs)),
             epoch: Mutex::new(epoch),
-            lease: Arc::default(),
+            fencing: Arc::default(),
             given: Bucket::default(),
             copied: Bucket::default(),
             applying: Mutex::new(Arc::new(View::default())),
@@ -132,7 +133,7 @@ impl Table {
     }
 
     /// All partitions, and from then on those that change. [`Table::applied`] tells when.
-    pub(super) fn subscribe(&self) -> Subscription {
+    pub fn subscribe(&self) -> Subscription {
         self.subscribers.subscribe(|| {
             let topics = self.topics.read();
             let all = topics.iter().flat_map(|(topic, partitions)| {
@@ -177,8 +178,13 @@ impl Table {
     }
 
     /// How long this broker may act as the leader that it was.
-    pub const fn lease(&self) -> &Arc<Lease> {
-        &self.lease
+    pub fn lease(&self) -> &Arc<Lease> {
+        self.fencing.lease()
+    }
+
+    /// The evidence that this broker still leads, the lease among it.
+    pub fn fencing(&self) -> &Fencing {
+        &self.fencing
     }
 
     /// Whether more may be given to throttled followers now (`leader.replication.throttled.rate`).
@@ -279,6 +285,7 @@ impl Table {
                     leader: new.state.leader,
                     leader_epoch: new.state.leader_epoch,
                     isr: new.state.isr.iter().copied().collect(),
+                    elr: new.state.elr.clone(),
                     replicas: replication.role().replicas.clone(),
                     version: new.version.saturating_add(1),
                 })
@@ -362,7 +369,7 @@ impl Table {
             .collect();
         for log in logs {
             let config = Arc::clone(&of_topics[&log.id().topic_id]);
-            let partition = Partition::new(self.me, log, config, Arc::clone(&self.lease));
+            let partition = Partition::new(self.me, log, config, Arc::clone(&self.fencing));
             self.names.write().insert(partition.topic().clone(), partition.topic_id());
             self.topics.write().entry(partition.topic_id()).or_default().insert(partition.id(), partition);
         }
@@ -406,6 +413,7 @@ impl Table {
                 leader: if stale { BrokerId::NONE } else { view.leader },
                 leader_epoch: view.leader_epoch,
                 isr: view.isr.iter().copied().collect(),
+                elr: view.elr.clone(),
                 replicas: view.replicas.clone(),
                 version: view.state_version.unwrap_or(-1),
             });

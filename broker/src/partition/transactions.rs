@@ -110,7 +110,7 @@ impl Partition {
     /// Appends the batch unless it needs a verification that `verified` does not provide.
     fn attempt(&self, request: &TransactionalBatch, verified: Option<Guard>) -> Attempt {
         let (header, now) = (&request.batch.header, clock::moment());
-        let epoch = match self.check_leader(LeaderEpoch::NONE) {
+        let epoch = match self.check_writable(LeaderEpoch::NONE) {
             Ok(epoch) => epoch,
             Err(code) => return Attempt::Done(Err(self.refuse(header, code))),
         };
@@ -177,7 +177,7 @@ impl Partition {
         now: Timestamp,
     ) -> Result<Ticket, ErrorCode> {
         let turn = self.turn.read();
-        let epoch = self.check_leader(LeaderEpoch::NONE)?;
+        let epoch = self.check_writable(LeaderEpoch::NONE)?;
         if !self.has_enough_in_sync() {
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
         }

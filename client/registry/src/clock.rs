@@ -6,22 +6,47 @@ use loggos_protocol::ids::Timestamp;
 
 use crate::lease::Moment;
 
+#[cfg(feature = "sim")]
+thread_local! {
+    /// The milliseconds that both clocks show on this thread, once a simulation has set them.
+    pub static VIRTUAL_MS: std::cell::Cell<Option<i64>> = const { std::cell::Cell::new(None) };
+}
+
+#[cfg(feature = "sim")]
+fn virtual_ms() -> Option<i64> {
+    VIRTUAL_MS.get()
+}
+
+#[cfg(not(feature = "sim"))]
+const fn virtual_ms() -> Option<i64> {
+    None
+}
+
 /// The wall-clock time.
 pub fn now() -> Timestamp {
+    virtual_ms().map_or_else(system_time, Timestamp::new)
+}
+
+/// The monotonic time, suspension included.
+pub fn moment() -> Moment {
+    virtual_ms().map_or_else(boot_time, Moment::new)
+}
+
+fn system_time() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp::new(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }
 
-/// The monotonic time, suspension included. `Instant` stands still while Linux is suspended.
+/// `Instant` stands still while Linux is suspended.
 #[cfg(target_os = "linux")]
-pub fn moment() -> Moment {
+fn boot_time() -> Moment {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     Moment::new(time.tv_sec.saturating_mul(1000).saturating_add(time.tv_nsec / 1_000_000))
 }
 
-/// The monotonic time. It counts suspension only if this system's `Instant` does.
+/// It counts suspension only if this system's `Instant` does.
 #[cfg(not(target_os = "linux"))]
-pub fn moment() -> Moment {
+fn boot_time() -> Moment {
     static START: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
     Moment::new(0).plus(START.get_or_init(std::time::Instant::now).elapsed())
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::endpoints::{Endpoint, Endpoints, REPLICATION};
-use crate::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
+use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
 /// A node's bytes that aren't what they should be.
 #[derive(Debug, Error)]
@@ -253,6 +253,49 @@ pub struct PartitionState {
     /// used in last (ours). Empty as long as anybody leads.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub awaited: BTreeMap<BrokerId, String>,
+    /// The eligible leader replicas (ours).
+    #[serde(default, skip_serializing_if = "Elr::is_empty")]
+    pub elr: Elr,
+}
+
+/// The eligible leader replicas (KIP-966): outside the ISR, but with every committed record, because the high watermark
+/// stands still while there are any.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Elr {
+    /// Their brokers, in ascending order.
+    pub replicas: Vec<BrokerId>,
+    /// Where the high watermark stands, if a leader has recorded it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub high_watermark: Option<Offset>,
+}
+
+impl Elr {
+    /// No replica is eligible.
+    pub const NONE: Self = Self { replicas: Vec::new(), high_watermark: None };
+
+    /// Whether no replica is eligible.
+    pub const fn is_empty(&self) -> bool {
+        self.replicas.is_empty()
+    }
+
+    /// These and the replicas of `isr`, as far as `stays` holds for them.
+    #[must_use]
+    pub fn joined_by(
+        &self,
+        isr: impl IntoIterator<Item = BrokerId>,
+        stays: impl Fn(&BrokerId) -> bool,
+    ) -> Self {
+        let mut replicas: Vec<BrokerId> = self.replicas.iter().copied().chain(isr).filter(stays).collect();
+        replicas.sort_unstable();
+        replicas.dedup();
+        Self { high_watermark: self.high_watermark.filter(|_| !replicas.is_empty()), replicas }
+    }
+
+    /// Those for which `stays` holds.
+    #[must_use]
+    pub fn filtered(&self, stays: impl Fn(&BrokerId) -> bool) -> Self {
+        self.joined_by([], stays)
+    }
 }
 
 const fn one() -> i32 {
@@ -267,7 +310,21 @@ impl PartitionState {
         controller_epoch: i32,
         isr: Vec<BrokerId>,
     ) -> Self {
-        Self { version: 1, leader, leader_epoch, controller_epoch, isr, awaited: BTreeMap::new() }
+        Self {
+            version: 1,
+            leader,
+            leader_epoch,
+            controller_epoch,
+            isr,
+            awaited: BTreeMap::new(),
+            elr: Elr::NONE,
+        }
+    }
+
+    /// The same state, with eligible leader replicas.
+    pub fn with_elr(mut self, elr: Elr) -> Self {
+        self.elr = elr;
+        self
     }
 
     /// The same state, with replicas that are awaited.
@@ -432,7 +489,8 @@ mod tests {
             r#"{"version":1,"leader":1,"leader_epoch":0,"controller_epoch":3,"isr":[1]}"#
         );
         let awaited = BTreeMap::from([(BrokerId::new(1), "a life".to_owned())]);
-        let state = state.awaiting(awaited);
+        let elr = Elr { replicas: vec![BrokerId::new(2)], high_watermark: Some(Offset::new(7)) };
+        let state = state.awaiting(awaited).with_elr(elr);
         assert_eq!(PartitionState::from_bytes(&state.to_bytes()).expect("ours"), state);
         let controller = ControllerRecord::new(BrokerId::new(2), 5).to_bytes();
         assert_eq!(

@@ -118,15 +118,14 @@ fn with_too_few_in_sync_a_producer_is_told_so_before_the_append_and_after_it() {
     });
     assert_eq!(late, Some(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND));
     eventually("one is left in sync", || is(&cluster, "few", "11", "11"));
-    eventually("it stands in the log all the same", || end(&cluster.brokers[0], "few") == 2);
     // Not appended at all.
     assert_eq!(code(&producer.call(9, &write("few", -1))), ErrorCode::NOT_ENOUGH_REPLICAS);
-    eventually("nothing came", || end(&cluster.brokers[0], "few") == 2);
-    // A producer with `acks=1` is unaffected.
+    // A producer with `acks=1` is served, but nothing is committed without the follower.
     written(&mut producer, "few", 1);
-    eventually("it came", || end(&cluster.brokers[0], "few") == 3);
+    eventually("the high watermark stands still", || end(&cluster.brokers[0], "few") == 1);
     cluster.brokers[1].resume();
     eventually("both are in sync", || is(&cluster, "few", "11", "11,12"));
+    eventually("both appended records are committed", || end(&cluster.brokers[0], "few") == 3);
     written(&mut producer, "few", -1);
     cluster.brokers[1].kill();
 }

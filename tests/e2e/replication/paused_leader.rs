@@ -57,9 +57,9 @@ fn committed(server: &Server, group: &str) -> Option<i64> {
     (group.error_code == 0).then(|| group.topics[0].partitions[0].committed_offset)
 }
 
-fn fetch() -> FetchRequest {
+fn fetch(offset: i64) -> FetchRequest {
     let partition = fetch_request::FetchPartition::default()
-        .with_fetch_offset(0)
+        .with_fetch_offset(offset)
         .with_partition_max_bytes(1 << 20)
         .with_current_leader_epoch(-1);
     let topic =
@@ -100,12 +100,13 @@ fn who_wakes_after_another_was_elected_acknowledges_nothing_of_what_waited() {
             0,
             "it runs the group"
         );
+        let log_end = expected;
         sleeper.pause();
         for (acks, client) in &mut produces {
             client.send(9, &write("woken", *acks)).expect("the socket takes it");
         }
         commits.send(8, &commit(&group, 6)).expect("the socket takes it");
-        fetches.send(LEADER_ONLY, &fetch()).expect("the socket takes it");
+        fetches.send(LEADER_ONLY, &fetch(log_end)).expect("the socket takes it");
         eventually("another leads", || leads("12"));
         written(&mut client(&cluster.brokers[1]), "woken", -1);
         expected += 1;
@@ -116,7 +117,7 @@ fn who_wakes_after_another_was_elected_acknowledges_nothing_of_what_waited() {
             })
         });
         // Long after its session: what it finds has waited for longer than anything that it knows is true.
-        std::thread::sleep(Duration::from_millis(200));
+        std::thread::sleep(Duration::from_millis(600));
         sleeper.resume();
         for (acks, client) in &mut produces {
             // The connection may be closed too: nothing is acknowledged by that.

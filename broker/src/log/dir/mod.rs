@@ -261,6 +261,12 @@ impl LogDir {
         self.inner.commit.syncs().step()
     }
 
+    /// For an inline directory: writes what the journal has queued, and from now on queues until the next call.
+    pub fn step_journal(&self) {
+        self.inner.commit.journal().defer_writes();
+        self.inner.commit.journal().write_queued(true);
+    }
+
     /// Flushes everything, makes a checkpoint, and ends: the next start has nothing to replay.
     pub fn close(&self) {
         *self.inner.stop.lock() = true;
@@ -286,7 +292,9 @@ fn open_journal(
     from: Option<Lsn>,
     visit: &mut dyn FnMut(Replayed),
 ) -> Result<Journal, LogError> {
-    let file_bytes = (options.journal_bytes / RING_FILES).clamp(FILE_BYTES_MIN, FILE_BYTES_MAX) / 4096 * 4096;
+    // A simulation writes only small entries, and copies every file at a crash.
+    let file_bytes_min = if options.inline { 4096 } else { FILE_BYTES_MIN };
+    let file_bytes = (options.journal_bytes / RING_FILES).clamp(file_bytes_min, FILE_BYTES_MAX) / 4096 * 4096;
     let journal_options = JournalOptions {
         space: Space::Ring { bytes: options.journal_bytes },
         file_bytes,

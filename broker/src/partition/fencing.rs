@@ -1,0 +1,82 @@
+//! Whether a broker may act as the leader that it was elected to be: by its lease, or without one because its followers
+//! still fetch from it (docs/decisions/0013). Pure. One serves all partitions of a broker.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use loggos_protocol::ids::BrokerId;
+use loggos_registry::lease::{Lease, Moment};
+use parking_lot::Mutex;
+
+/// A follower that has not completed a fetch for so long may follow another leader.
+const FOLLOWED_MS: i64 = 500;
+/// How long clients are sent to look for another leader, before the log's end is reported without any confirmation.
+const REDIRECT_MS: i64 = 3_000;
+
+/// The evidence that this broker still leads.
+#[derive(Debug, Default)]
+pub struct Fencing {
+    lease: Arc<Lease>,
+    /// When each follower's last two fetches arrived, the older first.
+    fetches: Mutex<BTreeMap<BrokerId, [Moment; 2]>>,
+    /// When a client was first redirected since the lease ended.
+    redirected: Mutex<Option<Moment>>,
+}
+
+impl Fencing {
+    /// The lease that the coordinator gives.
+    pub const fn lease(&self) -> &Arc<Lease> {
+        &self.lease
+    }
+
+    /// Notes the arrival of a follower's fetch request.
+    pub fn follower_fetched(&self, follower: BrokerId, now: Moment) {
+        self.redirected.lock().take_if(|_| self.lease.holds(now));
+        let mut fetches = self.fetches.lock();
+        let times = fetches.entry(follower).or_insert([Moment::new(i64::MIN); 2]);
+        *times = [times[1], now];
+    }
+
+    /// Whether all of these followers are fetching. The last request proves nothing: it may have waited out a pause.
+    pub(super) fn is_followed_by(&self, mut followers: impl Iterator<Item = BrokerId>, now: Moment) -> bool {
+        let fetches = self.fetches.lock();
+        followers
+            .all(|follower| fetches.get(&follower).is_some_and(|[older, _]| now.since(*older) <= FOLLOWED_MS))
+    }
+
+    /// For a broker without a lease: whether clients have had the time to find a successor, if there is one.
+    pub(super) fn has_redirected(&self, now: Moment) -> bool {
+        now.since(*self.redirected.lock().get_or_insert(now)) > REDIRECT_MS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TWO: BrokerId = BrokerId::new(2);
+
+    #[test]
+    fn a_fetch_that_waited_out_a_pause_confirms_nothing() {
+        let fencing = Fencing::default();
+        let fetched = |at| {
+            fencing.follower_fetched(TWO, Moment::new(at));
+            fencing.is_followed_by([TWO].into_iter(), Moment::new(at))
+        };
+        assert_eq!([0, 50, 5_000, 5_050].map(fetched), [false, true, false, true]);
+        assert!(!fencing.is_followed_by([TWO, BrokerId::new(3)].into_iter(), Moment::new(5_050)));
+    }
+
+    #[test]
+    fn each_lapse_of_the_lease_redirects_clients_for_a_while() {
+        let fencing = Fencing::default();
+        let redirected = |at| fencing.has_redirected(Moment::new(at));
+        fencing.lease().extend(Moment::new(100));
+        assert_eq!([10_000, 13_000, 13_001].map(redirected), [false, false, true]);
+        fencing.follower_fetched(TWO, Moment::new(13_002));
+        assert!(redirected(13_002), "it is the same outage");
+        fencing.lease().extend(Moment::new(20_000));
+        fencing.follower_fetched(TWO, Moment::new(19_000));
+        assert_eq!([20_000, 23_001].map(redirected), [false, true]);
+    }
+}
