@@ -1,0 +1,301 @@
+//! Plain, idempotent and transactional producers, and consumers that read from any replica.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use loggos_broker::log::MarkerSource;
+use loggos_broker::partition::{Acks, Asker, Partition, Ticket, Wanted};
+use loggos_protocol::batch::{
+    Batch, BatchBuilder, BatchOptions, BatchProducer, Marker, Record, RecordView, records, split,
+};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::clock;
+use rand::RngExt;
+use tokio::sync::oneshot::error::TryRecvError;
+
+use crate::faults::Scenario;
+use crate::replication;
+use crate::world::{Address, Event, PARTITIONS, World};
+
+const KEYS: u8 = 12;
+const IN_FLIGHT_MAX: usize = 3;
+const REQUEST_TIMEOUT_MS: i64 = 300;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    /// Never retries, and sometimes sends `acks=1`.
+    Plain,
+    Idempotent,
+    Transactional,
+}
+
+/// A producer of one partition.
+pub struct Producer {
+    partition: PartitionId,
+    kind: Kind,
+    sequence: i32,
+    /// Whether its open transaction has records.
+    has_records: bool,
+    /// Its batches from the oldest that is not acknowledged.
+    queue: VecDeque<Request>,
+}
+
+/// A batch or a marker, until it is acknowledged.
+pub struct Request {
+    pub batch: Batch,
+    pub acks: Acks,
+    /// The number of its transaction.
+    pub transaction: Option<usize>,
+    attempt: Option<Attempt>,
+    is_done: bool,
+}
+
+/// A request that a leader has appended.
+pub struct Attempt {
+    pub leader: Address,
+    pub epoch: LeaderEpoch,
+    pub ticket: Ticket,
+    sent: i64,
+}
+
+impl Producer {
+    /// In a compacted topic a record that was never acknowledged could hide one that was, so there all producers retry.
+    pub fn all(is_compacted: bool) -> Vec<Self> {
+        let kinds = [Kind::Idempotent, Kind::Transactional, Kind::Plain];
+        let kinds = kinds.into_iter().filter(|kind| !is_compacted || *kind != Kind::Plain);
+        let of = |kind, partition| Self {
+            partition,
+            kind,
+            sequence: 0,
+            has_records: false,
+            queue: VecDeque::new(),
+        };
+        kinds.flat_map(|kind| PARTITIONS.map(|partition| of(kind, partition))).collect()
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.queue.is_empty() && !self.has_records
+    }
+
+    /// Gives up all requests in flight, so that they are sent again in order.
+    fn retry(&mut self) {
+        self.queue.iter_mut().for_each(|request| request.attempt = None);
+        if self.kind == Kind::Plain {
+            self.queue.clear();
+        }
+    }
+}
+
+/// One response as a consumer sees it.
+pub struct Consumed {
+    pub records: Vec<Record>,
+    /// The consumer's position after it.
+    pub next: Offset,
+}
+
+/// Fetches from any replica, and filters as Kafka's consumers do.
+pub fn consume(
+    partition: &Partition,
+    from: Offset,
+    max_bytes: usize,
+    read_committed: bool,
+) -> Result<Consumed, ErrorCode> {
+    let wanted = Wanted {
+        offset: from,
+        last_epoch: LeaderEpoch::NONE,
+        log_start: Offset::new(-1),
+        max_bytes,
+        at_least_one: true,
+        asker: Asker::NearConsumer,
+        read_committed,
+    };
+    let (mut read, bytes) = replication::read(partition, wanted, LeaderEpoch::NONE)?;
+    let (mut consumed, mut hidden) = (Consumed { records: Vec::new(), next: from }, BTreeSet::new());
+    for batch in split(bytes) {
+        let batch = batch.expect("a response has only whole batches and one partial one");
+        batch.check_crc().expect("a corrupt batch is never served");
+        let begun = read.aborted.extract_if(.., |aborted| aborted.first_offset <= batch.header.last_offset());
+        hidden.extend(begun.map(|aborted| aborted.producer_id));
+        if let Some(marker) = Marker::of(&batch) {
+            hidden.retain(|producer| marker.committed || *producer != marker.producer_id);
+        } else if !hidden.contains(&batch.header.producer_id) {
+            consumed
+                .records
+                .extend(records(&batch).unwrap().map(Result::unwrap).filter(|record| record.offset >= from));
+        }
+        consumed.next = batch.header.next_offset();
+    }
+    Ok(consumed)
+}
+
+impl World {
+    pub fn produce(&mut self, id: PartitionId) {
+        let delay = self.rng.random_range(if self.scenario == Scenario::Storm { 5..50 } else { 20..120 });
+        self.after(delay, Event::Produce(id));
+        self.check_progress(id);
+        // Clients may know an old leader, so any broker that takes itself for the leader gets requests.
+        let processes = self.running.values().filter(|process| process.paused_until <= self.now);
+        let leading =
+            processes.filter(|process| process.partition(id).is_some_and(|partition| partition.leads()));
+        let leaders: Vec<Address> = leading.map(|process| process.address).collect();
+        if leaders.is_empty() || self.now < self.faults.idle_until {
+            return;
+        }
+        let own: Vec<usize> =
+            (0..self.producers.len()).filter(|at| self.producers[*at].partition == id).collect();
+        let (leader, at) = (self.any(&leaders), self.any(&own));
+        self.enqueue(at);
+        self.send_queued(at, leader);
+        self.wake_fetches(leader.broker);
+        self.settle(leader.broker);
+    }
+
+    /// Gives a producer its next batch or marker, if it may have one.
+    fn enqueue(&mut self, at: usize) {
+        let (producer, now) = (&mut self.producers[at], clock::now());
+        let history = self.histories.get_mut(&producer.partition).unwrap();
+        let (producer_id, producer_epoch) = (ProducerId::new(at as i64), ProducerEpoch::new(0));
+        let transaction = (producer.kind == Kind::Transactional).then_some(history.outcomes.len());
+        let request = |batch, acks| Request { batch, acks, transaction, attempt: None, is_done: false };
+        if producer.has_records
+            && producer.queue.is_empty()
+            && (self.is_draining || self.rng.random_bool(0.6))
+        {
+            let (committed, coordinator_epoch) =
+                (self.rng.random_bool(0.6), history.outcomes.len() as i32 * 2);
+            history.outcomes.push(committed);
+            producer.has_records = false;
+            let marker = Marker { producer_id, producer_epoch, committed, coordinator_epoch };
+            producer.queue.push_back(request(marker.to_batch(now), Acks::All));
+            return self.count(if committed { "committed" } else { "aborted" });
+        }
+        let is_ending = producer.queue.iter().any(|request| request.batch.header.is_control());
+        if self.is_draining || is_ending || producer.queue.len() >= IN_FLIGHT_MAX {
+            return;
+        }
+        let numbered = BatchProducer {
+            id: producer_id,
+            epoch: producer_epoch,
+            base_sequence: Sequence::new(producer.sequence),
+        };
+        let mut builder = BatchBuilder::new(BatchOptions {
+            producer: (producer.kind != Kind::Plain).then_some(numbered),
+            transactional: transaction.is_some(),
+            ..BatchOptions::default()
+        });
+        for _ in 0..self.rng.random_range(1..4) {
+            let (key, value): (_, [u8; 8]) = ([self.rng.random_range(0..KEYS)], self.rng.random());
+            let value = (!self.is_compacted || self.rng.random_bool(0.7)).then_some(&value[..]);
+            builder.push(&RecordView { timestamp: now, key: Some(&key), value, headers: &[] });
+            producer.sequence += 1;
+        }
+        let acks = if producer.kind == Kind::Plain && self.scenario == Scenario::Storm && self.rng.random() {
+            Acks::Leader
+        } else {
+            Acks::All
+        };
+        producer.has_records = transaction.is_some();
+        producer.queue.push_back(request(builder.build(), acks));
+    }
+
+    fn send_queued(&mut self, at: usize, leader: Address) {
+        let producer = &mut self.producers[at];
+        let attempts = || producer.queue.iter().filter_map(|request| request.attempt.as_ref());
+        if attempts().any(|attempt| self.now - attempt.sent > REQUEST_TIMEOUT_MS) {
+            producer.retry();
+        } else if attempts().any(|attempt| attempt.leader != leader) {
+            return;
+        }
+        let partition = self.running[&leader.broker].partition(producer.partition).unwrap();
+        for (position, request) in producer.queue.iter_mut().enumerate() {
+            if request.attempt.is_some() || request.is_done {
+                continue;
+            }
+            let appended = match Marker::of(&request.batch) {
+                Some(marker) => partition.append_marker(&marker, MarkerSource::CoordinatorV1, clock::now()),
+                None => partition.append(request.batch.clone(), request.acks, clock::now()),
+            };
+            match appended {
+                Ok(ticket) => {
+                    request.attempt =
+                        Some(Attempt { leader, epoch: partition.leader().1, ticket, sent: self.now })
+                }
+                Err(code) => {
+                    let is_retriable = [
+                        ErrorCode::NOT_LEADER_OR_FOLLOWER,
+                        ErrorCode::NOT_ENOUGH_REPLICAS,
+                        ErrorCode::KAFKA_STORAGE_ERROR,
+                        ErrorCode::CORRUPT_MESSAGE,
+                    ];
+                    // A deposed leader lacks the batches that its successor has acknowledged.
+                    let is_current =
+                        partition.leader().1 == self.registry.partition(producer.partition).leader_epoch;
+                    assert!(
+                        is_retriable.contains(&code) || position > 0 || !is_current,
+                        "{code} for {:?}",
+                        request.batch.header
+                    );
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Takes the responses that a broker has for producers.
+    pub fn collect_acknowledgements(&mut self, broker: BrokerId) {
+        let address = self.running[&broker].address;
+        let mut producers = std::mem::take(&mut self.producers);
+        for producer in &mut producers {
+            let mut has_failed = false;
+            for request in &mut producer.queue {
+                let Some(attempt) = request.attempt.as_mut().filter(|attempt| attempt.leader == address)
+                else {
+                    continue;
+                };
+                match attempt.ticket.answer.as_mut().map_or(Ok(Ok(())), |response| response.try_recv()) {
+                    Err(TryRecvError::Empty) => {}
+                    Ok(Ok(())) => {
+                        let attempt = request.attempt.take().unwrap();
+                        request.is_done = true;
+                        self.acknowledged(producer.partition, request, &attempt);
+                    }
+                    _ => has_failed = true,
+                }
+            }
+            if has_failed {
+                producer.retry();
+            }
+            while producer.queue.pop_front_if(|request| request.is_done).is_some() {}
+        }
+        for (id, history) in &mut self.histories {
+            let mut own = producers.iter().filter(|producer| producer.partition == *id);
+            if own.all(|producer| producer.kind == Kind::Plain || producer.queue.is_empty()) {
+                history.never_retried_end = history.acknowledged_end;
+            }
+        }
+        self.producers = producers;
+    }
+
+    pub fn consume(&mut self) {
+        let delay = self.rng.random_range(10..80);
+        self.after(delay, Event::Consume);
+        let (broker, id) = (self.any(&self.brokers()), self.any(&PARTITIONS));
+        let process = self.running.get(&broker).filter(|process| process.paused_until <= self.now);
+        let Some(partition) = process.and_then(|process| process.partition(id)) else { return };
+        let (start, end) = (partition.log().log_start().raw(), partition.high_watermark().raw());
+        let from =
+            Offset::new(self.rng.random_range(start..=end).max(if self.rng.random() { end - 6 } else { 0 }));
+        let read_committed = self.rng.random();
+        match consume(&partition, from, 600, read_committed) {
+            Ok(consumed) => {
+                self.count("read");
+                self.check_consumed((broker, id), from, &consumed, read_committed);
+            }
+            Err(code) => {
+                let is_healthy_leader = partition.leads() && self.faults.corrupted != Some(broker);
+                let must_serve = is_healthy_leader && !self.faults.has_had_sick_disk && from.raw() < end;
+                assert!(!must_serve, "broker {broker} refuses the committed offset {from}: {code}");
+            }
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Brokers that come back with another data directory: an empty one, a backup, another broker's, or an earlier one of their
+//! own; and the operator who brings back a directory that is awaited.
+
+use loggos_broker::lives::Lives;
+use loggos_broker::log::LogError;
+use loggos_protocol::ids::BrokerId;
+use loggos_storage::disk_sim::{Faults, SimDisk};
+use rand::RngExt;
+
+use crate::world::{Event, World};
+
+/// A data directory, with what its identity file says.
+pub struct Directory {
+    pub disk: SimDisk,
+    pub lives: Lives,
+    /// Whether it has been copied since it was last used.
+    is_copy: bool,
+}
+
+impl Directory {
+    pub fn of_new_broker(seed: u64) -> Self {
+        Self { lives: Lives::of_new_number(), ..Self::empty(seed) }
+    }
+
+    fn empty(seed: u64) -> Self {
+        Self { disk: SimDisk::new(seed, Faults::default()), lives: Lives::none(), is_copy: false }
+    }
+
+    fn copy(&self) -> Self {
+        Self { disk: self.disk.copy(), lives: self.lives.clone(), is_copy: true }
+    }
+
+    pub fn begin_life(&mut self, name: u64, trusts_copies: bool) {
+        if std::mem::take(&mut self.is_copy) && !trusts_copies {
+            self.lives = self.lives.clone().copied();
+        }
+        self.lives.begin(name.to_string());
+    }
+
+    fn holds(&self, life: &str) -> bool {
+        if self.is_copy { self.lives.clone().copied().hold(life) } else { self.lives.hold(life) }
+    }
+}
+
+impl World {
+    pub fn back_up(&mut self, broker: BrokerId) {
+        self.shelf.push((broker, self.directories[&broker].copy()));
+    }
+
+    /// Restarts a broker on another directory. The one that it had is kept, as it may have the only copy of a record.
+    pub fn replace_directory(&mut self, broker: BrokerId) {
+        let other = self.any(&self.brokers());
+        let next =
+            match (self.rng.random_range(0..5), self.shelf.iter().rposition(|(owner, _)| *owner == broker)) {
+                (0, _) => Directory::empty(self.rng.random()),
+                (1, _) => Directory { lives: Lives::none(), ..self.directories[&other].copy() },
+                (_, Some(at)) => self.shelf.remove(at).1,
+                (_, None) => return self.back_up(broker),
+            };
+        self.count("directory replaced");
+        self.exchange(broker, next);
+    }
+
+    fn exchange(&mut self, broker: BrokerId, next: Directory) {
+        let (is_power_cut, downtime) = (self.rng.random(), self.rng.random_range(20..400));
+        self.crash(broker, is_power_cut, downtime);
+        self.trace(format_args!("broker {broker} gets the directory of {:?}", next.lives));
+        let before = self.directories.insert(broker, next).unwrap();
+        self.shelf.insert(0, (broker, before));
+        self.apply_disease(broker);
+    }
+
+    /// A start may fail only on a sick disk, and is then tried again.
+    pub fn start_failed(&mut self, broker: BrokerId, error: &LogError) {
+        assert!(self.faults.diseases.contains_key(&broker), "broker {broker} does not start: {error}");
+        self.crash(broker, false, 0);
+        self.after(200, Event::Start(broker));
+    }
+
+    /// Plays the operator, who reads why a partition has no leader and brings back the directory that it waits for.
+    pub fn operate(&mut self) {
+        let delay = if self.is_peace { 600 } else { self.rng.random_range(300..1_200) };
+        self.after(delay, Event::Operate);
+        let mut states = self.registry.states.values();
+        let Some(state) = states.find(|state| state.isr.is_empty() && state.elr.is_empty()) else { return };
+        if state.awaited.iter().any(|(broker, life)| self.directories[broker].holds(life)) {
+            return;
+        }
+        let is_awaited = |(owner, directory): &(BrokerId, Directory)| {
+            state.awaited.get(owner).is_some_and(|life| directory.holds(life))
+        };
+        if let Some(at) = self.shelf.iter().position(is_awaited) {
+            let (broker, directory) = self.shelf.remove(at);
+            self.count("directory returned");
+            self.exchange(broker, directory);
+        }
+    }
+}

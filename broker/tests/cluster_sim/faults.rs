@@ -1,0 +1,325 @@
+//! The scenarios, and the faults of processes, links and disks that they consist of.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_broker::controller::{election, reassignment};
+use loggos_protocol::ids::{BrokerId, Offset};
+use loggos_storage::disk_sim;
+use rand::RngExt;
+
+use crate::process::{election_write, reassignment_write};
+use crate::registry::topic;
+use crate::world::{Event, PARTITIONS, World};
+
+/// The kind of run. In all but a storm, three brokers have three replicas, and only one of them is ever faulty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scenario {
+    /// Any faults but corruption on any number of brokers, with reassignments and replaced directories.
+    Storm,
+    /// The faulty broker dies, pauses or can't be reached; or the coordinator has no quorum.
+    Network,
+    /// Its disk hangs, is slow, is full or fails.
+    SickDisk,
+    /// Its files are corrupted while it is down, also after a power cut of all brokers.
+    Corruption,
+}
+
+impl Scenario {
+    pub const fn of(seed: u64) -> Self {
+        [Self::Storm, Self::Network, Self::SickDisk, Self::Corruption][(seed % 4) as usize]
+    }
+
+    /// How long it runs before the first fault.
+    pub const fn calm_ms(self) -> i64 {
+        if matches!(self, Self::Corruption) { 1_200 } else { 400 }
+    }
+
+    /// When its faults end.
+    pub const fn duration_ms(self) -> i64 {
+        match self {
+            Self::Storm => 5_000,
+            Self::Network | Self::SickDisk => 7_000,
+            Self::Corruption => 3_000,
+        }
+    }
+
+    /// `replica.lag.time.max.ms`. A broker with a sick disk must leave long before that.
+    pub const fn lag_ms(self) -> i64 {
+        if matches!(self, Self::SickDisk) { 30_000 } else { 400 }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disease {
+    Hung,
+    Slow,
+    Full,
+    Failed,
+}
+
+/// The faults in force.
+#[derive(Debug)]
+pub struct Faults {
+    /// The one faulty broker, outside a storm.
+    victim: BrokerId,
+    pub changed_at: i64,
+    pub is_lossy: bool,
+    pub has_quorum: bool,
+    /// The first broker of each pair can't connect to the second.
+    pub cuts: BTreeSet<(BrokerId, BrokerId)>,
+    /// Brokers that can't reach the coordinator.
+    pub isolated: BTreeSet<BrokerId>,
+    pub diseases: BTreeMap<BrokerId, Disease>,
+    pub has_had_sick_disk: bool,
+    /// The broker whose files have been corrupted.
+    pub corrupted: Option<BrokerId>,
+    /// Nothing is produced until then.
+    pub idle_until: i64,
+}
+
+impl Faults {
+    pub const fn new(victim: BrokerId, is_lossy: bool) -> Self {
+        Self {
+            victim,
+            changed_at: 0,
+            is_lossy,
+            has_quorum: true,
+            cuts: BTreeSet::new(),
+            isolated: BTreeSet::new(),
+            diseases: BTreeMap::new(),
+            has_had_sick_disk: false,
+            corrupted: None,
+            idle_until: 0,
+        }
+    }
+
+    /// The longest that a partition may take no write.
+    pub fn gap_max_ms(&self) -> i64 {
+        match self.diseases.get(&self.victim) {
+            Some(Disease::Full | Disease::Failed) => 1_000,
+            Some(Disease::Hung | Disease::Slow) => 5_000,
+            None => 2_000,
+        }
+    }
+}
+
+impl World {
+    pub fn inject_fault(&mut self) {
+        self.faults.changed_at = self.now;
+        let victim = self.faults.victim;
+        let pause = match self.scenario {
+            Scenario::Storm => self.storm(),
+            Scenario::Network => self.network_fault(victim),
+            Scenario::SickDisk => self.disk_fault(victim),
+            Scenario::Corruption => self.corruption_fault(victim),
+        };
+        self.trace(format_args!("{:?}", self.faults));
+        self.after(pause, Event::Fault);
+    }
+
+    /// Injects one fault; returns the time until the next.
+    fn storm(&mut self) -> i64 {
+        let (broker, other) = (self.any(&self.brokers()), self.any(&self.brokers()));
+        let (downtime, is_power_cut) = (self.rng.random_range(20..600), self.rng.random());
+        match self.rng.random_range(0..33) {
+            0..5 => self.crash(broker, is_power_cut, downtime),
+            5 => self.cut_all_power(),
+            6..8 => self.pause(broker, downtime),
+            8..11 => self
+                .faults
+                .cuts
+                .extend([(broker, other), if is_power_cut { (other, broker) } else { (broker, other) }]),
+            11..13 => self.faults.isolated.extend([broker]),
+            13 => self.faults.has_quorum = false,
+            14..19 => self.heal(),
+            19 => self.stop(broker, downtime),
+            20 => self.faults.idle_until = self.now + downtime,
+            21 => self.delete_records(broker),
+            22..24 => self.back_up(broker),
+            24..29 => self.replace_directory(broker),
+            29 => self.infect(broker),
+            _ => self.administer(broker),
+        }
+        self.rng.random_range(20..260)
+    }
+
+    fn network_fault(&mut self, victim: BrokerId) -> i64 {
+        let others = self.brokers().into_iter().filter(|other| *other != victim);
+        let is_long = self.rng.random_bool(0.4);
+        let pause = self.rng.random_range(if is_long { 2_100..2_600 } else { 100..1_000 });
+        let is_calm = self.is_calm();
+        match self.rng.random_range(0..10) {
+            _ if !self.faults.has_quorum => self.heal(),
+            0..4 if is_calm => self.faults.has_quorum = false,
+            0 | 1 => self.heal(),
+            2..=4 => self.faults.cuts.extend(others.map(|other| (other, victim))),
+            5 => self.faults.cuts.extend(others.map(|other| (victim, other))),
+            6 => self.faults.isolated.extend([victim]),
+            7 => self.pause(victim, pause),
+            _ => self.crash(victim, is_long, pause),
+        }
+        pause
+    }
+
+    fn disk_fault(&mut self, victim: BrokerId) -> i64 {
+        if self.faults.diseases.is_empty() {
+            self.infect(victim);
+        } else if self.rng.random_bool(0.2) {
+            self.crash(victim, true, 100);
+        } else {
+            self.heal();
+        }
+        self.rng.random_range(100..self.faults.gap_max_ms() * 3 / 2)
+    }
+
+    fn corruption_fault(&mut self, victim: BrokerId) -> i64 {
+        let (downtime, is_power_cut) = (self.rng.random_range(1..300), self.rng.random());
+        match self.rng.random_range(0..6) {
+            0..3 => self.cut_all_power(),
+            3 => self.stop(victim, downtime),
+            _ => self.crash(victim, is_power_cut, downtime),
+        }
+        // A second restart must not make the broker forget what the first one found.
+        if self.faults.corrupted.is_none() || self.rng.random() {
+            self.corrupt(victim);
+        }
+        self.rng.random_range(100..1_500)
+    }
+
+    /// Whether no fault is in force, and every broker has known for a while that all replicas are in sync.
+    fn is_calm(&self) -> bool {
+        let is_well = |broker| {
+            self.running
+                .get(&broker)
+                .is_some_and(|process| process.paused_until + 500 < self.now || process.paused_until == 0)
+        };
+        self.faults.cuts.is_empty()
+            && self.faults.isolated.is_empty()
+            && self.brokers().into_iter().all(|broker| {
+                is_well(broker) && self.registry.owner(broker) == Some(self.running[&broker].session)
+            })
+            && self.registry.states.values().all(|state| state.isr.len() == 3)
+            && self.registry.changed_at + 200 < self.now
+    }
+
+    /// Ends the faults of links and disks.
+    pub fn heal(&mut self) {
+        if !std::mem::replace(&mut self.faults.has_quorum, true) {
+            self.registry.touch_all(self.now);
+        }
+        self.faults.cuts.clear();
+        self.faults.isolated.clear();
+        self.faults.idle_until = 0;
+        for (broker, disease) in std::mem::take(&mut self.faults.diseases) {
+            self.apply_disease(broker);
+            // The directory is offline until the next start.
+            if matches!(disease, Disease::Failed | Disease::Full) {
+                self.crash(broker, false, 1);
+            }
+        }
+    }
+
+    fn infect(&mut self, broker: BrokerId) {
+        let disease = self.any(&[Disease::Hung, Disease::Slow, Disease::Full, Disease::Failed]);
+        self.faults.diseases.entry(broker).or_insert(disease);
+        self.faults.has_had_sick_disk = true;
+        self.apply_disease(broker);
+    }
+
+    pub fn apply_disease(&self, broker: BrokerId) {
+        let disease = self.faults.diseases.get(&broker).copied();
+        self.directories[&broker].disk.set_faults(disk_sim::Faults {
+            is_failed: disease == Some(Disease::Failed),
+            capacity: (disease == Some(Disease::Full)).then_some(0),
+            ..disk_sim::Faults::default()
+        });
+    }
+
+    fn pause(&mut self, broker: BrokerId, duration: i64) {
+        if let Some(process) = self.running.get_mut(&broker) {
+            process.paused_until = self.now + duration;
+        }
+    }
+
+    /// Kills a broker, and starts it again after `downtime`.
+    pub fn crash(&mut self, broker: BrokerId, is_power_cut: bool, downtime: i64) {
+        self.trace(format_args!("broker {broker} is killed; power cut: {is_power_cut}"));
+        let disk = &mut self.directories.get_mut(&broker).unwrap().disk;
+        *disk = if is_power_cut {
+            disk.after_crash(self.rng.random(), disk_sim::Faults::default())
+        } else {
+            disk.after_kill()
+        };
+        self.apply_disease(broker);
+        if self.running.remove(&broker).is_some() {
+            self.count(if is_power_cut { "power cut" } else { "kill" });
+            self.after(downtime, Event::Start(broker));
+        }
+    }
+
+    fn cut_all_power(&mut self) {
+        for broker in self.brokers() {
+            let downtime = self.rng.random_range(1..700);
+            self.crash(broker, true, downtime);
+        }
+    }
+
+    /// A clean stop: hands over the leaderships, ends the session, and closes the logs.
+    fn stop(&mut self, broker: BrokerId, downtime: i64) {
+        let Some(process) = self.running.get(&broker).filter(|_| !self.faults.diseases.contains_key(&broker))
+        else {
+            return;
+        };
+        let (session, led) = (process.session, process.partitions());
+        if self.reaches_coordinator(broker) && self.registry.is_live(session) {
+            for partition in led.into_iter().filter(|partition| partition.leads()) {
+                if let Some(write) = self.departure(broker, partition.id()) {
+                    self.write(&write);
+                }
+            }
+            self.registry.close(session);
+        }
+        let table = &self.running[&broker].table;
+        table.dir().close();
+        if table.dir().failure().is_none() {
+            self.directories.get_mut(&broker).unwrap().lives.complete();
+        }
+        self.crash(broker, false, downtime);
+        if self.scenario == Scenario::Storm && self.rng.random() {
+            self.back_up(broker);
+        }
+    }
+
+    fn delete_records(&mut self, broker: BrokerId) {
+        let id = self.any(&PARTITIONS);
+        let Some(partition) = self.running.get(&broker).and_then(|process| process.partition(id)) else {
+            return;
+        };
+        let history = self.histories.get_mut(&id).unwrap();
+        let offset = Offset::new(self.rng.random_range(0..=history.never_retried_end.raw()));
+        if partition.leads() && !self.is_compacted {
+            // It may take effect although it fails.
+            history.deleted_end = history.deleted_end.max(offset);
+            let _ = partition.delete_records(offset);
+        }
+    }
+
+    /// Begins or cancels a reassignment, or elects the preferred replica.
+    fn administer(&mut self, broker: BrokerId) {
+        let Some(view) = self.running.get(&broker).and_then(|process| process.view.clone()) else { return };
+        let (id, mut target) = (self.any(&PARTITIONS), self.brokers());
+        target.rotate_left(self.rng.random_range(0..3));
+        target.truncate(self.rng.random_range(1..=3));
+        let (partition, is_alive) =
+            (&topic(&view).partitions[&id], |other| view.brokers.contains_key(&other));
+        let write = match self.rng.random_range(0..4) {
+            0..2 if target.iter().copied().all(is_alive) => reassignment::begin(partition, &target, is_alive)
+                .map(|step| reassignment_write(&view, id, step)),
+            2 => reassignment::cancel(partition, is_alive).map(|step| reassignment_write(&view, id, step)),
+            _ => election::prefer(partition, is_alive).map(|elected| election_write(&view, id, elected)),
+        };
+        if let Ok(write) = write {
+            self.request(broker, Some(write));
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! What must hold: every acknowledged record is served at its offset, all replicas in sync give the same `read_committed`
+//! view, and with one faulty server of three every partition takes writes again within a bounded time.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use loggos_broker::partition::{Acks, Partition};
+use loggos_protocol::batch::{Record, records};
+use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId};
+
+use crate::clients::{Attempt, Consumed, Producer, Request, consume};
+use crate::faults::Scenario;
+use crate::world::{PARTITIONS, World};
+
+/// A record that was acknowledged or consumed.
+#[derive(Clone, Debug)]
+struct Committed {
+    key: Option<Bytes>,
+    value: Option<Bytes>,
+    /// The number of its transaction, known once it is acknowledged.
+    transaction: Option<usize>,
+    is_acknowledged: bool,
+}
+
+/// What clients know of a partition.
+#[derive(Default)]
+pub struct History {
+    committed: BTreeMap<Offset, Committed>,
+    /// Whether each transaction commits, from the moment that it is decided.
+    pub outcomes: Vec<bool>,
+    pub acknowledged_end: Offset,
+    pub acknowledged_at: i64,
+    /// No batch before this offset will be sent again, so that its deletion can't lead to a duplicate.
+    pub never_retried_end: Offset,
+    /// The records before it were deleted on request.
+    pub deleted_end: Offset,
+    /// The furthest that each broker has ever flushed.
+    flushed: BTreeMap<BrokerId, Offset>,
+    /// The process that acknowledged in each epoch.
+    acknowledgers: BTreeMap<LeaderEpoch, u64>,
+}
+
+impl History {
+    pub fn note_flushed(&mut self, broker: BrokerId, end: Offset) {
+        let flushed = self.flushed.entry(broker).or_default();
+        *flushed = end.max(*flushed);
+    }
+
+    /// A record that was acknowledged or consumed never changes.
+    fn note(&mut self, record: &Record) -> &mut Committed {
+        let Record { offset, key, value, .. } = record.clone();
+        let known = self.committed.entry(offset).or_insert(Committed {
+            key,
+            value,
+            transaction: None,
+            is_acknowledged: false,
+        });
+        assert_eq!(
+            (&known.key, &known.value),
+            (&record.key, &record.value),
+            "two records at offset {offset}"
+        );
+        known
+    }
+
+    fn is_visible(&self, record: &Committed) -> bool {
+        record.transaction.is_none_or(|number| self.outcomes.get(number) == Some(&true))
+    }
+}
+
+/// The last value of each key that is not deleted.
+fn table<'a>(
+    records: impl Iterator<Item = (&'a Option<Bytes>, &'a Option<Bytes>)>,
+) -> BTreeMap<Option<Bytes>, Bytes> {
+    let latest: BTreeMap<_, _> = records.collect();
+    latest.into_iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))).collect()
+}
+
+impl World {
+    pub fn acknowledged(&mut self, id: PartitionId, request: &Request, attempt: &Attempt) {
+        let (Attempt { leader, epoch, .. }, appended) = (attempt, attempt.ticket.appended);
+        self.trace(format_args!(
+            "broker {} acknowledges {id}: {appended:?}, {:?}",
+            leader.broker, request.acks
+        ));
+        let (process, history) = (&self.running[&leader.broker], self.histories.get_mut(&id).unwrap());
+        let partition = process.partition(id).unwrap();
+        let acknowledger = history.acknowledgers.entry(*epoch).or_insert(leader.incarnation);
+        assert_eq!(*acknowledger, leader.incarnation, "two processes acknowledge in epoch {epoch}");
+        if request.acks == Acks::Leader {
+            let is_safe =
+                self.registry.is_live(process.session) || partition.high_watermark() >= appended.end;
+            return assert!(is_safe, "a leader acknowledges alone after its session has expired");
+        }
+        let copies = history.flushed.values().filter(|flushed| **flushed >= appended.end).count();
+        let needed = self.min_in_sync.min(partition.role().replicas.len());
+        assert!(copies >= needed, "{appended:?} is acknowledged with {copies} of {needed} copies");
+        if !request.batch.header.is_control() {
+            let mut batch = request.batch.clone();
+            batch.header.base_offset = appended.base_offset;
+            for record in records(&batch).unwrap() {
+                let known = history.note(&record.unwrap());
+                (known.transaction, known.is_acknowledged) = (request.transaction, true);
+            }
+        }
+        (history.acknowledged_end, history.acknowledged_at) =
+            (history.acknowledged_end.max(appended.end), self.now);
+        let is_leased = process.table.lease().holds(loggos_registry::clock::moment());
+        self.count(if is_leased || self.faults.has_quorum {
+            "acknowledged"
+        } else {
+            "acknowledged without a quorum"
+        });
+        self.check_candidates();
+    }
+
+    /// Every registered replica that may be elected has flushed all that was acknowledged.
+    pub fn check_candidates(&self) {
+        for (id, history) in &self.histories {
+            let state = &self.registry.states[id];
+            for broker in state
+                .isr
+                .iter()
+                .chain(&state.elr.replicas)
+                .filter(|broker| self.faults.corrupted != Some(**broker))
+            {
+                let process = self
+                    .running
+                    .get(broker)
+                    .filter(|process| self.registry.owner(*broker) == Some(process.session));
+                let Some(partition) = process.and_then(|process| process.partition(*id)) else { continue };
+                let (flushed, acknowledged) = (partition.log().flushed_end(), history.acknowledged_end);
+                assert!(
+                    flushed >= acknowledged,
+                    "broker {broker} has {flushed} of {acknowledged} offsets of {id}: {state:?}"
+                );
+            }
+        }
+    }
+
+    /// A response has the known records at their offsets, leaves none out, and shows no aborted or open transaction.
+    pub fn check_consumed(
+        &mut self,
+        (broker, id): (BrokerId, PartitionId),
+        from: Offset,
+        consumed: &Consumed,
+        read_committed: bool,
+    ) {
+        let history = self.histories.get_mut(&id).unwrap();
+        assert!(
+            consumed.records.is_sorted_by(|a, b| a.offset < b.offset),
+            "broker {broker} serves {id} out of order"
+        );
+        for record in &consumed.records {
+            let known = history.note(record).clone();
+            let is_hidden = read_committed && !history.is_visible(&known);
+            assert!(
+                !is_hidden,
+                "broker {broker} serves offset {} of {id}, which is aborted or open",
+                record.offset
+            );
+        }
+        if self.is_compacted {
+            return;
+        }
+        for (offset, known) in history.committed.range(from..consumed.next.max(from)) {
+            let is_due = !read_committed || (known.is_acknowledged && history.is_visible(known));
+            let is_served = consumed.records.iter().any(|record| record.offset == *offset);
+            assert!(is_served || !is_due, "broker {broker} skips offset {offset} of {id}");
+        }
+    }
+
+    /// A partition takes writes again soon after the last change of the faults.
+    pub fn check_progress(&self, id: PartitionId) {
+        let gap = self.now - self.histories[&id].acknowledged_at.max(self.faults.changed_at);
+        let is_promised = self.scenario != Scenario::Storm && !self.is_peace;
+        let state = &self.registry.states[&id];
+        assert!(
+            !is_promised || gap <= self.faults.gap_max_ms(),
+            "{id} has taken no write for {gap} ms: {:?}, {state:?}",
+            self.faults
+        );
+    }
+
+    /// Why the cluster has not healed yet. Panics if a replica serves something wrong.
+    pub fn check_healed(&mut self) -> Result<(), String> {
+        if !self.is_draining || !self.producers.iter().all(Producer::is_idle) {
+            return Err(format!("producers wait: {:?}", self.registry.states));
+        }
+        for id in PARTITIONS {
+            let partition = self.registry.partition(id).clone();
+            if partition.is_reassigning() || partition.isr.len() < partition.replicas.len() {
+                return Err(format!("not all replicas are in sync: {partition:?}"));
+            }
+            let mut views = Vec::new();
+            for broker in partition.replicas {
+                let replica = self.running.get(&broker).and_then(|process| process.partition(id));
+                let replica = replica.ok_or_else(|| format!("broker {broker} has no replica"))?;
+                views.push((replica.log().log_end(), self.check_replica(broker, &replica)?));
+            }
+            if !views.iter().all(|(end, _)| *end == views[0].0) {
+                return Err(format!("the replicas of {id} end apart"));
+            }
+            let is_same = self.is_compacted || views.iter().all(|view| *view == views[0]);
+            assert!(is_same, "the replicas of {id} differ");
+        }
+        Ok(())
+    }
+
+    /// Reads a whole replica with `read_committed`, and compares it with what was acknowledged.
+    fn check_replica(&mut self, broker: BrokerId, replica: &Partition) -> Result<Vec<Record>, String> {
+        let (id, end) = (replica.id(), replica.log().log_end());
+        let History { deleted_end, acknowledged_end, .. } = self.histories[&id];
+        if end < acknowledged_end || replica.last_stable_offset() < end {
+            return Err(format!(
+                "broker {broker} serves {id} up to {} of {end}, of {acknowledged_end}",
+                replica.last_stable_offset()
+            ));
+        }
+        let (mut read, mut from) = (Vec::new(), deleted_end);
+        while from < end {
+            let consumed = consume(replica, from, 2_000, true);
+            let consumed =
+                consumed.map_err(|code| format!("broker {broker} refuses offset {from} of {id}: {code}"))?;
+            if consumed.next <= from {
+                return Err(format!("broker {broker} has nothing at offset {from} of {id}"));
+            }
+            self.check_consumed((broker, id), from, &consumed, true);
+            read.extend(consumed.records);
+            from = consumed.next;
+        }
+        let history = &self.histories[&id];
+        if self.is_compacted {
+            let is_known = |record: &Record| history.committed[&record.offset].is_acknowledged;
+            assert!(read.iter().all(is_known), "broker {broker} has a duplicate in {id}");
+            let visible = history.committed.values().filter(|record| history.is_visible(record));
+            let expected = table(visible.map(|record| (&record.key, &record.value)));
+            let found = table(read.iter().map(|record| (&record.key, &record.value)));
+            assert_eq!(found, expected, "broker {broker} has lost or revived a key of {id}");
+        }
+        Ok(read)
+    }
+}

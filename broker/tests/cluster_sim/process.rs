@@ -1,0 +1,353 @@
+//! A broker's process: the calls that its tasks make into the production code, without their sockets and timers.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_broker::config::BrokerConfigs;
+use loggos_broker::controller::states::{self, Due};
+use loggos_broker::controller::{election, reassignment};
+use loggos_broker::log::{CleanerResources, LogDir, LogDirOptions, Scrubbed};
+use loggos_broker::metadata::View;
+use loggos_broker::partition::{Partition, Table, isr};
+use loggos_protocol::ids::{BrokerEpoch, BrokerId, PartitionId};
+use loggos_registry::lease::Moment;
+use loggos_registry::{Fate, clock};
+use rand::RngExt;
+
+use crate::Bug;
+use crate::faults::Disease;
+use crate::registry::{SESSION_MS, TOPIC_ID, Write, topic};
+use crate::replication::{FetchSession, Fetcher};
+use crate::world::{Address, BrokerEvent, Event, PARTITIONS, World};
+
+pub const DATA: &str = "/data";
+
+pub struct Process {
+    pub address: Address,
+    pub table: Arc<Table>,
+    pub session: u64,
+    /// Its newest view, once it has registered.
+    pub view: Option<Arc<View>>,
+    pub paused_until: i64,
+    /// Its connections to leaders, by their broker epochs.
+    pub fetchers: BTreeMap<(BrokerId, BrokerEpoch), Fetcher>,
+    /// Its followers' connections.
+    pub fetch_sessions: BTreeMap<u64, FetchSession>,
+    /// Whether it has a registration in `session`.
+    is_registered: bool,
+    /// The version of its lives node after it has fenced its earlier lives, and after it has left the ISRs.
+    fenced: Option<i32>,
+    disowned: Option<i32>,
+    is_flush_scheduled: bool,
+}
+
+impl Process {
+    pub fn partition(&self, id: PartitionId) -> Option<Arc<Partition>> {
+        self.table.get_by_id(TOPIC_ID, id)
+    }
+
+    pub fn partitions(&self) -> Vec<Arc<Partition>> {
+        PARTITIONS.into_iter().filter_map(|id| self.partition(id)).collect()
+    }
+}
+
+impl World {
+    pub fn process(&mut self, broker: BrokerId) -> &mut Process {
+        self.running.get_mut(&broker).expect("the broker runs")
+    }
+
+    /// Recovers the logs, unless the broker runs already.
+    pub fn start(&mut self, broker: BrokerId) {
+        if self.running.contains_key(&broker) {
+            return;
+        }
+        let options = LogDirOptions {
+            journal_bytes: 512 << 10,
+            bypass_bytes: self.rng.random_bool(0.3).then_some(200),
+            open_files: self.rng.random_range(2..40),
+            inline: true,
+            ..LogDirOptions::default()
+        };
+        let address = Address { broker, incarnation: self.next_serial() };
+        let directory = self.directories.get_mut(&broker).unwrap();
+        let dir = match LogDir::open(Arc::new(directory.disk.clone()), Path::new(DATA), options, clock::now) {
+            Ok(dir) => dir,
+            Err(error) => {
+                self.trace(format_args!("broker {broker} does not start: {error}"));
+                return self.start_failed(broker, &error);
+            }
+        };
+        directory.begin_life(address.incarnation, self.bug == Some(Bug::TrustsCopies));
+        self.trace(format_args!("broker {broker} starts with {:?}", dir.logs()));
+        dir.step_journal();
+        let process = Process {
+            address,
+            table: Arc::new(Table::new(
+                broker,
+                Arc::new(dir),
+                BrokerConfigs::default(),
+                BrokerEpoch::new(-1),
+            )),
+            session: 0,
+            view: None,
+            paused_until: 0,
+            fetchers: BTreeMap::new(),
+            fetch_sessions: BTreeMap::new(),
+            is_registered: false,
+            fenced: None,
+            disowned: None,
+            is_flush_scheduled: false,
+        };
+        self.running.insert(broker, process);
+        self.after(1, Event::Broker(address, BrokerEvent::Tick));
+    }
+
+    pub fn at_broker(&mut self, broker: BrokerId, event: BrokerEvent) {
+        match event {
+            BrokerEvent::Tick => self.tick(broker),
+            BrokerEvent::Flush => self.flush(broker),
+            // Before it has registered a broker has no roles.
+            BrokerEvent::View(view) if self.process(broker).view.is_some() => self.apply(broker, view),
+            BrokerEvent::View(_) => {}
+            BrokerEvent::Probed { session, .. } if session != self.process(broker).session => {}
+            BrokerEvent::Probed { sent, is_live, .. } => self.probed(broker, sent, is_live),
+            BrokerEvent::Written(write, fate) => match (*write, fate) {
+                (Write::State(due, Some(_)), Fate::Written) => self.process(broker).table.learn(&[due.state]),
+                (Write::State(_, Some(state)), Fate::Unfit) => {
+                    self.request(broker, Some(Write::State(Due { state, checks: Vec::new() }, None)));
+                }
+                _ => {}
+            },
+            BrokerEvent::Fetch { from, connection, request } => {
+                self.take_fetch(broker, (from, connection), *request)
+            }
+            BrokerEvent::FetchTimeout { connection, turn } => self.end_fetch(broker, connection, turn),
+            BrokerEvent::Fetched { connection, response } => {
+                self.take_response(broker, connection, *response)
+            }
+        }
+        self.settle(broker);
+    }
+
+    /// Does what the broker's last step has made due.
+    pub fn settle(&mut self, broker: BrokerId) {
+        let Some(process) = self.running.get_mut(&broker) else { return };
+        let (address, partitions) = (process.address, process.partitions());
+        let is_unflushed =
+            partitions.iter().any(|partition| partition.log().flushed_end() < partition.log().log_end());
+        if is_unflushed && !std::mem::replace(&mut process.is_flush_scheduled, true) {
+            let is_slow = self.faults.diseases.get(&broker).is_some_and(|disease| *disease != Disease::Full);
+            let delay = self.rng.random_range(if is_slow { 40..120 } else { 1..8 });
+            self.after(delay, Event::Broker(address, BrokerEvent::Flush));
+        }
+        for partition in partitions {
+            self.histories
+                .get_mut(&partition.id())
+                .unwrap()
+                .note_flushed(broker, partition.log().flushed_end());
+        }
+        self.collect_acknowledgements(broker);
+    }
+
+    pub fn is_hung(&self, broker: BrokerId) -> bool {
+        self.faults.diseases.get(&broker) == Some(&Disease::Hung)
+    }
+
+    fn flush(&mut self, broker: BrokerId) {
+        self.process(broker).is_flush_scheduled = false;
+        if !self.is_hung(broker) {
+            let dir = self.process(broker).table.dir();
+            dir.step_sync();
+            dir.step_journal();
+            self.fetch(broker);
+        }
+    }
+
+    fn tick(&mut self, broker: BrokerId) {
+        let (address, delay) = (self.process(broker).address, self.rng.random_range(20..50));
+        self.after(delay, Event::Broker(address, BrokerEvent::Tick));
+        if !self.process(broker).is_registered {
+            self.register(broker);
+        }
+        let Some(view) = self.process(broker).view.clone() else { return };
+        self.request(broker, None);
+        self.fetch(broker);
+        self.change_isr(broker, &view);
+        // Every broker acts as a controller here, each with a view of its own age.
+        if self.rng.random_bool(0.5) {
+            self.control(broker, &view);
+        }
+        if view.version < self.registry.view.version {
+            self.send_view(broker);
+        } else if self.process(broker).table.applied().borrow().lt(&view.version) {
+            self.apply(broker, view);
+        }
+        if !self.is_hung(broker) {
+            self.maintain(broker);
+        }
+    }
+
+    fn probed(&mut self, broker: BrokerId, sent: i64, is_live: bool) {
+        let is_endless = self.bug == Some(Bug::LeaseNeverEnds);
+        let process = self.process(broker);
+        if !is_live {
+            process.table.lease().end();
+            process.is_registered = false;
+        } else if process.is_registered {
+            let timeout = if is_endless { 1 << 30 } else { SESSION_MS.unsigned_abs() };
+            process.table.lease().confirm(Moment::new(sent), Duration::from_millis(timeout));
+        }
+    }
+
+    fn apply(&mut self, broker: BrokerId, view: Arc<View>) {
+        let process = self.process(broker);
+        if process.view.as_ref().is_none_or(|known| known.version <= view.version) {
+            let applied = process.table.apply(&view);
+            process.view = Some(view);
+            if let Err(error) = applied {
+                self.trace(format_args!("broker {broker} can't apply a view: {error}"));
+            }
+            self.fetch(broker);
+        }
+    }
+
+    /// As `Registration::try_to_register`, one write at a time.
+    fn register(&mut self, broker: BrokerId) {
+        if !self.reaches_coordinator(broker) {
+            return;
+        }
+        let process = self.running.get_mut(&broker).unwrap();
+        if !self.registry.touch(process.session, self.now) {
+            process.session = self.registry.connect(self.now);
+        }
+        if self.registry.owner(broker).is_some() || !self.has_disowned(broker) {
+            return;
+        }
+        let process = self.running.get_mut(&broker).unwrap();
+        let epoch = self.registry.register(broker, process.session, self.directories[&broker].lives.names());
+        process.is_registered = true;
+        process.table.set_epoch(epoch);
+        let view = process.view.clone().unwrap_or_else(|| Arc::clone(&self.registry.view));
+        self.apply(broker, view);
+    }
+
+    /// Takes the next step out of the ISRs if the directory is not that of the last life; true once there is none.
+    fn has_disowned(&mut self, broker: BrokerId) -> bool {
+        let (version, life) = self.registry.lives(broker);
+        let process = self.running.get_mut(&broker).unwrap();
+        let is_trusted =
+            self.directories[&broker].lives.hold(&life) || self.bug == Some(Bug::TrustsAnyDirectory);
+        if is_trusted || process.disowned == Some(version) {
+            return true;
+        }
+        if process.fenced == Some(version) {
+            process.disowned = Some(version);
+            self.registry.rewrite(|_, state, view| {
+                election::disown(state, (broker, &life), |other| view.brokers.contains_key(&other))
+            });
+        } else {
+            process.fenced = Some(self.registry.fence_lives(broker));
+        }
+        false
+    }
+
+    fn change_isr(&mut self, broker: BrokerId, view: &View) {
+        for partition in self.process(broker).partitions() {
+            if let Some(isr::Due { state, unchanged, checks, .. }) =
+                isr::due(view, &partition, self.scenario.lag_ms())
+            {
+                self.request(broker, Some(Write::State(Due { state, checks }, Some(unchanged))));
+            }
+        }
+    }
+
+    fn control(&mut self, broker: BrokerId, view: &View) {
+        let mut configs = BrokerConfigs::default();
+        if self.bug == Some(Bug::ElectsUncleanly) {
+            configs.start.insert("unclean.leader.election.enable".to_owned(), "true".to_owned());
+        }
+        for due in states::due_elections(view, topic(view), &configs, 0) {
+            self.request(broker, Some(Write::State(due, None)));
+        }
+        for (id, partition) in &topic(view).partitions {
+            if let Some(step) = reassignment::complete(partition, |other| view.brokers.contains_key(&other)) {
+                self.request(broker, Some(reassignment_write(view, *id, step)));
+            }
+        }
+    }
+
+    /// Checkpoints, compaction, scrubbing and repair, each now and then.
+    fn maintain(&mut self, broker: BrokerId) {
+        let table = Arc::clone(&self.process(broker).table);
+        let partitions = self.process(broker).partitions();
+        if table.dir().failure().is_none() && (self.rng.random_bool(0.04) || table.dir().journal_used() > 0.5)
+        {
+            let _ = table.dir().checkpoint();
+        }
+        for partition in partitions {
+            if self.is_compacted && self.rng.random_bool(0.06) {
+                self.compact(&table, &partition);
+            }
+            if self.faults.corrupted == Some(broker) && self.rng.random_bool(0.05) {
+                scrub(&partition);
+            }
+            self.repair(broker, &partition);
+        }
+    }
+
+    fn compact(&mut self, table: &Table, partition: &Partition) {
+        if partition.prepare_cleaning(None).is_none() || table.dir().checkpoint().is_err() {
+            return;
+        }
+        let size = partition.log().size();
+        let offset_map_bytes = if self.rng.random_bool(0.3) { 200 } else { 4096 };
+        partition.clean(CleanerResources { offset_map_bytes, hash_secret: [7; 16], throttle: &mut |_| {} });
+        if partition.log().size() < size {
+            self.count("compacted");
+        }
+    }
+
+    /// As `repair::repair_one`.
+    fn repair(&mut self, broker: BrokerId, partition: &Arc<Partition>) {
+        let Some(offset) = partition.damage() else { return };
+        if partition.is_in_sync() {
+            if let Some(write) = self.departure(broker, partition.id()) {
+                self.request(broker, Some(write));
+            }
+        } else if partition.cut_damage(offset).is_ok_and(|is_cut| is_cut) {
+            self.count("repaired");
+            self.process(broker).table.look_again();
+        }
+    }
+
+    /// As `Admin::leave`: the write with which a broker leaves a partition's ISR, if another replica can lead.
+    pub fn departure(&self, broker: BrokerId, id: PartitionId) -> Option<Write> {
+        let view = self.running[&broker].view.as_ref()?;
+        let is_alive = |other: BrokerId| other != broker && view.brokers.contains_key(&other);
+        let elected = election::leave(&topic(view).partitions[&id], broker, is_alive)?;
+        (elected.leader != BrokerId::NONE).then(|| election_write(view, id, elected))
+    }
+}
+
+fn scrub(partition: &Partition) {
+    let mut from = partition.log().log_start();
+    loop {
+        match partition.log().scrub(from, 1 << 20) {
+            Ok(Scrubbed::Whole { next, .. }) if next > from => from = next,
+            Ok(Scrubbed::Damaged(offset)) => return partition.note_damage(offset),
+            _ => return,
+        }
+    }
+}
+
+pub fn election_write(view: &View, id: PartitionId, elected: election::Elected) -> Write {
+    let state = states::new_state(view, topic(view), id, elected, 0).unwrap();
+    Write::State(Due { state, checks: Vec::new() }, None)
+}
+
+pub fn reassignment_write(view: &View, id: PartitionId, step: reassignment::Step) -> Write {
+    let state = step.state.and_then(|elected| states::new_state(view, topic(view), id, elected, 0));
+    Write::Reassign { id, assignment: step.assignment, version: topic(view).version, state }
+}

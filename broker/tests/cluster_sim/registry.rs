@@ -1,0 +1,240 @@
+//! The coordinator as brokers see it: sessions that expire, registrations that end with them, and versioned states.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use loggos_broker::config::Configs;
+use loggos_broker::controller::states::Due;
+use loggos_broker::features;
+use loggos_broker::metadata::{BrokerView, PartitionView, TopicView, View};
+use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid};
+use loggos_protocol::registry::record::{Elr, PartitionState};
+use loggos_registry::{Assignment, Fate, NewState, StoredState};
+
+use crate::Bug;
+
+pub const SESSION_MS: i64 = 300;
+pub const TOPIC_ID: TopicId = TopicId::from_bytes([1; 16]);
+
+/// A write that a broker requests.
+#[derive(Clone, Debug)]
+pub enum Write {
+    /// A state, and the one that its leader writes instead if a check fails.
+    State(Due, Option<NewState>),
+    /// An assignment at this version of the topic, and the state that goes with it.
+    Reassign { id: PartitionId, assignment: Assignment, version: i32, state: Option<NewState> },
+}
+
+pub struct Registry {
+    pub view: Arc<View>,
+    pub states: BTreeMap<PartitionId, PartitionState>,
+    /// When a partition's state or a registration changed last.
+    pub changed_at: i64,
+    /// Each session's deadline.
+    sessions: BTreeMap<u64, i64>,
+    /// The session of each registration.
+    owners: BTreeMap<BrokerId, u64>,
+    /// The version of each broker's lives node, and the names of its lives.
+    lives: BTreeMap<BrokerId, (i32, Vec<String>)>,
+    leaders: BTreeMap<(PartitionId, LeaderEpoch), BrokerId>,
+    zxid: i64,
+    bug: Option<Bug>,
+}
+
+/// The one topic of a view.
+pub fn topic(view: &View) -> &TopicView {
+    view.topics.values().next().unwrap()
+}
+
+impl Registry {
+    pub fn new(assignments: Vec<Vec<BrokerId>>, configs: Configs, bug: Option<Bug>) -> Self {
+        let name = TopicName::new("t");
+        let replicas = (0..).map(PartitionId::new).zip(assignments);
+        let partitions: BTreeMap<_, _> = replicas
+            .map(|(id, replicas)| (id, PartitionView { replicas, ..PartitionView::default() }))
+            .collect();
+        let topic = TopicView {
+            name: name.clone(),
+            id: TOPIC_ID,
+            configs,
+            partitions: partitions.clone(),
+            version: 0,
+        };
+        let (names, topics) = ([(TOPIC_ID, name.clone())].into(), [(name, Arc::new(topic))].into());
+        let mut registry = Self {
+            view: Arc::new(View { session: Some(1), names, topics, ..View::default() }),
+            states: BTreeMap::new(),
+            changed_at: 0,
+            sessions: BTreeMap::new(),
+            owners: BTreeMap::new(),
+            lives: BTreeMap::new(),
+            leaders: BTreeMap::new(),
+            zxid: 0,
+            bug,
+        };
+        for (id, PartitionView { replicas, .. }) in partitions {
+            registry.set_state(id, PartitionState::new(replicas[0], LeaderEpoch::new(0), 0, replicas));
+        }
+        registry
+    }
+
+    pub fn partition(&self, id: PartitionId) -> &PartitionView {
+        &topic(&self.view).partitions[&id]
+    }
+
+    fn edit(&mut self) -> &mut View {
+        self.zxid += 1;
+        self.changed_at = loggos_registry::clock::now().raw();
+        let view = Arc::make_mut(&mut self.view);
+        view.version += 1;
+        view
+    }
+
+    fn edit_topic(&mut self) -> &mut TopicView {
+        Arc::make_mut(self.edit().topics.values_mut().next().unwrap())
+    }
+
+    pub fn connect(&mut self, now: i64) -> u64 {
+        self.zxid += 1;
+        self.sessions.insert(self.zxid.unsigned_abs(), now + SESSION_MS);
+        self.zxid.unsigned_abs()
+    }
+
+    pub fn is_live(&self, session: u64) -> bool {
+        self.sessions.contains_key(&session)
+    }
+
+    /// Extends a session; false if it has expired.
+    pub fn touch(&mut self, session: u64, now: i64) -> bool {
+        self.sessions.get_mut(&session).map(|deadline| *deadline = now + SESSION_MS).is_some()
+    }
+
+    /// Gives every session its whole timeout, as a new leader of the cell does.
+    pub fn touch_all(&mut self, now: i64) {
+        self.sessions.values_mut().for_each(|deadline| *deadline = now + SESSION_MS);
+    }
+
+    pub fn expire(&mut self, now: i64) {
+        while let Some((&session, _)) = self.sessions.iter().find(|(_, deadline)| **deadline <= now) {
+            self.close(session);
+        }
+    }
+
+    pub fn close(&mut self, session: u64) {
+        self.sessions.remove(&session);
+        if let Some((&broker, _)) = self.owners.iter().find(|(_, owner)| **owner == session) {
+            self.owners.remove(&broker);
+            self.edit().brokers.remove(&broker);
+        }
+    }
+
+    /// The session in which a broker is registered.
+    pub fn owner(&self, broker: BrokerId) -> Option<u64> {
+        self.owners.get(&broker).copied()
+    }
+
+    /// The version of a broker's lives node, and the name of its last life.
+    pub fn lives(&self, broker: BrokerId) -> (i32, String) {
+        let lives = self.lives.get(&broker);
+        lives.map_or_else(Default::default, |(version, names)| {
+            (*version, names.last().cloned().unwrap_or_default())
+        })
+    }
+
+    /// As `Registry::fence_lives`; returns the new version.
+    pub fn fence_lives(&mut self, broker: BrokerId) -> i32 {
+        let (version, _) = self.lives.entry(broker).or_default();
+        *version += 1;
+        *version
+    }
+
+    /// Registers a broker whose directory holds the lives `held`.
+    pub fn register(&mut self, broker: BrokerId, session: u64, held: &[String]) -> BrokerEpoch {
+        let lives = self.fence_lives(broker);
+        let (_, names) = self.lives.get_mut(&broker).unwrap();
+        names.extend(held.last().cloned());
+        let held = if self.bug == Some(Bug::ElectsOnAnyDirectory) { names.clone() } else { held.to_vec() };
+        assert!(self.owners.insert(broker, session).is_none(), "broker {broker} is registered twice");
+        let epoch = BrokerEpoch::new(self.zxid + 1);
+        let registration = BrokerView {
+            host: String::new(),
+            port: 0,
+            replication: String::new(),
+            endpoints: Default::default(),
+            rack: None,
+            features: features::SUPPORTED.iter().map(|(name, _)| (*name).to_owned()).collect(),
+            epoch,
+            lives,
+            held,
+        };
+        self.edit().brokers.insert(broker, registration);
+        epoch
+    }
+
+    /// Rewrites the states for which `change` has a new one, as a broker does before it registers.
+    pub fn rewrite(
+        &mut self,
+        change: impl Fn(PartitionId, &PartitionState, &View) -> Option<PartitionState>,
+    ) {
+        for (id, state) in self.states.clone() {
+            if let Some(state) = change(id, &state, &self.view) {
+                self.set_state(id, state);
+            }
+        }
+    }
+
+    pub fn write(&mut self, write: &Write) -> Fate {
+        let is_current = |new: &NewState| self.partition(new.partition).state_version == Some(new.version);
+        match write {
+            Write::State(Due { state, checks }, _) => {
+                let holding = || {
+                    self.lives
+                        .iter()
+                        .map(|(id, (lives, _))| loggos_registry::Registry::check_life(*id, *lives))
+                };
+                if !is_current(state) {
+                    return Fate::Overtaken;
+                }
+                if !checks.iter().all(|check| holding().any(|holds| holds == *check)) {
+                    return Fate::Unfit;
+                }
+                self.set_state(state.partition, state.state.clone());
+            }
+            Write::Reassign { id, assignment, version, state } => {
+                if topic(&self.view).version != *version || !state.as_ref().is_none_or(is_current) {
+                    return Fate::Overtaken;
+                }
+                let topic = self.edit_topic();
+                topic.version += 1;
+                let partition = topic.partitions.get_mut(id).unwrap();
+                let Assignment { replicas, adding, removing } = assignment.clone();
+                (partition.replicas, partition.adding, partition.removing) = (replicas, adding, removing);
+                if let Some(new) = state {
+                    self.set_state(*id, new.state.clone());
+                }
+            }
+        }
+        Fate::Written
+    }
+
+    fn set_state(&mut self, id: PartitionId, mut state: PartitionState) {
+        if state.leader != BrokerId::NONE {
+            let leader = self.leaders.entry((id, state.leader_epoch)).or_insert(state.leader);
+            assert_eq!(*leader, state.leader, "two leaders in epoch {}", state.leader_epoch);
+            assert!(state.isr.contains(leader), "the leader is not in sync: {state:?}");
+        }
+        assert!(
+            !state.isr.iter().any(|broker| state.elr.replicas.contains(broker)),
+            "in both sets: {state:?}"
+        );
+        if self.bug == Some(Bug::ForgetsEligibleReplicas) {
+            state.elr = Elr::NONE;
+        }
+        self.states.insert(id, state.clone());
+        let keeps_epoch = self.bug == Some(Bug::KeepsEpochAfterRestart);
+        let written = Zxid::new(if keeps_epoch { i64::MAX } else { self.zxid + 1 });
+        let partition = self.edit_topic().partitions.get_mut(&id).unwrap();
+        let version = partition.state_version.map_or(0, |version| version + 1);
+        partition.set_state(StoredState { state, version, written });
+    }
+}
