@@ -15,6 +15,7 @@ use loggos_protocol::kafka::ErrorCode;
 use tokio::sync::{Mutex, watch};
 
 use super::Reached;
+use super::early_batches::EarlyBatches;
 use super::replicas::Topic;
 use super::request_order::RequestOrder;
 use crate::facts::clients::Client;
@@ -248,6 +249,7 @@ pub struct Sessions {
     pub(super) throttle: parking_lot::Mutex<Throttle>,
     pub(super) client: Arc<Client>,
     pub(super) order: RequestOrder,
+    pub(super) early_batches: parking_lot::Mutex<EarlyBatches>,
     /// When the connection was accepted.
     pub(super) accepted: Instant,
 }
@@ -265,6 +267,7 @@ impl Sessions {
             throttle: parking_lot::Mutex::default(),
             client: Arc::default(),
             order: RequestOrder::default(),
+            early_batches: parking_lot::Mutex::default(),
         }
     }
 

@@ -32,6 +32,7 @@ mod describe_quorum;
 mod describe_topic_partitions;
 mod describe_transactions;
 mod describe_user_scram_credentials;
+mod early_batches;
 mod elect_leaders;
 mod end_txn;
 mod fetch;
@@ -380,7 +381,7 @@ fn dispatch(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Call<'_>)
     };
     let quota = MutationQuota::new(request.throttle, request.header);
     match request.header.key() {
-        ApiKey::Produce => produce::begin(&context, (client, &origin), &request),
+        ApiKey::Produce => produce::begin(&context, sessions, &origin, &request),
         ApiKey::Fetch => fetch::begin(context, Arc::clone(sessions), request),
         ApiKey::ApiVersions => {
             at_once(&request, |body| api_versions::handle(&sessions.client, &context, version, body))

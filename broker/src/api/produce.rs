@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::batch::{self, BatchError, InvalidBatch, Limits};
+use loggos_protocol::batch::{self, BatchError, BatchHeader, InvalidBatch, Limits};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId};
 use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use loggos_protocol::kafka::messages::produce_response::{
@@ -14,10 +14,13 @@ use loggos_protocol::kafka::messages::produce_response::{
 use loggos_protocol::kafka::messages::{ProduceRequest, ProduceResponse};
 use loggos_protocol::kafka::{ErrorCode, RequestHeader};
 use loggos_registry::clock;
+use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::early_batches::EarlyBatches;
+use super::fetch_session::Sessions;
 use super::produce_transaction::{Transaction, explain};
 use super::replicas::Topic;
 use super::{Answer, Call, Context, Origin, Outcome, Reached, Stopped, leader_change, leader_hints, names};
@@ -38,6 +41,7 @@ struct Terms<'a> {
     acks: Acks,
     now: Timestamp,
     transaction: Option<&'a Transaction>,
+    early: &'a Mutex<EarlyBatches>,
 }
 
 /// A batch that was not refused at once.
@@ -69,7 +73,8 @@ impl Appended {
 
 pub(super) fn begin(
     context: &Arc<Context>,
-    (client, origin): (Reached, &Origin),
+    sessions: &Sessions,
+    origin: &Origin,
     request: &Call<'_>,
 ) -> Result<Answer, Stopped> {
     let (body, responder) = request.admit::<ProduceRequest>()?;
@@ -77,7 +82,7 @@ pub(super) fn begin(
     if !candidates.is_empty() && !request.is_final {
         return Err(Stopped::MayLead(candidates));
     }
-    let header = request.header.clone();
+    let (client, header) = (sessions.reached(), request.header.clone());
     let acks = Acks::from_wire(body.acks);
     let transaction = Transaction::of(&body, header.version);
     let refusal = match acks {
@@ -86,7 +91,8 @@ pub(super) fn begin(
     };
     let acks = acks.unwrap_or(Acks::All);
     let transaction = transaction.unwrap_or_default();
-    let terms = Terms { acks, now: clock::now(), transaction: transaction.as_ref() };
+    let terms =
+        Terms { acks, now: clock::now(), transaction: transaction.as_ref(), early: &sessions.early_batches };
     let mut topics = Vec::with_capacity(body.topic_data.len());
     let width = body.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
     blocking_if_wide(width, || {
@@ -153,7 +159,7 @@ fn append(
     header: &RequestHeader,
     topic: &TopicProduceData,
     data: &PartitionProduceData,
-    Terms { acks, now, transaction }: Terms<'_>,
+    Terms { acks, now, transaction, early }: Terms<'_>,
 ) -> Appended {
     let id = PartitionId::new(data.index);
     let found = if header.version >= TOPIC_IDS {
@@ -169,7 +175,12 @@ fn append(
     };
     let partition = match &found {
         Ok(partition) => partition,
-        Err(absent) => return failed(absent.code, None),
+        Err(absent) => {
+            if let Ok(batch) = BatchHeader::decode(data.records.as_deref().unwrap_or_default()) {
+                early.lock().refused(topic, data.index, &batch, clock::moment());
+            }
+            return failed(absent.code, None);
+        }
     };
     let config = partition.config();
     let (oldest, newest) =
@@ -184,6 +195,10 @@ fn append(
         Ok(None) => return failed(ErrorCode::INVALID_RECORD, None),
         Err(error) => return failed(code_of(&error), Some(error.to_string())),
     };
+    let predecessor = early.lock().predecessor(topic, data.index, &batch.header, clock::moment);
+    if predecessor.is_some_and(|first| !partition.log().producers().has(&batch.header, first)) {
+        return failed(ErrorCode::NOT_LEADER_OR_FOLLOWER, None);
+    }
     // A mirror's copy takes whatever its source holds.
     if config.log.compaction.is_some()
         && !config.log.offsets_given

@@ -63,6 +63,7 @@ use replication::{IsrChange, Policy, Replication, Role};
 use waiters::{Answer, FetchWatch, Goal, Waiters};
 
 pub use read::{Asker, Read, Wanted};
+pub(crate) use refusals::RETRY_WAIT_MS;
 pub use table::Table;
 pub use transactions::{RETRY_BATCH, TransactionalBatch, Verify};
 
@@ -400,12 +401,15 @@ impl Partition {
         }
         let mut refusals = self.refusals.lock();
         let predecessor = refusals.predecessor(&header, moment);
+        let turn = self.turn.read();
+        let has_gap = || self.is_replicated() && self.log.producers().has_gap_before(&header);
+        let epoch =
+            self.check_writable(epoch).ok().filter(|epoch| !refusals.defers(*epoch, &header, moment, has_gap));
         let mut refuse = |code| {
             refusals.refused(&header, code, moment);
             code
         };
-        let turn = self.turn.read();
-        let epoch = self.check_writable(epoch).map_err(|_| refuse(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
+        let epoch = epoch.ok_or_else(|| refuse(ErrorCode::NOT_LEADER_OR_FOLLOWER))?;
         // Without a lease, only the followers can prove that a record will outlast this leader.
         let is_leased = self.progress.fencing.lease().holds(moment);
         let acks = if acks == Acks::Leader && !is_leased { Acks::All } else { acks };

@@ -7,12 +7,15 @@
 //! librdkafka begins another epoch and numbers everything anew that it hasn't heard of, also what stands in the log
 //! already: it comes twice. Of a producer that isn't known yet the second would even be taken, and the first never.
 //!
+//! A new leader cannot know what the previous one refused, and librdkafka may send it the next batch before it has queued the
+//! refused one again. So for a while after a leader change, every gap is first taken for such a batch.
+//!
 //! Called by `partition` before each append and after each refusal.
 
 use std::collections::BTreeMap;
 
 use loggos_protocol::batch::BatchHeader;
-use loggos_protocol::ids::{ProducerEpoch, ProducerId, Sequence};
+use loggos_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId, Sequence};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::lease::Moment;
 
@@ -20,7 +23,11 @@ use crate::log::precedes;
 
 /// How long a refused batch is waited for, in milliseconds: producers send it again after a tenth of a
 /// second, or after a second at most. After that, a producer that dropped the batch is told of the gap.
-const WAITED_FOR_MS: i64 = 10_000;
+pub(crate) const RETRY_WAIT_MS: i64 = 10_000;
+/// How long after a leader change a request to the previous leader can be in flight: librdkafka's `socket.timeout.ms`.
+const TAKEOVER_MS: i64 = 60_000;
+/// How long a new leader waits for a batch that it has not seen. A real gap is reported this much later.
+const TAKEOVER_GAP_MS: i64 = 2_000;
 /// Producers of one partition whose refused batches are waited for at once; the others hear of the gap.
 const PRODUCERS_LIMIT: usize = 1_000;
 
@@ -38,18 +45,48 @@ pub(super) struct Refused {
 
 impl Refused {
     fn is_expected(&self, now: Moment) -> bool {
-        now.since(self.at) <= WAITED_FOR_MS
+        now.since(self.at) <= RETRY_WAIT_MS
     }
 }
 
 /// The refused batches of one partition.
 #[derive(Debug, Default)]
-pub(super) struct Refusals(BTreeMap<ProducerId, Vec<Refused>>);
+pub(super) struct Refusals {
+    batches: BTreeMap<ProducerId, Vec<Refused>>,
+    /// The leader epoch of the latest batch, and when its first batch came.
+    leadership: Option<(LeaderEpoch, Moment)>,
+    /// When each producer's first gap in that epoch came.
+    gaps: BTreeMap<ProducerId, Moment>,
+}
 
 impl Refusals {
+    /// Whether a batch is to be sent again, because the one before it may be on its way back from the previous leader.
+    pub fn defers(
+        &mut self,
+        epoch: LeaderEpoch,
+        batch: &BatchHeader,
+        now: Moment,
+        has_gap: impl FnOnce() -> bool,
+    ) -> bool {
+        let since = match self.leadership {
+            Some((known, since)) if known == epoch => since,
+            _ => {
+                self.gaps.clear();
+                self.leadership.insert((epoch, now)).1
+            }
+        };
+        if epoch.raw() <= 0 || now.since(since) > TAKEOVER_MS || !has_gap() {
+            return false;
+        }
+        if self.gaps.len() < PRODUCERS_LIMIT {
+            self.gaps.entry(batch.producer_id).or_insert(now);
+        }
+        self.gaps.get(&batch.producer_id).is_some_and(|first| now.since(*first) <= TAKEOVER_GAP_MS)
+    }
+
     /// The nearest refused batch before this one. It may be in the log all the same, by way of another leader.
     pub fn predecessor(&self, batch: &BatchHeader, now: Moment) -> Option<Refused> {
-        let expected = self.0.get(&batch.producer_id)?.iter().filter(|known| known.is_expected(now));
+        let expected = self.batches.get(&batch.producer_id)?.iter().filter(|known| known.is_expected(now));
         let before = expected.filter(|known| {
             known.epoch == batch.producer_epoch && precedes(known.first, batch.base_sequence)
         });
@@ -61,12 +98,12 @@ impl Refusals {
         if !batch.has_producer() || !passes(code) {
             return;
         }
-        if self.0.len() >= PRODUCERS_LIMIT {
-            self.0.retain(|_, known| known.iter().any(|known| known.is_expected(now)));
+        if self.batches.len() >= PRODUCERS_LIMIT {
+            self.batches.retain(|_, known| known.iter().any(|known| known.is_expected(now)));
         }
-        if self.0.len() < PRODUCERS_LIMIT || self.0.contains_key(&batch.producer_id) {
+        if self.batches.len() < PRODUCERS_LIMIT || self.batches.contains_key(&batch.producer_id) {
             let (epoch, first) = (batch.producer_epoch, batch.base_sequence);
-            let known = self.0.entry(batch.producer_id).or_default();
+            let known = self.batches.entry(batch.producer_id).or_default();
             known.retain(|known| known.epoch == epoch && known.first != first);
             if known.len() == BATCHES_LIMIT {
                 known.remove(0);
@@ -77,12 +114,12 @@ impl Refusals {
 
     /// Notes that a batch is in the log, and so all before it.
     pub fn taken(&mut self, batch: &BatchHeader) {
-        let Some(known) = self.0.get_mut(&batch.producer_id) else { return };
+        let Some(known) = self.batches.get_mut(&batch.producer_id) else { return };
         known.retain(|known| {
             known.epoch == batch.producer_epoch && precedes(batch.base_sequence, known.first)
         });
         if known.is_empty() {
-            self.0.remove(&batch.producer_id);
+            self.batches.remove(&batch.producer_id);
         }
     }
 }
@@ -157,10 +194,24 @@ mod tests {
         let mut refusals = Refusals::default();
         refusals.refused(&batch(0, 10), REASON, at(0));
         assert_eq!(before(&mut refusals, batch(1, 20), at(1)), None, "another epoch counts anew");
-        assert_eq!(before(&mut refusals, batch(0, 20), at(WAITED_FOR_MS + 1)), None);
+        assert_eq!(before(&mut refusals, batch(0, 20), at(RETRY_WAIT_MS + 1)), None);
         refusals.refused(&batch(0, 20), ErrorCode::CORRUPT_MESSAGE, at(0));
         refusals.refused(&batch(1, 0), REASON, at(5));
         assert_eq!(before(&mut refusals, batch(1, 3), at(6)), Some(REASON));
+    }
+
+    #[test]
+    fn a_new_leader_waits_a_moment_for_what_the_previous_one_refused() {
+        let mut refusals = Refusals::default();
+        let mut defers = |epoch, millis, has_gap| {
+            refusals.defers(LeaderEpoch::new(epoch), &batch(0, 10), at(millis), || has_gap)
+        };
+        assert!(!defers(0, 0, true), "the first leader has no predecessor");
+        assert!(!defers(1, 0, false));
+        assert!(defers(1, 5, true) && defers(1, 5 + TAKEOVER_GAP_MS, true));
+        assert!(!defers(1, 6 + TAKEOVER_GAP_MS, true), "a real gap is reported");
+        assert!(defers(2, 9_000, true), "each leadership waits anew");
+        assert!(!defers(3, 10_000, false) && !defers(3, 10_001 + TAKEOVER_MS, true));
     }
 
     #[test]
@@ -178,13 +229,13 @@ mod tests {
             let one = BatchHeader { producer_id: ProducerId::new(id), ..batch(0, 1) };
             refusals.refused(&one, REASON, at(0));
         }
-        assert_eq!(refusals.0.len(), PRODUCERS_LIMIT);
+        assert_eq!(refusals.batches.len(), PRODUCERS_LIMIT);
         refusals.refused(&BatchHeader { producer_id: ProducerId::new(-5), ..batch(0, 1) }, REASON, at(0));
         refusals.refused(
             &BatchHeader { producer_id: ProducerId::new(5000), ..batch(0, 1) },
             REASON,
-            at(WAITED_FOR_MS + 1),
+            at(RETRY_WAIT_MS + 1),
         );
-        assert_eq!(refusals.0.len(), 1, "the others are waited for no longer");
+        assert_eq!(refusals.batches.len(), 1, "the others are waited for no longer");
     }
 }

@@ -9,7 +9,7 @@ use loggos_protocol::kafka::messages::{
     BrokerId, FetchRequest, ProduceRequest, fetch_request, produce_request,
 };
 
-use crate::support::process::{Server, eventually, loggos_ok};
+use crate::support::process::{STEADY, Server, eventually, loggos_ok};
 use crate::support::wire::{Client, batch, name};
 
 const VERSION: i16 = 9;
@@ -96,6 +96,41 @@ fn a_batch_behind_one_that_is_on_its_way_again_waits_for_it() {
         assert_eq!(client.produce("t", numbered(7, 0, first + 1)), ErrorCode::NONE);
     }
     assert_eq!(client.produce("t", numbered(7, 0, 9)), ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
+}
+
+#[test]
+fn a_new_leader_waits_for_the_batch_that_the_previous_one_refused() {
+    let (server, mut second) = Server::pair(&STEADY);
+    let mut client = Client::connect(&server);
+    client.create("t", &[2, 1], &[]);
+    let mut previous = Client::connect(&second);
+    eventually("the first batch is written", || previous.produce("t", numbered(7, 0, 0)) == ErrorCode::NONE);
+    second.stop();
+    eventually("the other broker leads", || client.produce("t", batch().to_bytes()) == ErrorCode::NONE);
+    // The new leader knows producer 7 but not producer 8, whose second batch it must not accept either.
+    for (producer, missing) in [(7, 1), (8, 0)] {
+        let mut produce = |sequence| client.produce("t", numbered(producer, 0, sequence));
+        assert_eq!(produce(missing + 1), ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        assert_eq!([produce(missing), produce(missing + 1)], [ErrorCode::NONE; 2]);
+    }
+    eventually("a real gap is reported", || {
+        client.produce("t", numbered(7, 0, 9)) == ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
+    });
+}
+
+#[test]
+fn a_batch_behind_one_that_came_before_its_topic_waits_for_it() {
+    let server = Server::start(&[&["--broker-id", "1"], &STEADY[..]].concat());
+    let mut client = Client::connect(&server);
+    // The retry is expected for some seconds only, which a busy machine can exceed.
+    let mut topics = (0..).map(|number| format!("t{number}"));
+    eventually("the second batch does not overtake the first", || {
+        let topic = topics.next().expect("endless");
+        assert_eq!(client.produce(&topic, numbered(7, 0, 0)), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        client.create(&topic, &[1], &[]);
+        let codes = [1, 0, 1].map(|sequence| client.produce(&topic, numbered(7, 0, sequence)));
+        codes == [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::NONE, ErrorCode::NONE]
+    });
 }
 
 #[test]

@@ -80,6 +80,14 @@ impl Producers {
         state.is_some_and(|state| precedes(sequence, state.expected(header.producer_epoch)))
     }
 
+    /// Whether the log lacks records that the batch's producer has numbered before it.
+    pub fn has_gap_before(&self, header: &BatchHeader) -> bool {
+        let state = self.state(header.producer_id);
+        let expected = state.map_or(Sequence::new(0), |state| state.expected(header.producer_epoch));
+        let is_fenced = state.is_some_and(|state| header.producer_epoch < state.epoch);
+        header.has_producer() && !is_fenced && precedes(expected, header.base_sequence)
+    }
+
     /// Checks a client's batch. An unknown producer, new or expired, may begin with any sequence, as in Kafka.
     ///
     /// # Errors

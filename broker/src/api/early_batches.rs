@@ -1,0 +1,60 @@
+//! The batches that a connection sent for a partition before this broker had it, as right after a topic's creation.
+//!
+//! A log accepts any sequence number from a producer that it does not know. If it accepted the batch in flight behind such a
+//! one, librdkafka would report both as delivered. `partition::refusals` does the same for partitions that exist.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use loggos_protocol::batch::BatchHeader;
+use loggos_protocol::ids::Sequence;
+use loggos_protocol::kafka::messages::produce_request::TopicProduceData;
+use loggos_registry::lease::Moment;
+
+use crate::log::precedes;
+use crate::partition::RETRY_WAIT_MS;
+
+/// The most partitions that are remembered of one connection.
+const LIMIT: usize = 1_000;
+
+/// The earliest refused batch of each producer and partition, and when it came.
+#[derive(Default)]
+pub(super) struct EarlyBatches(BTreeMap<u64, (Sequence, Moment)>);
+
+/// A hash bounds the memory that a topic name can take.
+fn key(topic: &TopicProduceData, partition: i32, batch: &BatchHeader) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    let producer = (batch.producer_id.raw(), batch.producer_epoch.raw());
+    (topic.name.as_str(), topic.topic_id, partition, producer).hash(&mut hasher);
+    hasher.finish()
+}
+
+impl EarlyBatches {
+    /// Notes a batch that found no partition.
+    pub fn refused(&mut self, topic: &TopicProduceData, partition: i32, batch: &BatchHeader, now: Moment) {
+        if self.0.len() == LIMIT {
+            self.0.retain(|_, (_, at)| now.since(*at) <= RETRY_WAIT_MS);
+        }
+        if batch.has_producer()
+            && self.0.len() < LIMIT
+            && self.predecessor(topic, partition, batch, || now).is_none()
+        {
+            self.0.insert(key(topic, partition, batch), (batch.base_sequence, now));
+        }
+    }
+
+    /// The first sequence of an earlier batch that was refused, and whose retry is still expected.
+    pub fn predecessor(
+        &self,
+        topic: &TopicProduceData,
+        partition: i32,
+        batch: &BatchHeader,
+        now: impl FnOnce() -> Moment,
+    ) -> Option<Sequence> {
+        if self.0.is_empty() {
+            return None;
+        }
+        let &(first, at) = self.0.get(&key(topic, partition, batch))?;
+        (precedes(first, batch.base_sequence) && now().since(at) <= RETRY_WAIT_MS).then_some(first)
+    }
+}
