@@ -77,13 +77,13 @@ interop: setup build
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture real_input apache_kafka_ interop_
 
 # Hundreds of kills under load, power cuts on loop devices, twenty minutes each of three and of five servers that lose each
-# other in network namespaces (root), and ten of groups that lose servers and members. Then figures: how long clients wait
+# other and their disks (root), and ten of groups that lose servers and members. Then figures: how long clients wait
 # for a new leader of the cell, groups for another broker, producers for a new leader of a partition; a hundred partitions
 # that move under load.
 chaos: setup build
 	LOGGOS_KILLS=$${LOGGOS_KILLS:-200} \
 	$(CARGO) test --release -p loggos --test e2e -- --nocapture kill_under_load power_cut disk_full journal_bypass
-	LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-1200} \
+	LOGGOS_CHAOS_FAULTS=$${LOGGOS_CHAOS_FAULTS:-all} LOGGOS_CHAOS_SECONDS=$${LOGGOS_CHAOS_SECONDS:-1200} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture --test-threads 1 chaos_of_
 	LOGGOS_CHAOS_SECONDS=$${LOGGOS_TRANSACTION_CHAOS_SECONDS:-600} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture transactional_copy

@@ -1,9 +1,13 @@
 //! Kills, power cuts and random faults under load.
 
+mod compacted_transactions;
+mod corrupt_files;
 mod group_faults;
 mod journal_bypass;
 mod kill_under_load;
 mod power_cut_cluster;
 mod power_cut_single;
 mod random_faults;
+mod scenarios;
+mod schedule;
 mod transactional_copy;

@@ -167,7 +167,7 @@ fn survive(cuts: &[&[usize]]) {
     let place = powered.place();
     let addresses: Vec<SocketAddr> = powered.servers.iter().map(|server| server.addresses().kafka).collect();
     let truth = MetadataCheck::watch(&addresses, TOPIC);
-    let producers = Producers::start(&place);
+    let producers = Producers::start(&place, None);
     let groups = ["classic", "consumer"].map(|protocol| Group::start(&place, protocol, 0));
     let marks = Marks::start(&place);
     let work = || {

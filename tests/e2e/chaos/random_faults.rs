@@ -1,149 +1,52 @@
-//! Three and five combined servers, each on a host and a disk of its own, lose each other in every way: killed, paused,
-//! stopped, cut off in five ways, with a full disk, with a new disk or an old one, with a twin, all at once; while idempotent producers write and
-//! groups read. Nothing that was acknowledged is lost, doubled or swapped, every group stands where it should, and no
-//! broker ever says of the cluster what can't be.
-//!
-//! The schedule of faults is drawn from `LOGGOS_CHAOS_SEED` before it begins; `LOGGOS_CHAOS_SECONDS` says for
-//! how long. Needs root, for the network namespaces and the disks.
+//! Combined servers, each on a host and a disk of its own, and the faults of a `schedule` done to them. A failed test keeps
+//! their logs and data. Needs root, for the network namespaces and the disks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::Write as _;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
-use crate::support::broker_cluster::segments;
-use crate::support::chaos_workload::{Group, Place, Producers};
+use super::corrupt_files::{Corruption, corrupt};
+pub(super) use super::schedule::planned_faults;
+use super::schedule::{Event, Fault};
+use crate::support::client_log::time_of_day;
 use crate::support::disk_image::Image;
-use crate::support::metadata_check::{MetadataCheck, in_sync_at, log_dirs_agree};
-use crate::support::network::{Cut, Network};
+use crate::support::metadata_check::in_sync_at;
+use crate::support::network::Network;
 use crate::support::process::{
-    Addresses, Server, child_log, eventually, is_root, loggos, loggos_ok, wrapped,
+    Addresses, Server, binary, child_log, eventually, is_root, loggos, loggos_ok, wrapped,
 };
-use crate::support::replica_files::{joined, same};
 
-const TOPIC: &str = "chaos";
 pub(super) const PARTITIONS: i32 = 6;
-/// How long the servers lose each other, unless `LOGGOS_CHAOS_SECONDS` says otherwise.
-const SECONDS: u64 = 60;
 /// Each server's disk: a small ring and the storm's records.
 const IMAGE_MIB: u64 = 1_536;
-/// The first event comes when everybody works.
-const CALM: Duration = Duration::from_secs(3);
 /// Each wait of an event for the cluster; longer than a start on a machine that has other work.
 pub(super) const PATIENCE: Duration = Duration::from_secs(240);
 
-/// A fault of a server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
-    /// Killed, and started again in the end.
-    Kill,
-    /// Stopped cleanly, and started again.
-    Stop,
-    Pause,
-    Cut(Cut),
-    /// Its disk is full.
-    Full,
-    /// Others lead what it led, because an operator says so.
-    Drain,
-    /// Killed, and comes back on an empty disk. Nothing else happens meanwhile.
-    NewDisk,
-    /// A copy of its broker's directory takes its place, some seconds old. Nothing else happens meanwhile.
-    Backup,
-    /// It and its neighbour get each other's directory, and their own again. Nothing else happens meanwhile.
-    Exchange,
-    /// A second broker with its number is started, on an empty directory.
-    Twin,
-    /// All are killed, and started again. Nothing else happens meanwhile.
-    KillAll,
-}
-
-/// Something that happens: when, for how long, to whom.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Event {
-    at: Duration,
-    lasts: Duration,
-    victim: usize,
-    fault: Fault,
-}
-
-impl Event {
-    fn end(&self) -> Duration {
-        self.at + self.lasts
-    }
-}
-
-/// The schedule for a seed.
-fn schedule(seed: u64, length: Duration, servers: usize) -> Vec<Event> {
-    let mut rng = SmallRng::seed_from_u64(seed);
-    let minority = (servers - 1) / 2;
-    let mut events: Vec<Event> = Vec::new();
-    let (mut at, mut turn) = (CALM, 0_usize);
-    while at < length {
-        // Each kind comes in its turn now and then, the frequent ones also in between.
-        let fault = match rng.random_range(0..3) {
-            0 => rng.random_range(0..2),
-            _ => {
-                turn += 1;
-                turn - 1
-            }
-        };
-        let fault = match fault % 15 {
-            0 => Fault::Kill,
-            1 => Fault::Pause,
-            2 => Fault::Cut(Cut::Full),
-            3 => Fault::Cut(Cut::Deaf),
-            4 => Fault::Full,
-            5 => Fault::Cut(Cut::Mute),
-            6 => Fault::Stop,
-            7 => Fault::Cut(Cut::Coordinator),
-            8 => Fault::NewDisk,
-            9 => Fault::Cut(Cut::Peers),
-            10 => Fault::Drain,
-            11 => Fault::Twin,
-            12 => Fault::Backup,
-            13 => Fault::Exchange,
-            _ => Fault::KillAll,
-        };
-        let lasts = Duration::from_millis(match fault {
-            Fault::Pause => rng.random_range(50..5_000),
-            Fault::Kill | Fault::Stop => rng.random_range(10..4_000),
-            Fault::Drain => 0,
-            _ => rng.random_range(500..6_000),
-        });
-        let alone = matches!(fault, Fault::NewDisk | Fault::Backup | Fault::Exchange | Fault::KillAll);
-        let ends = |at: Duration| events.iter().map(Event::end).filter(move |end| *end > at);
-        if alone {
-            at = ends(at).max().unwrap_or(at);
-        } else if ends(at).count() >= minority {
-            at = ends(at).min().unwrap_or(at);
-        }
-        let busy = events.iter().filter(|event| event.end() > at).map(|event| event.victim);
-        let busy: Vec<usize> = busy.collect();
-        let free: Vec<usize> = (0..servers).filter(|server| !busy.contains(server)).collect();
-        let victim = free[rng.random_range(0..free.len())];
-        events.push(Event { at, lasts, victim, fault });
-        let pause = if alone { lasts } else { Duration::ZERO };
-        at += pause + Duration::from_millis(rng.random_range(100..2_500));
-    }
-    events
-}
-
 /// The servers with their hosts and disks.
 pub(super) struct World {
-    servers: Vec<Server>,
+    pub(super) servers: Vec<Server>,
     network: Network,
     images: Vec<Image>,
     pub(super) bootstrap: String,
     topics: Vec<&'static str>,
     /// Why a server may end by itself.
     ended: BTreeMap<usize, String>,
-    /// The servers whose disks are full.
-    full: BTreeSet<usize>,
+    /// The servers whose disks are full or have failed.
+    sick: BTreeSet<usize>,
+    /// The faults that have begun and not ended.
+    active: Vec<Event>,
+    /// What was done to the files of the latest corrupted server.
+    corruptions: Vec<Corruption>,
+    /// The logs of servers and clients.
+    logs: TempDir,
     /// Copies of directories, and directories of twins.
     shelf: TempDir,
     twins: BTreeMap<usize, Child>,
@@ -151,11 +54,18 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn make(number: u8, count: usize) -> Option<Self> {
+        Self::running(&binary(), number, count)
+    }
+
+    /// The same, with servers of another version.
+    pub(super) fn running(binary: &Path, number: u8, count: usize) -> Option<Self> {
         if !is_root() {
             return None;
         }
         let network = Network::make(number, count)?;
         let images: Vec<Image> = (0..count).map(|_| Image::new(IMAGE_MIB)).collect::<Option<_>>()?;
+        let logs =
+            TempDir::with_prefix_in("chaos-", env!("CARGO_TARGET_TMPDIR")).expect("a directory for logs");
         let peers = network.hosts.iter().map(|host| format!("{host}:2888")).collect::<Vec<_>>().join(",");
         let mut servers: Vec<Server> = (0..count)
             .map(|at| {
@@ -178,33 +88,71 @@ impl World {
                     ["--set", "loggos.journal.bytes=33554432"],
                     ["--set", "log.segment.bytes=1048576"],
                     ["--set", "leader.imbalance.check.interval.seconds=2"],
+                    ["--set", "log.cleaner.backoff.ms=500"],
                     ["--set", "default.replication.factor=3"],
                     ["--set", "min.insync.replicas=2"],
                     // Shorter than most faults, so that followers fall out of sync, too, and not only away.
                     ["--set", "replica.lag.time.max.ms=2000"],
                 ];
                 let data_dir = images[at].path().join("data");
-                Server::at(&data_dir, addresses, network.wrapper(at), &settings.concat())
+                let mut server = Server::at(&data_dir, addresses, network.wrapper(at), &settings.concat());
+                server.binary = binary.to_owned();
+                server.log_file = Some(logs.path().join(format!("server-{id}.log")));
+                server
             })
             .collect();
-        let logs: Vec<_> = servers.iter_mut().map(Server::spawn).collect();
-        servers.iter_mut().zip(logs).for_each(|(server, log)| server.wait_up(log));
+        let starts: Vec<_> = servers.iter_mut().map(Server::spawn).collect();
+        servers.iter_mut().zip(starts).for_each(|(server, log)| server.wait_up(log));
         let bootstrap = servers.iter().map(Server::bootstrap).collect::<Vec<_>>().join(",");
         let shelf = TempDir::with_prefix("loggos-chaos-").expect("a temporary directory");
-        let (ended, full, twins) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        Some(Self { servers, network, images, bootstrap, topics: Vec::new(), ended, full, shelf, twins })
+        let (ended, sick, twins, topics, active, corruptions) = Default::default();
+        Some(Self {
+            servers,
+            network,
+            images,
+            bootstrap,
+            topics,
+            ended,
+            sick,
+            active,
+            corruptions,
+            logs,
+            shelf,
+            twins,
+        })
+    }
+
+    /// The directory that is kept if the test fails.
+    pub(super) fn logs(&self) -> &Path {
+        self.logs.path()
+    }
+
+    /// Reports a step, also in the log of events, where it has the time of day that the other logs have.
+    fn note(&self, step: &str) {
+        eprintln!("chaos: {step}");
+        let mut log =
+            File::options().create(true).append(true).open(self.logs().join("events.log")).expect("a file");
+        writeln!(log, "{} {step}", time_of_day()).expect("room for logs");
     }
 
     /// Creates a topic that the faults must not harm.
     pub(super) fn create(&mut self, topic: &'static str) {
+        self.create_with(topic, &[]);
+    }
+
+    /// The same, with these configs.
+    pub(super) fn create_with(&mut self, topic: &'static str, configs: &[&str]) {
         let partitions = PARTITIONS.to_string();
-        loggos_ok(&["topic", "create", topic, "--partitions", &partitions, "--bootstrap", &self.bootstrap]);
+        let mut line =
+            vec!["topic", "create", topic, "--partitions", &partitions, "--bootstrap", &self.bootstrap];
+        line.extend(configs.iter().flat_map(|config| ["--config", config]));
+        loggos_ok(&line);
         self.topics.push(topic);
         self.wait_in_sync();
     }
 
     /// Waits until all replicas are in sync, and restarts servers that have exited.
-    fn wait_in_sync(&mut self) {
+    pub(super) fn wait_in_sync(&mut self) {
         let deadline = Instant::now() + PATIENCE;
         loop {
             (0..self.servers.len()).for_each(|at| self.look_after(at));
@@ -220,10 +168,10 @@ impl World {
         }
     }
 
-    /// A server may end by itself only when its coordinator's disk is full, or when a twin registered before it. It is
+    /// A server may end by itself only when its coordinator's disk is full or has failed, or when a twin registered before it. It is
     /// started again when that fault is over.
     fn look_after(&mut self, at: usize) {
-        if self.full.contains(&at) || self.twins.contains_key(&at) {
+        if self.sick.contains(&at) || self.twins.contains_key(&at) {
             return;
         }
         if let Some(status) = self.servers[at].has_ended() {
@@ -246,7 +194,7 @@ impl World {
             Fault::Cut(cut) => self.network.cut_off(event.victim, cut),
             Fault::Full => {
                 self.ended.insert(event.victim, "its disk was full".to_owned());
-                self.full.insert(event.victim);
+                self.sick.insert(event.victim);
                 self.images[event.victim].fill();
             }
             Fault::Drain => {
@@ -282,7 +230,64 @@ impl World {
                 self.twins.insert(event.victim, twin);
             }
             Fault::KillAll => self.servers.iter_mut().for_each(Server::kill),
+            Fault::Hang => self.images[event.victim].freeze(),
+            Fault::Fail => {
+                self.sick.insert(event.victim);
+                self.images[event.victim].fail();
+            }
+            Fault::Corrupt | Fault::PowerCut => {
+                self.wait_in_sync();
+                if event.fault == Fault::PowerCut {
+                    self.servers.iter_mut().for_each(Server::kill);
+                    self.images.iter().for_each(Image::fail);
+                    (0..self.servers.len()).for_each(|at| self.remount(at));
+                } else {
+                    self.servers[event.victim].kill();
+                }
+                let mut rng = SmallRng::seed_from_u64(event.end().as_millis() as u64);
+                self.corruptions = corrupt(self.servers[event.victim].data_dir(), &mut rng);
+                self.corruptions.iter().for_each(|corruption| self.note(&corruption.to_string()));
+            }
         }
+    }
+
+    /// Gives a stopped server what its failed disk held.
+    fn remount(&mut self, at: usize) {
+        self.images[at] = self.images[at].cut().expect("a loop device, as before");
+        self.servers[at].move_to(&self.images[at].path().join("data"));
+    }
+
+    fn start_stopped(&mut self) {
+        self.servers.iter_mut().filter(|server| !server.is_started()).for_each(|server| drop(server.spawn()));
+    }
+
+    /// Starts a corrupted server and waits for its repair. If it refuses to start, it gets an empty disk.
+    fn recover(&mut self, at: usize) {
+        self.start_stopped();
+        let (server, mut ended) = (&mut self.servers[at], None);
+        let deadline = Instant::now() + PATIENCE;
+        while !server.is_up() && ended.is_none() {
+            assert!(Instant::now() < deadline, "server {} neither starts nor refuses to", at + 1);
+            std::thread::sleep(Duration::from_millis(20));
+            ended = server.has_ended();
+        }
+        if let Some(status) = ended {
+            let is_excused = self.corruptions.iter().any(Corruption::may_prevent_a_start);
+            assert!(
+                is_excused && matches!(status.code(), Some(1 | 2)),
+                "server {} did not start: {status}",
+                at + 1
+            );
+            std::fs::remove_dir_all(server.data_dir()).expect("its disk goes");
+            drop(server.spawn());
+            self.note("it refused to start, and got an empty disk");
+        }
+        // A corrupt segment may be found only by the scrubber, long after the start.
+        while let Some(left) = self.corruptions.iter().find(|corruption| !corruption.is_repaired()) {
+            assert!(Instant::now() < deadline, "not repaired within {PATIENCE:?}: {left}");
+            std::thread::sleep(Duration::from_millis(500));
+        }
+        self.wait_in_sync();
     }
 
     /// A broker's directory, and where its copy is.
@@ -342,7 +347,7 @@ impl World {
             Fault::Cut(_) => self.network.mend_host(event.victim),
             Fault::Full => {
                 self.images[event.victim].free();
-                self.full.remove(&event.victim);
+                self.sick.remove(&event.victim);
                 self.look_after(event.victim);
             }
             Fault::Drain => {}
@@ -373,7 +378,15 @@ impl World {
                 }
                 self.look_after(event.victim);
             }
-            Fault::KillAll => self.servers.iter_mut().for_each(|server| drop(server.spawn())),
+            Fault::KillAll => self.start_stopped(),
+            Fault::Hang => self.images[event.victim].thaw(),
+            Fault::Fail => {
+                server.kill();
+                self.remount(event.victim);
+                self.sick.remove(&event.victim);
+                drop(self.servers[event.victim].spawn());
+            }
+            Fault::Corrupt | Fault::PowerCut => self.recover(event.victim),
         }
     }
 
@@ -392,72 +405,48 @@ impl World {
             let acknowledged = progress();
             if begins {
                 let millis = lasts.as_millis();
-                eprintln!(
-                    "chaos: {:>6} ms {fault:?} of {} for {millis} ms, {acknowledged} acknowledged",
-                    at.as_millis(),
-                    victim + 1
-                );
+                let (at, id) = (at.as_millis(), victim + 1);
+                self.note(&format!(
+                    "{at:>6} ms {fault:?} of {id} for {millis} ms, {acknowledged} acknowledged"
+                ));
                 self.begin(&event);
+                self.active.push(event);
             } else {
+                self.active.retain(|active| active.victim != victim);
                 self.end(&event);
             }
             over = at;
         }
         progress();
+        self.heal();
+    }
+
+    /// Ends the faults that a failed run has left, so that everything can be read back.
+    pub(super) fn heal(&mut self) {
+        while let Some(event) = self.active.pop() {
+            self.end(&event);
+        }
         self.network.mend();
+        self.start_stopped();
         self.wait_in_sync();
     }
 }
 
-/// The seed and the schedule that the environment asks for.
-pub(super) fn planned_faults(servers: usize) -> (u64, Vec<Event>) {
-    let variable = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seed = variable("LOGGOS_CHAOS_SEED").unwrap_or_else(|| rand::random_range(0..1_000_000));
-    let seconds = variable("LOGGOS_CHAOS_SECONDS").unwrap_or(SECONDS);
-    eprintln!("chaos of {servers}: LOGGOS_CHAOS_SEED={seed} LOGGOS_CHAOS_SECONDS={seconds}");
-    (seed, schedule(seed, Duration::from_secs(seconds), servers))
-}
-
-fn chaos(number: u8, servers: usize) {
-    let Some(mut world) = World::make(number, servers) else { return };
-    let (seed, events) = planned_faults(servers);
-    world.create(TOPIC);
-    let place = Place { bootstrap: world.bootstrap.clone(), topic: TOPIC.to_owned(), partitions: PARTITIONS };
-    let addresses: Vec<SocketAddr> = world.servers.iter().map(|server| server.addresses().kafka).collect();
-    let truth = MetadataCheck::watch(&addresses, TOPIC);
-    let producers = Producers::start(&place);
-    let groups = ["classic", "consumer"].map(|protocol| Group::start(&place, protocol, seed));
-    world.run(&events, &|| {
-        producers.assert_unharmed();
-        producers.acknowledged()
-    });
-    let ends = producers.end();
-    for group in groups {
-        group.end(&ends);
+impl Drop for World {
+    fn drop(&mut self) {
+        // A process cannot be killed while its disk hangs.
+        self.images.iter().for_each(Image::thaw);
+        self.servers.iter_mut().filter(|server| server.is_started()).for_each(Server::kill);
+        for twin in self.twins.values_mut() {
+            let _ = twin.kill().and_then(|()| twin.wait());
+        }
+        if std::thread::panicking() {
+            for (id, server) in (1..).zip(&self.servers) {
+                let copy = self.logs().join(format!("data-{id}"));
+                let _ = Command::new("cp").arg("-a").arg(server.data_dir()).arg(copy).status();
+            }
+            self.logs.disable_cleanup(true);
+            eprintln!("chaos: the logs and the data are kept in {}", self.logs().display());
+        }
     }
-    let answers = truth.end();
-    world.wait_in_sync();
-    log_dirs_agree(&world.servers, TOPIC, PARTITIONS as usize);
-    let copies = || world.servers.iter().map(|server| segments(server, TOPIC)).collect::<Vec<_>>();
-    eventually("all replicas are the same, byte by byte", || {
-        let copies: Vec<BTreeMap<String, Vec<u8>>> = copies().into_iter().map(joined).collect();
-        same(&copies, PARTITIONS as usize)
-    });
-    let records: i64 = ends.values().sum();
-    eprintln!(
-        "chaos of {servers}: {} events, {records} records, {answers} answers of brokers held true",
-        events.len()
-    );
-}
-
-#[test]
-#[ignore = "minutes of faults: make chaos"]
-fn chaos_of_three_servers_loses_nothing() {
-    chaos(3, 3);
-}
-
-#[test]
-#[ignore = "minutes of faults: make chaos"]
-fn chaos_of_five_servers_loses_nothing() {
-    chaos(4, 5);
 }

@@ -3,6 +3,7 @@
 //! sent it, once and in order, and each group must have read all of it and stand at its end.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -19,6 +20,7 @@ use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
+use crate::support::client_log::ClientLog;
 use crate::support::process::eventually;
 use crate::support::produce_load::watermarks;
 
@@ -33,6 +35,8 @@ const PATIENCE: Duration = Duration::from_secs(180);
 /// How often a member commits. It waits for each commit: librdkafka repeats one that was refused after it has committed
 /// further, and no broker can tell that from a wish to read again. So a group that goes back is the brokers' doing.
 const COMMIT_EVERY: Duration = Duration::from_millis(300);
+/// How many of a partition's problems a failure lists.
+const PROBLEMS_SHOWN: usize = 10;
 /// How many members each group has.
 const MEMBERS: usize = 3;
 
@@ -48,98 +52,51 @@ pub struct Place {
 #[derive(Default)]
 struct Tally {
     sent: AtomicU64,
+    /// The numbers of the records that are not acknowledged.
+    pending: Mutex<BTreeSet<u64>>,
     acknowledged: AtomicU64,
-    failed: Mutex<Vec<String>>,
-    /// Numbers of records that it sent again without need, and how often.
-    repeated: Mutex<BTreeMap<u64, usize>>,
-    /// Numbers of records of which it doesn't know whether they were written.
-    doubtful: Mutex<BTreeSet<u64>>,
-    /// The broker that last refused a batch of each partition.
-    refused: Mutex<BTreeMap<u64, String>>,
-    /// Sequence gaps that a broker reported behind a batch that it had refused itself.
-    gaps: Mutex<Vec<String>>,
+    /// Records given up, and sequence gaps that brokers reported.
+    errors: Mutex<Vec<String>>,
 }
 
 impl Tally {
-    /// Hears what became of records. librdkafka sends some again under a new epoch, where no broker can know them
-    /// (2.12.1 and 2.16.0): those under way to a broker that left the metadata, which it takes for never written
-    /// (`RD_KAFKA_RESP_ERR__DESTROY_BROKER` in `rd_kafka_err_action`), and, when it has made a gap itself in one partition,
-    /// whatever is in doubt in all others.
-    fn hear(&self, said: &str, partitions: u64) {
-        let mut doubtful = self.doubtful.lock().expect("whole");
-        let again = |number| *self.repeated.lock().expect("whole").entry(number).or_default() += 1;
-        if said.contains("All partitions drained, bumped epoch") {
-            std::mem::take(&mut *doubtful).into_iter().for_each(again);
-        }
-        let Some(Spoken { broker, partition, first, count, rest }) = spoken_of(said) else { return };
-        let numbers = (first..first + count).map(|place| place * partitions + partition);
-        if rest.contains("Broker handle destroyed") {
-            numbers.for_each(again);
-        } else if rest.contains("MsgPossiblyPersisted") {
-            doubtful.extend(numbers);
-        } else if rest.ends_with(" delivered") {
-            for number in numbers {
-                doubtful.remove(&number);
-            }
-        }
-        if rest.contains("encountered error") {
-            // When a partition moves, librdkafka may send the next batch to the new leader before the one that the old leader
-            // refused (2.16.0, both within a millisecond): that gap is its own.
-            let last = self.refused.lock().expect("whole").insert(partition, broker.to_owned());
-            if rest.contains("out of order sequence number") && last.as_deref() == Some(broker) {
-                self.gaps.lock().expect("whole").push(said.to_owned());
-            }
-        }
+    fn sending(&self, number: u64) {
+        self.pending.lock().expect("no panic").insert(number);
+        self.sent.store(number + 1, Ordering::Relaxed);
     }
-}
 
-/// A batch as librdkafka's debug log describes it.
-struct Spoken<'a> {
-    broker: &'a str,
-    partition: u64,
-    /// The first record's place among its producer's, and how many there are.
-    first: u64,
-    count: u64,
-    rest: &'a str,
-}
-
-fn spoken_of(said: &str) -> Option<Spoken<'_>> {
-    let (before, after) = said.split_once("]: MessageSet with ")?;
-    let (broker, partition) = before.rsplit_once('[')?;
-    let (count, rest) = after.split_once(' ')?;
-    let (first, _) = after.split_once("(MsgId ")?.1.split_once(',')?;
-    let first = first.parse::<u64>().ok()? - 1;
-    Some(Spoken { broker, partition: partition.parse().ok()?, first, count: count.parse().ok()?, rest })
+    fn settled(&self, number: u64, error: Option<String>) {
+        if let Some(error) = error {
+            return self.errors.lock().expect("no panic").push(format!("record {number} failed: {error}"));
+        }
+        self.pending.lock().expect("no panic").remove(&number);
+        self.acknowledged.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 /// librdkafka's callbacks.
 struct Count {
     tally: Arc<Tally>,
-    partitions: u64,
-    /// The file for librdkafka's idempotence log, where servers keep their logs.
-    log: Option<Mutex<std::fs::File>>,
+    log: Option<Mutex<ClientLog>>,
 }
 
 impl ClientContext for Count {
-    fn log(&self, _: RDKafkaLogLevel, what: &str, message: &str) {
-        use std::io::Write as _;
-        self.tally.hear(message, self.partitions);
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970");
+    fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
+        // librdkafka recovers from a gap with a new epoch, in which it can repeat records.
+        if message.contains("out of order sequence number") || message.contains("bumped epoch") {
+            self.tally.errors.lock().expect("no panic").push(message.to_owned());
+        }
         if let Some(log) = &self.log {
-            let at = now.as_secs_f64() % 86_400.0;
-            writeln!(log.lock().expect("whole"), "{at:.3} {what} {message}").expect("room for logs");
+            log.lock().expect("no panic").write(facility, message);
         }
     }
 }
 
 impl ProducerContext for Count {
-    type DeliveryOpaque = ();
+    type DeliveryOpaque = usize;
 
-    fn delivery(&self, result: &DeliveryResult<'_>, (): ()) {
-        match result {
-            Ok(_) => drop(self.tally.acknowledged.fetch_add(1, Ordering::Relaxed)),
-            Err((error, _)) => self.tally.failed.lock().expect("unharmed").push(error.to_string()),
-        }
+    fn delivery(&self, result: &DeliveryResult<'_>, number: usize) {
+        self.tally.settled(number as u64, result.as_ref().err().map(|(error, _)| error.to_string()));
     }
 }
 
@@ -152,15 +109,18 @@ pub struct Producers {
 }
 
 impl Producers {
-    /// Starts two of librdkafka's, of which one sends each record by itself, and one of our own.
-    pub fn start(place: &Place) -> Self {
+    /// Starts two of librdkafka's, of which one sends each record by itself, and one of our own. librdkafka's debug logs go
+    /// to the directory `logs`.
+    pub fn start(place: &Place, logs: Option<&Path>) -> Self {
         let over = Arc::new(AtomicBool::new(false));
         let tallies: Vec<Arc<Tally>> = (0..3).map(|_| Arc::default()).collect();
         let threads = tallies.iter().enumerate().map(|(id, tally)| {
             let (place, over, tally) = (place.clone(), Arc::clone(&over), Arc::clone(tally));
+            let path = logs.map(|logs| logs.join(format!("producer-{id}.log")));
+            let log = move || path.as_deref().map(ClientLog::create);
             std::thread::spawn(move || match id {
-                0 => librdkafka(id, &place, "5", &over, &tally),
-                1 => librdkafka(id, &place, "0", &over, &tally),
+                0 => librdkafka(id, &place, "5", &over, &tally, log()),
+                1 => librdkafka(id, &place, "0", &over, &tally, log()),
                 _ => own(id, &place, &over, &tally),
             })
         });
@@ -173,44 +133,38 @@ impl Producers {
         self.tallies.iter().map(|tally| tally.acknowledged.load(Ordering::Relaxed)).sum()
     }
 
-    /// Panics if a record was given up.
+    /// Panics if a record was given up, or a broker has reported a sequence gap.
     pub fn assert_unharmed(&self) {
         for (id, tally) in self.tallies.iter().enumerate() {
-            let failed = tally.failed.lock().expect("unharmed");
-            assert!(
-                failed.is_empty(),
-                "producer {id}: {} records given up: {:?}",
-                failed.len(),
-                failed.first()
-            );
-            let gaps = tally.gaps.lock().expect("whole");
-            assert!(gaps.is_empty(), "producer {id}: brokers missed what was on its way: {gaps:?}");
+            let errors = tally.errors.lock().expect("no panic").clone();
+            assert!(errors.is_empty(), "producer {id}: {} errors, the first: {}", errors.len(), errors[0]);
         }
     }
 
-    /// Waits for every record, and reads everything again. Gives each partition's length.
+    /// Waits for every record, and reads all partitions back before it judges anything. Returns their lengths.
     pub fn end(mut self) -> BTreeMap<i32, i64> {
         self.over.store(true, Ordering::Release);
-        for thread in self.threads.drain(..) {
-            thread.join().expect("a producer ends");
-        }
-        self.assert_unharmed();
-        let mut sent = Vec::new();
-        for (id, tally) in self.tallies.iter().enumerate() {
-            sent.push(tally.sent.load(Ordering::Relaxed));
-            assert_eq!(
-                tally.acknowledged.load(Ordering::Relaxed),
-                sent[id],
-                "producer {id}: acknowledged of sent"
+        let mut problems = Vec::new();
+        for (id, thread) in self.threads.drain(..).enumerate() {
+            problems.extend(thread.join().err().map(|_| format!("producer {id} panicked")));
+            let pending = self.tallies[id].pending.lock().expect("no panic").len();
+            problems.extend(
+                (pending > 0).then(|| format!("producer {id}: {pending} records are not acknowledged")),
             );
         }
-        eprintln!("crowd: {sent:?} records sent and acknowledged");
-        let mut repeated: Vec<BTreeMap<u64, usize>> =
-            self.tallies.iter().map(|tally| tally.repeated.lock().expect("whole").clone()).collect();
-        let partitions = 0..self.place.partitions;
-        partitions
-            .map(|partition| (partition, check_partition(&self.place, partition, &sent, &mut repeated)))
-            .collect()
+        let ends = (0..self.place.partitions).map(|partition| {
+            let (end, found) = read_back(&self.place, partition, &self.tallies);
+            let named = |problem: &String| format!("{}-{partition}: {problem}", self.place.topic);
+            problems.extend(found.iter().take(PROBLEMS_SHOWN).map(named));
+            problems
+                .extend((found.len() > PROBLEMS_SHOWN).then(|| named(&format!("{} in all", found.len()))));
+            (partition, end)
+        });
+        let ends = ends.collect();
+        assert!(problems.is_empty(), "{}", problems.join("\n"));
+        eprintln!("read back: all {} acknowledged records, once and in order", self.acknowledged());
+        self.assert_unharmed();
+        ends
     }
 }
 
@@ -218,11 +172,14 @@ fn payload(id: usize, number: u64) -> String {
     format!("{id} {number} {:.>80}", "")
 }
 
-fn librdkafka(id: usize, place: &Place, linger: &str, over: &AtomicBool, tally: &Arc<Tally>) {
-    let log = std::env::var_os("LOGGOS_E2E_LOG").map(|dir| {
-        let path = std::path::Path::new(&dir).join(format!("producer-{id}"));
-        Mutex::new(std::fs::File::create(path).expect("a directory for logs"))
-    });
+fn librdkafka(
+    id: usize,
+    place: &Place,
+    linger: &str,
+    over: &AtomicBool,
+    tally: &Arc<Tally>,
+    log: Option<ClientLog>,
+) {
     let producer: BaseProducer<Count> = ClientConfig::new()
         .set("bootstrap.servers", &place.bootstrap)
         .set("enable.idempotence", "true")
@@ -234,9 +191,9 @@ fn librdkafka(id: usize, place: &Place, linger: &str, over: &AtomicBool, tally: 
         .set("reconnect.backoff.ms", "10")
         .set("reconnect.backoff.max.ms", "200")
         .set("retry.backoff.ms", "20")
-        .set("debug", if log.is_some() { "msg,eos,broker,topic" } else { "msg" })
+        .set("debug", "msg,eos,broker,topic")
         .set_log_level(RDKafkaLogLevel::Debug)
-        .create_with_context(Count { tally: Arc::clone(tally), partitions: place.partitions as u64, log })
+        .create_with_context(Count { tally: Arc::clone(tally), log: log.map(Mutex::new) })
         .expect("a producer");
     let mut number = 0;
     while !over.load(Ordering::Acquire) {
@@ -246,10 +203,10 @@ fn librdkafka(id: usize, place: &Place, linger: &str, over: &AtomicBool, tally: 
         }
         let text = payload(id, number);
         let partition = i32::try_from(number % place.partitions as u64).expect("small");
-        if producer.send(BaseRecord::<str, str>::to(&place.topic).partition(partition).payload(&text)).is_ok()
-        {
+        let record = BaseRecord::<str, str, _>::with_opaque_to(&place.topic, number as usize);
+        if producer.send(record.partition(partition).payload(&text)).is_ok() {
+            tally.sending(number);
             number += 1;
-            tally.sent.store(number, Ordering::Relaxed);
         }
     }
     let _ = producer.flush(PATIENCE);
@@ -268,14 +225,12 @@ fn own(id: usize, place: &Place, over: &AtomicBool, tally: &Arc<Tally>) {
         let producer = OwnProducer::new(config);
         let topic = TopicName::new(place.topic.clone());
         let outstanding = Arc::new(tokio::sync::Semaphore::new(OUTSTANDING_LIMIT as usize));
-        let mut number = 0_u64;
-        while !over.load(Ordering::Acquire) {
+        for number in (0_u64..).take_while(|_| !over.load(Ordering::Acquire)) {
             tokio::time::sleep(PACE).await;
             let permit = Arc::clone(&outstanding).acquire_owned().await.expect("open");
             let partition = i32::try_from(number % place.partitions as u64).expect("small");
             let message = OwnMessage::of(payload(id, number));
-            number += 1;
-            tally.sent.store(number, Ordering::Relaxed);
+            tally.sending(number);
             let queued = producer.queue(&topic, Some(PartitionId::new(partition)), message).await;
             let tally = Arc::clone(tally);
             tokio::spawn(async move {
@@ -284,10 +239,7 @@ fn own(id: usize, place: &Place, over: &AtomicBool, tally: &Arc<Tally>) {
                     Ok(delivery) => delivery.await,
                     Err(error) => Err(error),
                 };
-                match written {
-                    Ok(_) => drop(tally.acknowledged.fetch_add(1, Ordering::Relaxed)),
-                    Err(error) => tally.failed.lock().expect("unharmed").push(error.to_string()),
-                }
+                tally.settled(number, written.err().map(|error| error.to_string()));
             });
         }
         let _ = tokio::time::timeout(PATIENCE, producer.flush()).await;
@@ -296,14 +248,9 @@ fn own(id: usize, place: &Place, over: &AtomicBool, tally: &Arc<Tally>) {
     });
 }
 
-/// Reads a partition: from each producer what it sent there, once and in order, and nothing else, but for what it has
-/// `repeated`. Gives its length.
-fn check_partition(
-    place: &Place,
-    partition: i32,
-    sent: &[u64],
-    repeated: &mut [BTreeMap<u64, usize>],
-) -> i64 {
+/// Reads a partition, which must hold each producer's acknowledged records once and in order. Returns its length and all
+/// that is wrong.
+fn read_back(place: &Place, partition: i32, tallies: &[Arc<Tally>]) -> (i64, Vec<String>) {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", &place.bootstrap)
         .set("group.id", "crowd-check")
@@ -312,42 +259,43 @@ fn check_partition(
         .create()
         .expect("a consumer");
     let (low, high) = watermarks(&consumer, &place.topic, partition);
-    assert_eq!(low, 0, "nothing expires");
     let mut assignment = TopicPartitionList::new();
     assignment.add_partition_offset(&place.topic, partition, Offset::Offset(low)).expect("an offset");
     consumer.assign(&assignment).expect("an assignment");
-    let step = place.partitions as u64;
-    let mut due: Vec<u64> = sent.iter().map(|_| u64::try_from(partition).expect("small")).collect();
-    let (mut next, deadline) = (low, Instant::now() + PATIENCE);
-    while next < high {
-        assert!(Instant::now() < deadline, "{}-{partition}: stuck at {next} of {high}", place.topic);
+    let mut problems = Vec::new();
+    let mut numbers: Vec<Vec<(u64, i64)>> = vec![Vec::new(); tallies.len()];
+    let (mut next, deadline) = (0, Instant::now() + PATIENCE);
+    while next < high && Instant::now() < deadline {
         let Some(Ok(message)) = consumer.poll(Duration::from_millis(200)) else { continue };
-        assert_eq!(message.offset(), next, "{}-{partition}: offsets are dense", place.topic);
-        next += 1;
+        let offset = message.offset();
+        problems.extend((offset != next).then(|| format!("offset {offset} came where {next} was due")));
+        next = offset + 1;
         let text = std::str::from_utf8(message.payload().expect("a payload")).expect("text");
-        let mut words = text.split(' ').map(|word| word.parse::<u64>().unwrap_or(u64::MAX));
+        let mut words = text.split(' ').map(|word| word.parse::<u64>().expect("a number"));
         let (id, number) = (words.next().expect("an id") as usize, words.next().expect("a number"));
-        if number < due[id]
-            && let Some(left) = repeated[id].get_mut(&number).filter(|left| **left > 0)
-        {
-            *left -= 1;
-            eprintln!("{}-{partition} at {}: its client sent {number} again", place.topic, message.offset());
-            continue;
+        numbers[id].push((number, offset));
+    }
+    problems.extend((next < high).then(|| format!("reading is stuck at {next} of {high}")));
+    for (id, (tally, numbers)) in tallies.iter().zip(numbers).enumerate() {
+        let due = (partition as u64..tally.sent.load(Ordering::Relaxed)).step_by(place.partitions as usize);
+        let found = compare(&numbers, due.collect(), &tally.pending.lock().expect("no panic"));
+        problems.extend(found.into_iter().map(|problem| format!("producer {id}'s {problem}")));
+    }
+    (high, problems)
+}
+
+/// Compares the numbers that were `read`, each with its offset, to those that were `sent`. Losses come first.
+fn compare(read: &[(u64, i64)], mut sent: BTreeSet<u64>, pending: &BTreeSet<u64>) -> Vec<String> {
+    let (mut misplaced, mut latest) = (Vec::new(), 0);
+    for &(number, offset) in read {
+        if !sent.remove(&number) {
+            misplaced.push(format!("record {number} is repeated at offset {offset}"));
+        } else if number < latest {
+            misplaced.push(format!("record {number} comes after {latest}, at offset {offset}"));
         }
-        assert_eq!(
-            number,
-            due[id],
-            "{}-{partition} at {}: of producer {id} came {number}, due was {} (less: twice; more: lost)",
-            place.topic,
-            message.offset(),
-            due[id]
-        );
-        due[id] += step;
+        latest = latest.max(number);
     }
-    for (id, (due, sent)) in due.iter().zip(sent).enumerate() {
-        assert!(*due >= *sent, "{}-{partition}: producer {id}'s {due} of {sent} is lost", place.topic);
-    }
-    high
+    sent.difference(pending).map(|number| format!("record {number} is lost")).chain(misplaced).collect()
 }
 
 /// A group's progress: for each partition the offset before which all was read.
@@ -515,31 +463,12 @@ fn live(place: &Place, name: &str, protocol: &str, life: Duration, over: &Atomic
 }
 
 #[test]
-fn what_librdkafka_may_send_again_is_heard() {
-    let tally = Tally::default();
-    let hear = |place: u64, what: &str| {
-        let sequence = place - 1;
-        let records = format!("MessageSet with 2 message(s) (MsgId {place}, BaseSeq {sequence})");
-        tally.hear(&format!("[thrd:10.0.0.5:9092/5]: 10.0.0.5:9092/5: chaos [2]: {records} {what}"), 6);
-    };
-    let repeated = || tally.repeated.lock().expect("whole").keys().copied().collect::<Vec<_>>();
-    hear(
-        11,
-        "encountered error: Local: Broker handle destroyed without termination (actions Refresh,MsgNotPersisted)",
+fn reading_back_tells_lost_from_repeated_and_reordered() {
+    let compare =
+        |read: &[u64]| compare(&Vec::from_iter(read.iter().copied().zip(0..)), (0..4).collect(), &[3].into());
+    assert!(compare(&[0, 1, 2]).is_empty() && compare(&[0, 1, 2, 3]).is_empty());
+    assert_eq!(
+        compare(&[2, 0, 2]),
+        ["record 1 is lost", "record 0 comes after 2, at offset 1", "record 2 is repeated at offset 2"]
     );
-    assert_eq!(repeated(), [62, 68]);
-    for place in [21, 31] {
-        hear(
-            place,
-            "encountered error: Local: Broker transport failure (actions Refresh,MsgPossiblyPersisted)",
-        );
-    }
-    hear(21, "delivered");
-    assert_eq!(repeated(), [62, 68], "what is in doubt is asked for under the same epoch");
-    tally.hear("[thrd:10.0.0.3:9092/3]: All partitions drained, bumped epoch to PID{Id:1000,Epoch:1}", 6);
-    assert_eq!(repeated(), [62, 68, 182, 188]);
-    let gap =
-        "encountered error: Broker: Broker received an out of order sequence number (actions Permanent)";
-    hear(41, gap);
-    assert_eq!(tally.gaps.lock().expect("whole").len(), 1, "that broker has refused the batch before it");
 }

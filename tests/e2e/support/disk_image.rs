@@ -64,6 +64,23 @@ impl Image {
         std::fs::remove_file(self.ballast()).expect("the ballast goes");
     }
 
+    /// Makes every write and sync hang until [`Image::thaw`].
+    pub fn freeze(&self) {
+        run(Command::new("fsfreeze").arg("--freeze").arg(&self.mount));
+    }
+
+    /// Lets them go on, if they hang.
+    pub fn thaw(&self) {
+        let _ = Command::new("fsfreeze").arg("--unfreeze").arg(&self.mount).output();
+    }
+
+    /// Makes every read and write fail with EIO, and drops what was not flushed. Only a [`cut`](Self::cut) works again.
+    pub fn fail(&self) {
+        // EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH, which Rust can call only as unsafe code.
+        let script = "import fcntl, os, struct, sys; fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
+        run(Command::new("python3").args(["-c", script]).arg(&self.mount));
+    }
+
     fn ballast(&self) -> PathBuf {
         self.mount.join("ballast")
     }
@@ -76,6 +93,7 @@ impl Image {
 
 impl Drop for Image {
     fn drop(&mut self) {
+        self.thaw();
         let _ = Command::new("umount").arg("-l").arg(&self.mount).status();
     }
 }

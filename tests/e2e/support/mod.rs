@@ -5,6 +5,7 @@ pub mod apache_kafka;
 pub mod broker_cluster;
 pub mod cell;
 pub mod chaos_workload;
+pub mod client_log;
 pub mod combined_cluster;
 pub mod coordinator;
 pub mod disk_image;

@@ -59,8 +59,13 @@ impl Network {
             return None;
         }
         let id = std::process::id();
-        let (tag, subnet) = (format!("{id}{number}"), id % 200 + 20);
-        let net = format!("10.{}.{subnet}", 90 + number);
+        let tag = format!("{id}{number}");
+        // Another run may have the subnet that the process id suggests.
+        let taken = Command::new("ip").args(["-4", "addr"]).output().expect("ip starts").stdout;
+        let mut nets = (id..id + 200).map(|id| format!("10.{}.{}", 90 + number, id % 200 + 20));
+        let net = nets
+            .find(|net| !String::from_utf8_lossy(&taken).contains(&format!(" {net}.")))
+            .expect("a free subnet");
         let network = Self {
             bridge: format!("lgb{tag}"),
             hosts: (1..=count).map(|at| format!("{net}.{at}")).collect(),

@@ -27,13 +27,17 @@ pub fn binary() -> PathBuf {
 
 /// A start of the binary by `wrapper`, such as `ip netns exec NAME`; by nobody if it is empty.
 pub fn wrapped(wrapper: &[String]) -> Command {
+    wrap(wrapper, &binary())
+}
+
+fn wrap(wrapper: &[String], binary: &Path) -> Command {
     match wrapper.split_first() {
         Some((first, rest)) => {
             let mut command = Command::new(first);
-            command.args(rest).arg(binary());
+            command.args(rest).arg(binary);
             command
         }
-        None => Command::new(binary()),
+        None => Command::new(binary),
     }
 }
 
@@ -66,6 +70,10 @@ pub struct Server {
     extra: Vec<String>,
     /// The command that wraps the binary, such as `ip netns exec`.
     wrapper: Vec<String>,
+    /// The binary of its next start.
+    pub binary: PathBuf,
+    /// The file that keeps its whole log, from its next start on.
+    pub log_file: Option<PathBuf>,
     addresses: Addresses,
     /// The last lines of its log.
     said: Lines,
@@ -129,7 +137,18 @@ impl Server {
     pub fn at(data_dir: &Path, addresses: Addresses, wrapper: Vec<String>, extra: &[&str]) -> Self {
         let extra = extra.iter().map(|&argument| argument.to_owned()).collect();
         let said = Lines::default();
-        Self { child: None, data_dir: data_dir.to_owned(), extra, wrapper, addresses, said, _own: None }
+        let (binary, log_file) = (binary(), None);
+        Self {
+            child: None,
+            data_dir: data_dir.to_owned(),
+            binary,
+            log_file,
+            extra,
+            wrapper,
+            addresses,
+            said,
+            _own: None,
+        }
     }
 
     /// `host:port` for Kafka clients.
@@ -238,7 +257,7 @@ impl Server {
         let _ = fs::remove_file(self.data_dir.join("addresses.json"));
         let Addresses { kafka, coordinator, http } = self.addresses.clone();
         let coordinator = coordinator.unwrap_or(SocketAddr::from(([127, 0, 0, 1], 0)));
-        let mut command = wrapped(&self.wrapper);
+        let mut command = wrap(&self.wrapper, &self.binary);
         let gives_peer = self.extra.iter().any(|given| given == "--peer-listen");
         let mut child = command
             .args(["serve", "--data-dir"])
@@ -252,7 +271,7 @@ impl Server {
             .stderr(Stdio::piped())
             .spawn()
             .expect("the binary starts");
-        let log = forward_log(&mut child, &kafka.to_string(), Arc::clone(&self.said));
+        let log = forward_log(&mut child, &kafka.to_string(), self.log_file.clone(), Arc::clone(&self.said));
         self.child = Some(child);
         log
     }
@@ -263,6 +282,11 @@ impl Server {
         let is_up = self.child.is_some() && addresses.is_some();
         self.addresses = addresses.unwrap_or_else(|| self.addresses.clone());
         is_up
+    }
+
+    /// Whether it was started, and has not been seen to end.
+    pub const fn is_started(&self) -> bool {
+        self.child.is_some()
     }
 
     /// Its exit code, if it has ended by itself.
@@ -297,13 +321,17 @@ fn read_addresses(data_dir: &Path) -> Option<Addresses> {
 
 /// Keeps the child's pipe empty; its last lines are there when a start fails. `LOGGOS_E2E_LOG` names a directory for
 /// a file per server, or has all of it on our own stderr.
-fn forward_log(child: &mut Child, name: &str, said: Lines) -> std::thread::JoinHandle<String> {
+fn forward_log(
+    child: &mut Child,
+    name: &str,
+    path: Option<PathBuf>,
+    said: Lines,
+) -> std::thread::JoinHandle<String> {
     let pipe = child.stderr.take().expect("stderr is piped");
     let wanted = std::env::var_os("LOGGOS_E2E_LOG").map(PathBuf::from);
-    let mut file = wanted.as_ref().filter(|path| path.is_dir()).map(|dir| {
-        let path = dir.join(name);
-        fs::File::options().create(true).append(true).open(path).expect("a file for the log")
-    });
+    let path = path.or_else(|| wanted.as_ref().filter(|path| path.is_dir()).map(|dir| dir.join(name)));
+    let mut file = path
+        .map(|path| fs::File::options().create(true).append(true).open(path).expect("a file for the log"));
     std::thread::spawn(move || {
         for line in BufReader::new(pipe).lines().map_while(Result::ok) {
             match &mut file {

@@ -1,0 +1,110 @@
+//! Idempotent producers write and groups read while the servers of `random_faults` fail or are upgraded. Nothing that was
+//! acknowledged is lost, doubled or swapped, every group stands where it should, and no broker reports an impossible state.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+
+use super::compacted_transactions::CompactedTransactions;
+use super::random_faults::{PARTITIONS, World};
+use super::schedule::{has_disk_faults, planned_faults};
+use crate::support::broker_cluster::segments;
+use crate::support::chaos_workload::{Group, Place, Producers};
+use crate::support::metadata_check::{MetadataCheck, log_dirs_agree};
+use crate::support::process::{binary, eventually};
+use crate::support::replica_files::{joined, same};
+
+const TOPIC: &str = "chaos";
+
+/// The steps that have panicked. Later steps still run, so that a failure shows whether anything was lost.
+#[derive(Default)]
+struct Failures(Vec<&'static str>);
+
+impl Failures {
+    fn step<T>(&mut self, name: &'static str, step: impl FnOnce() -> T) -> Option<T> {
+        catch_unwind(AssertUnwindSafe(step)).inspect_err(|_| self.0.push(name)).ok()
+    }
+}
+
+/// Runs `faults` under the workload. They are given a check that counts the acknowledged records.
+fn survive(
+    mut world: World,
+    seed: u64,
+    has_transactions: bool,
+    faults: impl FnOnce(&mut World, &dyn Fn() -> u64),
+) {
+    world.create(TOPIC);
+    let place = Place { bootstrap: world.bootstrap.clone(), topic: TOPIC.to_owned(), partitions: PARTITIONS };
+    let addresses: Vec<_> = world.servers.iter().map(|server| server.addresses().kafka).collect();
+    let transactions = has_transactions.then(|| CompactedTransactions::start(&mut world));
+    let truth = MetadataCheck::watch(&addresses, TOPIC);
+    let producers = Producers::start(&place, Some(world.logs()));
+    let groups = ["classic", "consumer"].map(|protocol| Group::start(&place, protocol, seed));
+    let progress = || {
+        producers.assert_unharmed();
+        transactions.iter().for_each(CompactedTransactions::assert_unharmed);
+        producers.acknowledged()
+    };
+    let mut failures = Failures::default();
+    failures.step("the faults", || faults(&mut world, &progress));
+    failures.step("healing", || world.heal());
+    let ends = failures.step("the records", || producers.end());
+    failures.step("the transactions", || transactions.map(CompactedTransactions::end));
+    failures.step("the groups", || ends.map(|ends| groups.map(|group| group.end(&ends))));
+    failures.step("the metadata", || truth.end());
+    failures.step("the replicas", || {
+        world.wait_in_sync();
+        log_dirs_agree(&world.servers, TOPIC, PARTITIONS as usize);
+        eventually("all replicas are the same, byte by byte", || {
+            let copies: Vec<_> = world.servers.iter().map(|server| joined(segments(server, TOPIC))).collect();
+            same(&copies, PARTITIONS as usize)
+        });
+    });
+    assert!(failures.0.is_empty(), "failed, as reported above: {}", failures.0.join(", "));
+}
+
+fn chaos(number: u8, servers: usize) {
+    let Some(world) = World::make(number, servers) else { return };
+    let (seed, events) = planned_faults(servers);
+    survive(world, seed, has_disk_faults(), |world, progress| world.run(&events, progress));
+}
+
+#[test]
+#[ignore = "minutes of faults: make chaos"]
+fn chaos_of_three_servers_loses_nothing() {
+    chaos(3, 3);
+}
+
+#[test]
+#[ignore = "minutes of faults: make chaos"]
+fn chaos_of_five_servers_loses_nothing() {
+    chaos(4, 5);
+}
+
+#[test]
+#[ignore = "needs a released binary: make interop"]
+fn interop_a_released_cluster_upgrades_one_server_at_a_time() {
+    let Some(released) = std::env::var_os("LOGGOS_RELEASED_BINARY").map(PathBuf::from) else {
+        return eprintln!("skipped: LOGGOS_RELEASED_BINARY names no released binary");
+    };
+    let Some(world) = World::running(&released, 9, 3) else { return };
+    survive(world, 0, true, |world, progress| {
+        let work = || {
+            let goal = progress() + 3_000;
+            eventually("the producers write", || progress() >= goal);
+        };
+        for upgraded in 0..3 {
+            work();
+            let server = &mut world.servers[upgraded];
+            assert_eq!(server.stop(), Some(0), "a clean stop");
+            server.binary = binary();
+            world.heal();
+            // Each version takes over from the other after a crash too.
+            for victim in [upgraded, (upgraded + 1) % 3] {
+                work();
+                world.servers[victim].kill();
+                work();
+                world.heal();
+            }
+        }
+    });
+}
