@@ -112,6 +112,7 @@ const PURE: &[&str] = &[
     "broker/src/controller/balance.rs",
     "broker/src/controller/states.rs",
     "broker/src/partition/fencing.rs",
+    "broker/src/controller/durability.rs",
     "broker/src/partition/divergence.rs",
     "client/registry/src/lease.rs",
     "client/registry/src/stalls.rs",

@@ -129,7 +129,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         Security::start(id, registry.clone(), cluster_id, security, trust.clone()).await?;
     let start = configs.start.clone();
     let table = Arc::new(Table::new(id, Arc::clone(&dir), configs, epoch));
-    let admin = Admin::new(id, registry.clone(), metadata.clone());
+    let admin = Admin::new(id, registry.clone(), metadata.clone(), start.clone());
     let presence = Presence::new(registration, registry.clone(), metadata.clone(), Arc::clone(&table));
     let controlling = tokio::spawn(Controller::new(id, registry.clone(), metadata.clone(), start).run());
     let dialer = Dialer::new(id, metadata.clone(), trust.clone(), credentials);
@@ -140,6 +140,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         tokio::spawn(cluster_policy::follow(id, registry.clone(), trust.clone(), options.beside.is_none())),
         tokio::spawn(presence.keep(session)),
         tokio::spawn(securing),
+        tokio::spawn(admin.clone().grow_topics()),
         tokio::spawn(follow(metadata.clone(), Arc::clone(&table))),
         tokio::spawn(expire(Arc::clone(&table))),
         tokio::spawn(cleaner::run(metadata.clone(), Arc::clone(&table))),

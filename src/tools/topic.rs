@@ -49,7 +49,7 @@ pub struct Create {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
 
-    /// How many brokers hold a copy; by default as many as default.replication.factor says
+    /// How many brokers hold a copy; by default default.replication.factor, or 3 in a cluster of three or more
     #[arg(long, value_name = "R", value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
 

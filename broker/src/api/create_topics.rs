@@ -84,8 +84,8 @@ async fn create(
         let message = format!("Null value not supported for topic configs: {}", lacking.join(","));
         return Err(AdminError::new(ErrorCode::INVALID_CONFIG, message));
     }
-    let spec = TopicSpec { name: names::topic(&topic.name), placement, configs };
-    let checked = context.admin.check_topic(&spec, context.defaults())?;
+    let spec = TopicSpec { name: names::topic(&topic.name), placement, configs, is_internal: false };
+    let checked = context.admin.check_topic(&spec).await?;
     if !validate_only {
         quota.check()?;
         context.admin.create_topic(&checked).await?;

@@ -116,8 +116,8 @@ async fn make(context: &Context, origin: &Origin, name: &TopicName) {
         return;
     }
     let placement = Placement::Automatic { partitions: -1, factor: -1 };
-    let spec = TopicSpec { name: name.clone(), placement, configs: Configs::new() };
-    let made = match context.admin.check_topic(&spec, context.defaults()) {
+    let spec = TopicSpec { name: name.clone(), placement, configs: Configs::new(), is_internal: false };
+    let made = match context.admin.check_topic(&spec).await {
         Ok(topic) => context.admin.create_topic(&topic).await,
         Err(error) => Err(error),
     };

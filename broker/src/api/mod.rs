@@ -84,7 +84,7 @@ use loggos_protocol::kafka::{
 use loggos_registry::Registry;
 
 use crate::config::Configs;
-use crate::controller::{Admin, AdminError, Defaults, Entity};
+use crate::controller::{Admin, AdminError, Entity};
 use crate::delegation;
 use crate::dialer::Dialer;
 use crate::facts::Collector;
@@ -205,15 +205,6 @@ pub struct Context {
 }
 
 impl Context {
-    /// The defaults for new topics.
-    fn defaults(&self) -> Defaults {
-        let configs = self.table.configs();
-        Defaults {
-            partitions: i32::try_from(configs.number("num.partitions")).unwrap_or(1),
-            factor: i16::try_from(configs.number("default.replication.factor")).unwrap_or(1),
-        }
-    }
-
     /// The log directory as tools name it: by its absolute path.
     fn log_dir(&self) -> PathBuf {
         let path = self.table.dir().path();

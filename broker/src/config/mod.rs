@@ -177,6 +177,12 @@ impl BrokerConfigs {
         said.chain(defaults)
     }
 
+    /// Whether anything but the built-in default gives a broker config's value.
+    pub fn is_set(&self, name: &str) -> bool {
+        broker_key(name)
+            .is_some_and(|key| self.broker(key).iter().any(|found| found.source != Source::Default))
+    }
+
     /// A broker config's number; bounds were checked when it was set.
     pub fn number(&self, name: &str) -> i64 {
         self.text(name).parse().unwrap_or_default()

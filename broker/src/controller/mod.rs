@@ -6,12 +6,15 @@
 //! |---|---|
 //! | `mod` | [`Admin`]: requests on topics, configs, producer ids |
 //! | `moves` | requested elections, reassignments, controlled shutdown |
+//! | `defaults` | what a new topic's request leaves open; replicas that are added later |
 //! | `active` | the controller's loop |
 //! | `states` | the partition states that elections lead to (pure) |
-//! | `placement`, `election`, `reassignment`, `balance` | which brokers keep and lead what (pure) |
+//! | `placement`, `election`, `reassignment`, `balance`, `durability` | which brokers keep and lead what (pure) |
 
 mod active;
 mod balance;
+mod defaults;
+mod durability;
 pub mod election;
 mod moves;
 pub mod placement;
@@ -27,6 +30,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
 use loggos_registry::{NewTopic, Registry, RegistryError};
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use crate::config::change::{Change, Of};
 use crate::config::{Configs, Refusal};
@@ -110,15 +114,8 @@ pub struct TopicSpec {
     pub placement: Placement,
     /// Its configs.
     pub configs: Configs,
-}
-
-/// Defaults that a request may leave open.
-#[derive(Clone, Copy, Debug)]
-pub struct Defaults {
-    /// `num.partitions`.
-    pub partitions: i32,
-    /// `default.replication.factor`.
-    pub factor: i16,
+    /// Whether it is Loggos's own, and by default replicated as widely as any cluster allows.
+    pub is_internal: bool,
 }
 
 /// Administrators' requests.
@@ -129,19 +126,23 @@ pub struct Admin {
     metadata: Metadata,
     producer_ids: Arc<Mutex<std::ops::Range<i64>>>,
     tally: Arc<parking_lot::Mutex<Tally>>,
+    /// The configs that the broker was started with, and when.
+    start: Arc<Configs>,
+    started: Instant,
 }
 
 impl Admin {
     /// Takes requests on broker `me`.
-    pub fn new(me: BrokerId, registry: Registry, metadata: Metadata) -> Self {
-        Self { me, registry, metadata, producer_ids: Arc::default(), tally: Arc::default() }
+    pub fn new(me: BrokerId, registry: Registry, metadata: Metadata, start: Configs) -> Self {
+        let (start, started) = (Arc::new(start), Instant::now());
+        Self { me, registry, metadata, producer_ids: Arc::default(), tally: Arc::default(), start, started }
     }
 
     /// Validates a requested topic and fills in the defaults, without creating it.
     ///
     /// # Errors
     /// The request is invalid.
-    pub fn check_topic(&self, spec: &TopicSpec, defaults: Defaults) -> Result<NewTopic, AdminError> {
+    pub async fn check_topic(&self, spec: &TopicSpec) -> Result<NewTopic, AdminError> {
         let view = self.metadata.view();
         let name = spec.name.as_str();
         if let Some(problem) = wrong_name(name) {
@@ -161,9 +162,10 @@ impl Admin {
             let message = format!("Topic '{name}' collides with existing topic: {other}");
             return Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
         }
+        let (spec, view) = self.with_defaults(spec).await?;
         let given = spec.configs.iter().map(|(key, value)| (key.as_str(), Change::Set(value)));
         let configs = Of::Topic.change(Configs::new(), given)?;
-        let replicas = settle(&view, self.tally.lock().at(&view), &spec.placement, defaults)?;
+        let replicas = settle(&view, self.tally.lock().at(&view), &spec.placement)?;
         check_assignment_size(&replicas, ErrorCode::INVALID_PARTITIONS)?;
         let id = TopicId::new(uuid::Uuid::new_v4());
         Ok(NewTopic { name: spec.name.clone(), id, replicas, configs })
@@ -435,16 +437,14 @@ fn settle(
     view: &View,
     leads: &mut Leads,
     wanted: &Placement,
-    defaults: Defaults,
 ) -> Result<BTreeMap<PartitionId, Vec<BrokerId>>, AdminError> {
     match wanted {
         Placement::Automatic { partitions, factor } => {
-            let factor = if *factor == -1 { defaults.factor } else { *factor };
-            let factor = usize::try_from(factor).ok().filter(|factor| *factor > 0).ok_or_else(|| {
+            let factor = usize::try_from(*factor).ok().filter(|factor| *factor > 0).ok_or_else(|| {
                 let message = "Replication factor must be larger than 0, or -1 to use the default value.";
                 AdminError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
             })?;
-            let partitions = if *partitions == -1 { defaults.partitions } else { *partitions };
+            let partitions = *partitions;
             if !(1..=PARTITIONS_MAX).contains(&partitions) {
                 let message = if partitions < 1 {
                     "Number of partitions was set to an invalid non-positive value.".to_owned()

@@ -64,6 +64,29 @@ pub fn place(
     Some(placed)
 }
 
+/// Adds brokers to a partition's `replicas` until there are `factor`: from new racks first, and of those the ones with the
+/// lowest `counts`, which it raises.
+pub fn widen(
+    brokers: &BTreeMap<BrokerId, Option<String>>,
+    counts: &mut BTreeMap<BrokerId, usize>,
+    replicas: &[BrokerId],
+    factor: usize,
+) -> Vec<BrokerId> {
+    let mut chosen = replicas.to_vec();
+    while chosen.len() < factor {
+        let is_used =
+            |rack: &Option<String>| rack.is_some() && chosen.iter().any(|id| brokers.get(id) == Some(rack));
+        let others = brokers.iter().filter(|(id, _)| !chosen.contains(id));
+        let Some((&next, _)) = others.min_by_key(|(id, rack)| (is_used(rack), counts.get(id).copied()))
+        else {
+            break;
+        };
+        *counts.entry(next).or_default() += 1;
+        chosen.push(next);
+    }
+    chosen
+}
+
 /// Says whether partitions can have these replicas, `factor` each, or as many as the first has; a refusal is in Kafka's
 /// words.
 pub fn check(
@@ -250,6 +273,17 @@ mod tests {
             let refused = assigned(given).expect_err("refused");
             assert!(refused.contains(part), "{refused}");
         }
+    }
+
+    #[test]
+    fn added_replicas_go_to_new_racks_and_idle_brokers() {
+        let brokers = (1..)
+            .map(BrokerId::new)
+            .zip(["a", "a", "b", "b", "c"].map(|rack| Some(rack.to_owned())))
+            .collect();
+        let mut counts = BTreeMap::new();
+        let mut widened = || widen(&brokers, &mut counts, &[BrokerId::new(1)], 3);
+        assert_eq!([widened(), widened()], [[1, 3, 5], [1, 4, 5]].map(|ids| ids.map(BrokerId::new)));
     }
 
     #[test]

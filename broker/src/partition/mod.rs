@@ -403,8 +403,10 @@ impl Partition {
         let predecessor = refusals.predecessor(&header, moment);
         let turn = self.turn.read();
         let has_gap = || self.is_replicated() && self.log.producers().has_gap_before(&header);
-        let epoch =
-            self.check_writable(epoch).ok().filter(|epoch| !refusals.defers(*epoch, &header, moment, has_gap));
+        let epoch = self
+            .check_writable(epoch)
+            .ok()
+            .filter(|epoch| !refusals.defers(*epoch, &header, moment, has_gap));
         let mut refuse = |code| {
             refusals.refused(&header, code, moment);
             code

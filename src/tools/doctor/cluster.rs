@@ -125,6 +125,12 @@ impl Survey {
                 "loggos topic reassign TOPIC --replication-factor N",
             ),
             warn(
+                "missing_replicas",
+                &|topic| topic.config("loggos.replicas.grow") == Some("true"),
+                "topics created while brokers were absent lack replicas",
+                "start the other brokers; in a smaller cluster, set default.replication.factor",
+            ),
+            warn(
                 "min_insync_replicas",
                 &|topic| topic.replicas >= 3 && topic.config("min.insync.replicas").unwrap_or("1") == "1",
                 "topics can acknowledge acks=all with a single copy",

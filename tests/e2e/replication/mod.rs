@@ -10,6 +10,7 @@ mod in_sync_replicas;
 mod metadata_consistency;
 mod paused_leader;
 mod reassignment;
+mod safe_defaults;
 mod stale_fetch;
 mod topic_deletion;
 mod without_a_quorum;

@@ -16,6 +16,12 @@ pub fn cluster(dir: &TempDir, settings: &[&str]) -> Vec<Server> {
 
 /// Three servers with one line, as on three machines, each in a directory of its own.
 pub fn form(dirs: &[PathBuf], settings: &[&str]) -> Vec<Server> {
+    let replicated = ["--set", "default.replication.factor=3", "--set", "min.insync.replicas=2"];
+    form_with(dirs, &[&replicated, settings].concat())
+}
+
+/// The same, with no settings but these.
+pub fn form_with(dirs: &[PathBuf], settings: &[&str]) -> Vec<Server> {
     let peers: Vec<String> = dirs.iter().map(|_| format!("127.0.0.1:{}", free_port())).collect();
     let servers = peers.join(",");
     std::thread::scope(|scope| {
@@ -24,8 +30,7 @@ pub fn form(dirs: &[PathBuf], settings: &[&str]) -> Vec<Server> {
             .zip(dirs)
             .map(|(peer, dir)| {
                 let own = ["--servers", &servers, "--peer-listen", peer, "--bulk-listen", "127.0.0.1:0"];
-                let replicated = ["--set", "default.replication.factor=3", "--set", "min.insync.replicas=2"];
-                let arguments = [&own[..], &replicated, settings].concat();
+                let arguments = [&own[..], settings].concat();
                 scope.spawn(move || Server::start_in(dir, &arguments))
             })
             .collect();

@@ -65,7 +65,7 @@ pub const BROKER_KEYS: &[Key] = &[
         "default.replication.factor",
         Kind::Int(at_least(1)),
         "1",
-        "Default number of replicas of a new topic.",
+        "Default number of replicas of a new topic. If not set, it is 3 in a cluster of three or more brokers.",
     ),
     Key::new("delete.topic.enable", Kind::Boolean, "true", "Whether topics can be deleted."),
     Key::new(
@@ -358,7 +358,12 @@ pub const BROKER_KEYS: &[Key] = &[
         "Other maxima for some hosts, as `HOST:COUNT,…`.",
     ),
     Key::new("message.max.bytes", Kind::Int(at_least(0)), "1048588", "Default max.message.bytes of topics."),
-    Key::new("min.insync.replicas", Kind::Int(at_least(1)), "1", "Default min.insync.replicas of topics."),
+    Key::new(
+        "min.insync.replicas",
+        Kind::Int(at_least(1)),
+        "1",
+        "Default min.insync.replicas of topics. If not set, new topics with three or more replicas get 2.",
+    ),
     Key::new("num.partitions", Kind::Int(at_least(1)), "1", "Default number of partitions of a new topic."),
     Key::new(
         "offset.metadata.max.bytes",

@@ -137,6 +137,13 @@ pub const TOPIC_KEYS: &[Key] = &[
         "What consumers see and producers wait for: flushed records, or appended ones as in Kafka.",
     ),
     topic(
+        "loggos.replicas.grow",
+        Kind::Boolean,
+        "false",
+        &[],
+        "Set on a topic created while brokers were absent. It gets three replicas when three brokers are live.",
+    ),
+    topic(
         "max.compaction.lag.ms",
         Kind::Long(at_least(1)),
         "9223372036854775807",

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::chain::BATCH_ENTRIES;
 use super::{Queue, TOPIC};
 use crate::config::Configs;
-use crate::controller::{Admin, Defaults, Placement, TopicSpec};
+use crate::controller::{Admin, Placement, TopicSpec};
 use crate::dialer::Dialer;
 use crate::metadata::{Metadata, TopicView};
 use crate::security::Security;
@@ -28,7 +28,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const FAILURES_TOLERATED: u64 = 20;
 /// A batch ends with the entry that passes this size.
 const BATCH_BYTES: usize = 256 << 10;
-const REPLICAS: usize = 3;
 /// 90 days or 1 GiB, whatever the brokers' defaults are.
 const CONFIGS: [(&str, &str); 5] = [
     ("cleanup.policy", "delete"),
@@ -105,17 +104,15 @@ impl TopicWriter {
     async fn topic(&self) -> Result<Arc<TopicView>, Error> {
         let (name, view) = (TopicName::new(TOPIC), self.metadata.view());
         if !view.topics.contains_key(&name) {
-            let factor = view.brokers.len().min(REPLICAS) as i16;
             let configs: Configs =
                 CONFIGS.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
             let spec = TopicSpec {
                 name: name.clone(),
-                placement: Placement::Automatic { partitions: 1, factor },
+                placement: Placement::Automatic { partitions: 1, factor: -1 },
                 configs,
+                is_internal: true,
             };
-            self.admin
-                .create_topic(&self.admin.check_topic(&spec, Defaults { partitions: 1, factor })?)
-                .await?;
+            self.admin.create_topic(&self.admin.check_topic(&spec).await?).await?;
         }
         let view = self.metadata.wait_for(TIMEOUT, |view| view.topics.contains_key(&name)).await;
         Ok(view.and_then(|view| view.topics.get(&name).cloned()).ok_or("the new topic is not visible yet")?)

@@ -1,0 +1,108 @@
+//! The replicas and `min.insync.replicas` of new topics, where nothing is configured.
+
+use loggos_protocol::kafka::ErrorCode;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::support::broker_cluster::{Cluster, brokers};
+use crate::support::combined_cluster::form_with;
+use crate::support::metadata_check::{in_sync_at, metadata};
+use crate::support::process::{STEADY, Server, eventually, loggos, loggos_ok};
+use crate::support::wire::{Client, batch};
+
+const MIN_TWO: &str = "min.insync.replicas=2";
+const GROWS: &str = "loggos.replicas.grow=true";
+
+fn tool(server: &Server, line: &str) -> String {
+    loggos_ok(&format!("{line} --bootstrap {}", server.bootstrap()).split(' ').collect::<Vec<_>>())
+}
+
+/// A topic's replication factor, and which of the two configs it has.
+fn shape(server: &Server, topic: &str) -> (usize, Vec<&'static str>) {
+    let response = metadata(&mut Client::connect(server), topic).expect("a response");
+    let factor = response.topics[0].partitions.iter().map(|partition| partition.replica_nodes.len()).min();
+    let described = tool(server, &format!("topic describe {topic}"));
+    (factor.unwrap_or(0), [MIN_TWO, GROWS].into_iter().filter(|config| described.contains(config)).collect())
+}
+
+fn wait_for_brokers(server: &Server, count: usize) {
+    eventually("the brokers are known", || {
+        Client::connect(server)
+            .call(12, &loggos_protocol::kafka::messages::MetadataRequest::default())
+            .brokers
+            .len()
+            == count
+    });
+}
+
+fn doctor_says(server: &Server, check: &str) -> String {
+    let output = loggos(&["doctor", "--json", "--bootstrap", &server.bootstrap()]);
+    let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    let checks = report.as_array().expect("checks");
+    checks.iter().filter(|found| found["name"] == check).map(Value::to_string).collect()
+}
+
+#[test]
+fn new_topics_of_three_brokers_are_replicated_and_older_ones_stay() {
+    let first = Server::start(&[&["--broker-id", "1"], &STEADY[..]].concat());
+    tool(&first, "topic create older");
+    let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
+    let _others = brokers(&coordinator, 2, &STEADY);
+    wait_for_brokers(&first, 3);
+    for (topic, flags, expected) in [
+        ("plain", "", (3, vec![MIN_TWO])),
+        ("three", " --replication-factor 3", (3, vec![MIN_TWO])),
+        ("two", " --replication-factor 2", (2, vec![])),
+        ("lax", " --config min.insync.replicas=1", (3, vec![])),
+    ] {
+        tool(&first, &format!("topic create {topic}{flags}"));
+        assert_eq!(shape(&first, topic), expected, "{topic}");
+    }
+    assert_eq!(shape(&first, "automatic"), (3, vec![MIN_TWO]));
+    Client::connect(&first).create("manual", &[1, 11, 12], &[]);
+    assert_eq!(shape(&first, "manual"), (3, vec![]));
+    assert_eq!(shape(&first, "older"), (1, vec![]));
+    assert!(doctor_says(&first, "one_replica").contains("older"));
+}
+
+#[test]
+fn broker_configs_take_precedence() {
+    let settings = ["--set", "default.replication.factor=1", "--set", "min.insync.replicas=1"];
+    let cluster = Cluster::combined(&[&settings[..], &STEADY].concat());
+    let first = cluster.first.as_ref().expect("a combined server");
+    wait_for_brokers(first, 3);
+    tool(first, "topic create three --replication-factor 3");
+    assert_eq!([shape(first, "automatic"), shape(first, "three")], [(1, vec![]), (3, vec![])]);
+}
+
+#[test]
+fn a_topic_created_while_a_server_is_down_gets_its_third_replica() {
+    let dir = TempDir::with_prefix("loggos-e2e-").expect("a directory");
+    let mut servers = form_with(&["a", "b", "c"].map(|name| dir.path().join(name)), &STEADY);
+    assert_eq!(servers[2].stop(), Some(0));
+    wait_for_brokers(&servers[0], 2);
+    tool(&servers[0], "topic create t --if-not-exists --partitions 3");
+    assert_eq!(shape(&servers[0], "t"), (2, vec![MIN_TWO, GROWS]));
+    assert!(doctor_says(&servers[0], "missing_replicas").contains(": t"));
+    eventually("the topic takes records", || {
+        servers[..2]
+            .iter()
+            .any(|server| Client::connect(server).produce("t", batch().to_bytes()) == ErrorCode::NONE)
+    });
+    servers[2].restart();
+    eventually("it has grown", || shape(&servers[0], "t") == (3, vec![MIN_TWO]));
+    eventually("all are in sync", || in_sync_at(&servers[0], "t") == Some(3));
+}
+
+#[test]
+fn a_topic_created_before_the_other_brokers_start_gets_their_replicas() {
+    let first = Server::start(&STEADY);
+    let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
+    // To this broker it is an ensemble of three.
+    let early = brokers(&[&coordinator[..]; 3].join(","), 1, &STEADY).remove(0);
+    wait_for_brokers(&early, 2);
+    tool(&early, "topic create t");
+    assert_eq!(shape(&early, "t"), (2, vec![GROWS]));
+    let _late = Server::start(&[&["--coordinator", &coordinator, "--broker-id", "12"], &STEADY[..]].concat());
+    eventually("it has grown", || shape(&early, "t") == (3, vec![MIN_TWO]));
+}
