@@ -66,7 +66,9 @@ const COORDINATOR_EXAMPLES: &str = "Examples:
   loggos coordinator --servers a:2888,b:2888,c:2888   one of three coordination servers
   loggos coordinator --witness --servers a:2888,b:2888,c:2888   the third, which only votes
   loggos coordinator status --http a:9644             who leads, who follows
-  loggos coordinator transfer 2 --http a:9644         server 2 shall lead";
+  loggos coordinator transfer 2 --http a:9644         server 2 shall lead
+  loggos coordinator replace 2 4 --http a:9644        spare 4 votes in place of server 2
+  loggos coordinator recover --data-dir DIR           after the loss of a majority: what would be lost";
 
 /// A long-running role's options, and the two that are about options.
 #[derive(Args)]

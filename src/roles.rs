@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use loggos_broker::listeners::ListenerSpec;
 use loggos_broker::{Beside, Broker, BrokerHandle, BrokerOptions};
+use loggos_coordinator::config::descriptor_limit;
 use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
 use loggos_protocol::ids::BrokerId;
 use loggos_storage::disk::{Disk, FsDisk};
@@ -111,7 +112,7 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
             cell.zone.clone_from(&options.rack);
         }
         port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cell yet");
-        let handle = start_coordinator(&options.common.data_dir, &cell, false, &trust).await?;
+        let handle = start_coordinator(&options.common.data_dir, &cell, Part::BesideBroker, &trust).await?;
         if !handle.takes_clients() {
             handle.shutdown().await;
             return Err(String::from(
@@ -161,8 +162,8 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, String> {
         let trust = security_options::open(&options.common, reach(&options.cell, None)?, "")?;
         let port = open_http(&options.common, &options.cell, None, &trust).await?;
         port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cell yet");
-        let coordinator =
-            start_coordinator(&options.common.data_dir, &options.cell, options.witness, &trust).await?;
+        let part = if options.witness { Part::Witness } else { Part::Alone };
+        let coordinator = start_coordinator(&options.common.data_dir, &options.cell, part, &trust).await?;
         Ok(Up { trust, port, coordinator: Some(coordinator), broker: None, console: None })
     };
     // All decisions are one task's: a second thread mostly hands it to and fro.
@@ -321,7 +322,11 @@ async fn in_cell(options: BrokerOptions, handle: &CoordinatorHandle) -> BrokerOp
     let host = named
         .filter(|host| status.members.len() > 1 && !is_here(host))
         .or_else(|| host_address::address("").map(|address| address.to_string()));
-    let beside = Some(Beside { server: status.server, address: own.to_string() });
+    let beside = Some(Beside {
+        server: status.server,
+        address: own.to_string(),
+        descriptors: handle.client_descriptors(),
+    });
     BrokerOptions { coordinator: ensemble.join(","), beside, host, ..options }
 }
 
@@ -421,13 +426,26 @@ fn coordinator_options(data_dir: &Path, cell: &CellOptions) -> Result<Coordinato
     })
 }
 
+/// What a coordination server is in its process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Part {
+    Alone,
+    Witness,
+    BesideBroker,
+}
+
 async fn start_coordinator(
     data_dir: &Path,
     cell: &CellOptions,
-    witness: bool,
+    part: Part,
     trust: &Trust,
 ) -> Result<CoordinatorHandle, String> {
-    let mut options = CoordinatorOptions { witness, ..coordinator_options(data_dir, cell)? };
+    let mut options =
+        CoordinatorOptions { witness: part == Part::Witness, ..coordinator_options(data_dir, cell)? };
+    if part == Part::BesideBroker {
+        // The broker needs most descriptors.
+        options.connections_max = options.connections_max.min(descriptor_limit() / 8);
+    }
     let usual = options.peer_listen;
     let is_alone = cell.servers.is_empty() && cell.join.is_empty();
     let may_move = is_alone && usual.port() == CoordinatorOptions::default().peer_listen.port();
@@ -498,7 +516,7 @@ fn runtime(mut builder: Builder) -> Result<Runtime, String> {
 }
 
 /// Makes the data directory and locks it against a second process.
-fn claim_data_dir(dir: &Path) -> Result<Box<dyn fmt::Debug + Send + Sync>, String> {
+pub fn claim_data_dir(dir: &Path) -> Result<Box<dyn fmt::Debug + Send + Sync>, String> {
     let disk = FsDisk;
     disk.create_dir_all(dir).map_err(|error| format!("--data-dir: can't make {}: {error}", dir.display()))?;
     disk.lock(&dir.join("lock")).map_err(|error| match error.kind() {

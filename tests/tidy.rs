@@ -114,6 +114,7 @@ const PURE: &[&str] = &[
     "broker/src/partition/fencing.rs",
     "broker/src/controller/durability.rs",
     "broker/src/partition/divergence.rs",
+    "client/registry/src/declared_timeout.rs",
     "client/registry/src/lease.rs",
     "client/registry/src/stalls.rs",
     "broker/src/partition/throttle.rs",

@@ -109,8 +109,9 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let sockets = Listeners::bind(&mut listeners)?;
     let address = listeners[0].listen;
     let configs = configs.at(address, &options.coordinator, options.session_timeout);
+    let descriptors = Descriptors::of_process(&options);
     // The disk and the ensemble are waited for side by side.
-    let opening = open_logs(options.data_dir.clone(), log_options(&configs));
+    let opening = open_logs(options.data_dir.clone(), log_options(&configs, descriptors));
     let connecting = cluster_policy::connect(&options, &trust);
     let (dir, registry) = tokio::join!(opening, connecting);
     let (dir, registry) = (Arc::new(dir?), registry?);
@@ -184,7 +185,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     tasks.push(tokio::spawn(crate::orphans::run(Arc::clone(&table), Arc::clone(&transactions))));
     tasks.push(tokio::spawn(transactions.run(queue, crate::api::local_markers(Arc::clone(&context)))));
     let (stop, stopping) = watch::channel(false);
-    let serving = sockets.serve(context, &authentication, &stopping)?;
+    let serving = sockets.serve(context, &authentication, descriptors, &stopping)?;
     let auditing = TopicWriter::new(metadata.clone(), admin.clone(), dialer.clone());
     tasks.push(tokio::spawn(auditing.run(Arc::clone(&security))));
     tasks.push(tokio::spawn(gauges(Arc::clone(&table))));
@@ -299,7 +300,7 @@ fn close(dir: &LogDir, identity: &Identity) {
     }
 }
 
-fn log_options(configs: &BrokerConfigs) -> LogDirOptions {
+fn log_options(configs: &BrokerConfigs, descriptors: Descriptors) -> LogDirOptions {
     LogDirOptions {
         journal: if configs.text("loggos.journal") == "none" {
             JournalMode::None
@@ -309,7 +310,7 @@ fn log_options(configs: &BrokerConfigs) -> LogDirOptions {
         bypass_bytes: None,
         journal_bytes: configs.number("loggos.journal.bytes").unsigned_abs(),
         checkpoint_interval: configs.duration("loggos.checkpoint.interval.ms"),
-        open_files: Descriptors::of_process().segments(0),
+        open_files: descriptors.segments(0),
         inline: false,
     }
 }

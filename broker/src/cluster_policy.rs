@@ -32,6 +32,7 @@ pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Re
     }
     let security = RegistrySecurity::of_server(trust, !is_alone).map_err(BrokerError::Config)?;
     let mut session = SessionOptions::new(options.session_timeout, security);
+    session.is_broker = true;
     session.near = options.beside.as_ref().map(|beside| beside.address.clone());
     let registry = Registry::connect_with(&options.coordinator, session).await?;
     if is_alone && has_secret {

@@ -97,4 +97,6 @@ pub struct Beside {
     pub server: u16,
     /// Where it takes clients, as `host:port`.
     pub address: String,
+    /// The file descriptors that those clients may take.
+    pub descriptors: usize,
 }

@@ -145,6 +145,8 @@ impl Presence {
         loop {
             if self.registry.session().id() != session {
                 self.table.lease().end();
+                // This lets go of the old session, whose registration is in the way of the new one.
+                keep_alive.restart();
                 session = self.register_again().await;
                 keep_alive.restart();
             }

@@ -39,7 +39,7 @@ pub(crate) struct Listening {
 
 impl Listening {
     /// This server as a member; `peer` is where the others reach it.
-    fn member(&self, peer: String, token: u64) -> Member {
+    pub fn member(&self, peer: String, token: u64) -> Member {
         let host = peer.rsplit_once(':').map_or(peer.as_str(), |(host, _)| host);
         let client = self.client.map(|client| advertised(host, client)).unwrap_or_default();
         let role = if self.is_witness() { Role::Witness } else { Role::Voter };
@@ -160,14 +160,13 @@ impl Applicant<'_> {
                     servers.join(",")
                 )));
             }
-            if let Some(formed) = infos.iter().flatten().find(|info| info.cell != CellId::NONE) {
+            if let Some((at, formed)) = formed(servers, &infos) {
                 if let Some(identity) = adopted(formed, now.token) {
                     tracing::info!(cell = %identity.cell, server = %identity.server, "belongs to the cell");
                     return Ok(identity);
                 }
                 if let Some(own) = own {
                     let member = self.listening.member(servers[own].clone(), now.token);
-                    let at = formed_at(servers, &infos);
                     self.complain(
                         "the cell exists and this data directory is empty, so it joins as a new server",
                     );
@@ -265,10 +264,12 @@ impl Applicant<'_> {
     }
 }
 
-/// The address of a server that belongs to a cell.
-fn formed_at<'a>(servers: &'a [String], infos: &[Option<ServerInfo>]) -> &'a str {
-    let is_formed = |info: &Option<ServerInfo>| info.as_ref().is_some_and(|info| info.cell != CellId::NONE);
-    infos.iter().position(is_formed).map_or("", |at| servers[at].as_str())
+/// A server that belongs to a cell, with its address. One that knows a leader comes first: another may be left over
+/// from before a recovery.
+fn formed<'a>(servers: &'a [String], infos: &'a [Option<ServerInfo>]) -> Option<(&'a str, &'a ServerInfo)> {
+    let answered =
+        servers.iter().zip(infos).filter_map(|(server, info)| Some((server.as_str(), info.as_ref()?)));
+    answered.filter(|(_, info)| info.cell != CellId::NONE).min_by_key(|(_, info)| info.leader.is_none())
 }
 
 /// This directory's identity in the cell of `info`, if that cell has assigned an id to its token.

@@ -64,6 +64,8 @@ pub(crate) enum Reason {
     WrongPassword { session: i64 },
     /// It has seen more than has arrived here.
     Ahead { seen: i64, here: i64 },
+    /// It has seen a zxid that this cell never issued.
+    OtherCell { seen: i64 },
     /// It can't prove who it is.
     Credentials { scheme: String },
     /// It asks for an operation that isn't served.
@@ -144,7 +146,7 @@ impl fmt::Display for Reason {
             ),
             Self::Unreadable => f.write_str("it sent a request without a header: is something between it and us?"),
             Self::Full { most } => {
-                write!(f, "{most} clients are connected, which is the most: close those that nobody uses")
+                write!(f, "{most} clients are connected, which is the most: close those that nobody uses, or raise `ulimit -Hn`")
             }
             Self::FullOfAddress { most } => write!(
                 f,
@@ -162,8 +164,12 @@ impl fmt::Display for Reason {
             ),
             Self::Ahead { seen, here } => write!(
                 f,
-                "it has seen zxid {seen:#x}, and this server is at {here:#x}: another server will do; if none does, it was \
-                 connected to another ensemble before, and must be restarted"
+                "it has seen zxid {seen:#x}, and this server is at {here:#x}: it should try another server"
+            ),
+            Self::OtherCell { seen } => write!(
+                f,
+                "it has seen zxid {seen:#x}, which this cell never issued, and is told that its session has expired: its \
+                 cell was wiped or restored, or its connection string mixes two cells"
             ),
             Self::Credentials { scheme } => write!(
                 f,

@@ -61,7 +61,7 @@ pub struct CoordinatorOptions {
     pub enforce_quota: bool,
     /// The longest frame of a client in bytes (ZooKeeper's `jute.maxbuffer`).
     pub frame_limit: usize,
-    /// How many clients may be connected at a time.
+    /// How many clients other than brokers may be connected at a time, if the descriptor limit allows it.
     pub connections_max: usize,
     /// How many of them from one address; 0 is no limit.
     pub connections_per_address: usize,
@@ -212,6 +212,12 @@ impl CoordinatorOptions {
         };
         asked.clamp(least, self.session_max)
     }
+}
+
+/// The process's limit of open files.
+pub fn descriptor_limit() -> usize {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
 /// Host and port of `HOST:PORT`; brackets around an IPv6 address stay outside.

@@ -77,6 +77,24 @@ pub enum LedgerError {
         /// The operating system's error.
         why: String,
     },
+    /// No file descriptor is free. The disk was not touched.
+    #[error("can't {what} {}: too many open files; raise `ulimit -Hn`", path.display())]
+    OutOfDescriptors {
+        /// The operation that failed.
+        what: &'static str,
+        /// On which file.
+        path: PathBuf,
+    },
+    /// The directory's cell was replaced by a recovered one.
+    #[error(
+        "{} belongs to a cell that `loggos coordinator recover` has replaced; move this directory away, and the server \
+         joins the new cell",
+        path.display()
+    )]
+    Superseded {
+        /// The coordinator's directory.
+        path: PathBuf,
+    },
     /// Acknowledged entries can't be read any more.
     #[error("{}: {why}; restore this directory from a copy", path.display())]
     Damaged {
@@ -87,8 +105,26 @@ pub enum LedgerError {
     },
 }
 
+fn is_out_of_descriptors(error: &io::Error) -> bool {
+    matches!(
+        rustix::io::Errno::from_io_error(error),
+        Some(rustix::io::Errno::MFILE | rustix::io::Errno::NFILE)
+    )
+}
+
 impl LedgerError {
     pub(crate) fn io(what: &'static str, path: &std::path::Path, source: &io::Error) -> Self {
-        Self::Io { what, path: path.to_owned(), why: source.to_string() }
+        match is_out_of_descriptors(source) {
+            true => Self::OutOfDescriptors { what, path: path.to_owned() },
+            false => Self::Io { what, path: path.to_owned(), why: source.to_string() },
+        }
+    }
+
+    /// Whether it says nothing about the disk, and passes when a descriptor is free.
+    pub(crate) fn is_out_of_descriptors(&self) -> bool {
+        match self {
+            Self::Journal(JournalError::Io { source, .. }) => is_out_of_descriptors(source),
+            other => matches!(other, Self::OutOfDescriptors { .. }),
+        }
     }
 }

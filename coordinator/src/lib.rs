@@ -5,6 +5,7 @@
 //! | `start`, `secure_start` | starting and stopping |
 //! | `operator` | operators' requests to a running server |
 //! | `bootstrap` | founding or joining a cell |
+//! | [`recovery`] | a new cell out of one survivor |
 //! | `server` | client sockets |
 //! | `driver` | the task that owns engine and tree: events, actions, replies |
 //! | `wire` | requests, replies and four-letter words, without sockets |
@@ -30,6 +31,7 @@ mod metrics;
 mod operator;
 pub mod paxos;
 mod peer;
+pub mod recovery;
 mod secure_start;
 mod security_status;
 mod server;

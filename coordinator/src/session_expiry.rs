@@ -43,13 +43,13 @@ struct Tracked {
 impl SessionExpiry {
     /// Begins to watch over a session, heard of just now.
     pub fn track(&mut self, session: SessionId, timeout: Duration, now: Duration) {
-        self.track_silent(session, timeout, Duration::ZERO, now);
+        self.track_until(session, timeout, timeout, now);
     }
 
-    /// Begins to watch over a session that has been silent for so long.
-    pub fn track_silent(&mut self, session: SessionId, timeout: Duration, silent: Duration, now: Duration) {
+    /// Begins to watch over a session that has so much time `left`, unless it is heard of.
+    pub fn track_until(&mut self, session: SessionId, timeout: Duration, left: Duration, now: Duration) {
         self.forget(session);
-        let bucket = self.bucket(timeout.saturating_sub(silent), now);
+        let bucket = self.bucket(left, now);
         self.sessions.insert(session, Tracked { timeout, bucket });
         self.buckets.entry(bucket).or_default().insert(session);
     }
@@ -179,8 +179,8 @@ mod tests {
     #[test]
     fn who_was_silent_before_has_less_time_left_until_it_is_heard() {
         let mut expiry = SessionExpiry::default();
-        expiry.track_silent(A, ms(500), ms(400), ms(0));
-        expiry.track_silent(B, ms(500), ms(900), ms(0));
+        expiry.track_until(A, ms(500), ms(100), ms(0));
+        expiry.track_until(B, ms(500), ms(0), ms(0));
         assert_eq!(run(&mut expiry, 0, 50), [(50, B)]);
         expiry.touch(A, ms(60));
         assert_eq!(run(&mut expiry, 100, 1000), [(600, A)]);

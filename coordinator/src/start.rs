@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 
-use loggos_protocol::ids::Zxid;
 use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::Trust;
 use parking_lot::RwLock;
@@ -19,14 +18,11 @@ use crate::client_log::ClientLog;
 use crate::config::CoordinatorOptions;
 use crate::driver::{
     self, INPUTS_MAX, Inbox, PEER_EVENTS_MAX, PolicyFeed, QUESTIONS_MAX, Replica, Restored, Start,
-    config_text,
 };
 use crate::error::{CoordinatorError, DriverError, LedgerError};
-use crate::ledger::{Identity, IdentityFile, Ledger, refuse_old_layout};
+use crate::ledger::{Identity, IdentityFile, Ledger, refuse_old_layout, refuse_superseded};
 use crate::metrics;
 use crate::operator::Operator;
-use crate::paxos::ballot::Slot;
-use crate::paxos::codec::decode_history;
 use crate::paxos::engine::Engine;
 use crate::paxos::event::Recovered;
 use crate::paxos::membership::{Config, ConfigHistory};
@@ -35,10 +31,10 @@ use crate::peer::Links;
 use crate::peer::handshake::ServerInfo;
 use crate::peer::listener::{ListenerState, Shared, accept};
 use crate::secure_start::{become_member, prepare_exchange, secure_if_alone};
-use crate::server::connection::Limits;
+use crate::server::admission::Capacity;
+use crate::server::connection::{Lanes, Limits};
 use crate::server::early_clients::EarlyClients;
 use crate::server::listener::{self, ConnectionLimits};
-use crate::tree::Tree;
 use crate::wire::backpressure::RequestBudget;
 use crate::wire::outbox::Unsent;
 
@@ -52,6 +48,7 @@ pub struct Coordinator;
 pub struct CoordinatorHandle {
     client_addr: SocketAddr,
     takes_clients: bool,
+    capacity: Capacity,
     peer_addr: SocketAddr,
     operator: Operator,
     stop: Option<oneshot::Sender<()>>,
@@ -128,6 +125,7 @@ impl Coordinator {
         let shared = Arc::new(Shared { state, exchange: Arc::clone(&exchange), log: ClientLog::default() });
         let tasks = [peers, bulk].map(|listener| tokio::spawn(accept(listener, Arc::clone(&shared)))).into();
         let peer_listeners = PeerListeners { shared, tasks };
+        let capacity = Capacity::of_process(options.connections_max);
         let joining = async {
             let file = become_member(&exchange, &options, &listening, &info, file).await?;
             let (dir, identity, trust) =
@@ -139,7 +137,7 @@ impl Coordinator {
         let (file, (ledger, replica)) = match &clients {
             Some(listener) => tokio::select! {
                 joined = joining => joined?,
-                never = early_clients.accept(listener) => match never {},
+                never = early_clients.accept(listener, capacity.total()) => match never {},
             },
             None => joining.await?,
         };
@@ -180,9 +178,10 @@ impl Coordinator {
             client_log: client_log.clone(),
             trust: trust.clone(),
         };
-        let most =
-            ConnectionLimits { all: options.connections_max, per_address: options.connections_per_address };
-        let (inputs, received) = mpsc::channel(INPUTS_MAX);
+        let capacity = Capacity::of_process(options.connections_max);
+        let most = ConnectionLimits { all: capacity, per_address: options.connections_per_address };
+        let [(urgent, received_urgent), (ordinary, received)] = [INPUTS_MAX; 2].map(mpsc::channel);
+        let lanes = Lanes { urgent: urgent.clone(), ordinary };
         let (frames, heard) = mpsc::channel(PEER_EVENTS_MAX);
         let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
         let (stop, stopped) = oneshot::channel();
@@ -197,17 +196,23 @@ impl Coordinator {
         let stateless = (!takes_clients).then_some(file);
         let start =
             Start { replica, info, ledger: Arc::new(ledger), links, policy_feed, stateless, client_log };
-        let inbox = Inbox { inputs: received, peers: heard, questions: asked, stop: stopped };
+        let inbox = Inbox {
+            urgent: received_urgent,
+            inputs: received,
+            peers: heard,
+            questions: asked,
+            stop: stopped,
+        };
         let driver = tokio::spawn(driver::run(start, inbox));
         let (stop_accepting, accept_until) = oneshot::channel();
-        let accepting = clients.map(|clients| {
-            tokio::spawn(listener::accept(clients, inputs.clone(), limits, most, accept_until))
-        });
+        let accepting =
+            clients.map(|clients| tokio::spawn(listener::accept(clients, lanes, limits, most, accept_until)));
         CoordinatorHandle {
             client_addr,
             takes_clients,
+            capacity,
             peer_addr,
-            operator: Operator { inputs, identity: own, trust },
+            operator: Operator { inputs: urgent, identity: own, trust },
             stop: Some(stop),
             driver,
             accepting,
@@ -226,6 +231,11 @@ impl CoordinatorHandle {
     /// Whether clients can connect: a witness takes none.
     pub const fn takes_clients(&self) -> bool {
         self.takes_clients
+    }
+
+    /// The most file descriptors that its clients' connections take.
+    pub fn client_descriptors(&self) -> usize {
+        self.capacity.total()
     }
 
     /// Where the other servers connect.
@@ -322,6 +332,7 @@ async fn open_identity(dir: &Path) -> Result<IdentityFile, CoordinatorError> {
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
         refuse_old_layout(&disk, &path)?;
         disk.create_dir_all(&path).map_err(|e| LedgerError::io("make", &path, &e))?;
+        refuse_superseded(&disk, &path)?;
         IdentityFile::open(&disk, &path, rand::random_range(1..=u64::MAX))
     })
     .await
@@ -335,36 +346,22 @@ fn restore(
     listening: &Listening,
 ) -> Result<(Ledger, Replica), LedgerError> {
     let (dir, settings) = (&options.data_dir, options.engine());
-    let (ledger, memory) = Ledger::open(Arc::new(FsDisk), dir, settings.keep_slots, false)?;
+    let (ledger, memory) = Ledger::open(Arc::new(FsDisk), dir, 0, false)?;
     let damaged = |why: &str| LedgerError::Damaged { path: dir.to_owned(), why: why.to_owned() };
-    let configs = match &memory.snapshot {
-        Some(snapshot) => decode_history(snapshot.head.clone(), settings.alpha)
-            .map_err(|_| damaged("the head of a snapshot is of another version"))?,
-        None => ConfigHistory::founding(identity.entry.clone(), settings.alpha),
-    };
-    let configs = with_current_addresses(configs, identity, listening, settings.alpha);
+    let restored = Restored::from_snapshot(memory.snapshot.as_ref(), identity, dir, settings.alpha)?;
+    let Restored { tree, applied, configs } = restored;
+    let configs = with_current_addresses(configs, identity, listening, &options);
     if memory.uncertain_above.is_some() && configs.latest().1.voters().len() == 1 {
         // Nobody else has what is lost here.
-        return Err(damaged("entries that were acknowledged can't be read any more"));
+        return Err(damaged(
+            "entries that were acknowledged can't be read any more (`loggos coordinator recover` goes on without them)",
+        ));
     }
-    let (tree, applied, mark) = match memory.snapshot {
-        Some(snapshot) => {
-            let tree = Tree::restore(&snapshot.state).map_err(|error| damaged(&error.to_string()))?;
-            (tree, snapshot.mark.slot, Some(snapshot.mark))
-        }
-        // A witness has none.
-        None if listening.client.is_none() => (Tree::default(), Slot::ZERO, None),
-        None => {
-            let mut tree = Tree::default();
-            tree.found(config_text(&identity.founding, Zxid::new(0)));
-            (tree, Slot::ZERO, None)
-        }
-    };
     let recovered = Recovered {
         promised: memory.promised,
         records: memory.records,
         chosen_upto: memory.chosen_upto,
-        snapshot: mark,
+        snapshot: memory.snapshot.map(|snapshot| snapshot.mark),
         configs: configs.clone(),
         entry: Arc::new(identity.entry.clone()),
         uncertain_above: memory.uncertain_above,
@@ -381,15 +378,20 @@ fn with_current_addresses(
     configs: ConfigHistory,
     identity: &Identity,
     listening: &Listening,
-    alpha: u64,
+    options: &CoordinatorOptions,
 ) -> ConfigHistory {
     let (slot, config) = configs.latest();
     match config.members.as_slice() {
         [only] if only.id == identity.server => {
-            let now = listening.alone(only.token);
+            // The last server of a list keeps the name by which its replacements will reach it.
+            let now = match options.servers.contains(&only.peer) {
+                true => listening.member(only.peer.clone(), only.token),
+                false => listening.alone(only.token),
+            };
             let member = crate::paxos::membership::Member { id: only.id, role: only.role, ..now };
             let config = Config { members: vec![member], next_id: config.next_id };
-            ConfigHistory::from_entries(vec![(slot, Arc::new(config))], alpha).unwrap_or(configs)
+            ConfigHistory::from_entries(vec![(slot, Arc::new(config))], options.engine().alpha)
+                .unwrap_or(configs)
         }
         _ => configs,
     }

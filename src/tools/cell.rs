@@ -1,4 +1,4 @@
-//! `loggos coordinator status, members, add, remove, transfer`: asks a coordination server over its HTTP port.
+//! `loggos coordinator status, members, add, remove, replace, transfer`: asks a coordination server over its HTTP port.
 
 use std::fmt::Write as _;
 
@@ -21,6 +21,10 @@ pub enum Command {
     Add(Some),
     /// Take servers out of the cell; their numbers are never used again
     Remove(Some),
+    /// Give a voter's vote to a spare, and take the voter out of the cell
+    Replace(Swap),
+    /// Make a new cell out of this stopped server, after a majority is lost for good; shows first what may be lost
+    Recover(super::recover::Options),
     /// Transfer leadership to a server, or to the best one
     Transfer(Maybe),
 }
@@ -33,6 +37,19 @@ pub struct Some {
     /// Numbers of servers, as `members` shows them
     #[arg(value_name = "NUMBER", required = true)]
     numbers: Vec<u16>,
+}
+
+/// The server to ask, and the servers to swap.
+#[derive(Args)]
+pub struct Swap {
+    #[command(flatten)]
+    server: Server,
+    /// The number of the voter that leaves
+    #[arg(value_name = "OLD")]
+    old: u16,
+    /// The number of the spare, which was started with --join
+    #[arg(value_name = "NEW")]
+    new: u16,
 }
 
 /// The server to ask, and the new leader, if one is named.
@@ -58,13 +75,15 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Add(change) => {
             let status = ask(&change.server, "GET", "status").await?;
-            let mut voters: Vec<u64> = members(&status)
-                .filter(|member| member["role"] == "voter" || member["role"] == "witness")
-                .filter_map(|member| member["server"].as_u64())
-                .collect();
+            let mut voters = voters(&status);
             voters.extend(change.numbers.iter().map(|number| u64::from(*number)));
             request_change(&change.server, "voters", voters).await
         }
+        Command::Replace(Swap { server, old, new }) => {
+            let status = ask(&server, "GET", "status").await?;
+            request_change(&server, "voters", swapped(&status, old.into(), new.into())?).await
+        }
+        Command::Recover(options) => super::recover::run(options).await,
         Command::Remove(change) => {
             request_change(&change.server, "remove", change.numbers.iter().map(|number| u64::from(*number)))
                 .await
@@ -95,6 +114,26 @@ fn members(status: &Value) -> impl Iterator<Item = &Value> {
     status["members"].as_array().into_iter().flatten()
 }
 
+fn voters(status: &Value) -> Vec<u64> {
+    let voting = members(status).filter(|member| member["role"] == "voter" || member["role"] == "witness");
+    voting.filter_map(|member| member["server"].as_u64()).collect()
+}
+
+/// The voters with `new` in place of `old`.
+fn swapped(status: &Value, old: u64, new: u64) -> Result<Vec<u64>, Failure> {
+    let voters = voters(status);
+    let why = if !voters.contains(&old) {
+        format!("server {old} is no voter")
+    } else if voters.contains(&new) {
+        format!("server {new} votes already")
+    } else if !members(status).any(|member| member["server"] == new) {
+        format!("server {new} is no member: start it with --join")
+    } else {
+        return Ok(voters.into_iter().map(|voter| if voter == old { new } else { voter }).collect());
+    };
+    Err(Failure::Failed(format!("{why}; see `loggos coordinator members`")))
+}
+
 fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
@@ -119,6 +158,9 @@ fn show_status(status: &Value) -> String {
     }
     if status["mode"] == "witness" {
         let _ = writeln!(shown, "{:<18}{}", "votes kept", text(&status["votes_kept"]));
+    }
+    if let Option::Some(millis @ 1..) = status["round_trip_ms"].as_u64() {
+        let _ = writeln!(shown, "{:<18}{millis}", "round trip, ms");
     }
     if status["uncertain"] == true {
         let _ = writeln!(shown, "this disk has lost votes; the others make up for them");

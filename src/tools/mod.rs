@@ -17,12 +17,13 @@
 //! | `registry_user`, `registry_access` | `loggos registry user`; sessions with TLS and a login |
 //! | `security` | `loggos security`, `loggos secret` |
 //! | `dump_log` | `loggos dump-log` |
-//! | `cell` | `loggos coordinator status, members, add, remove, transfer` |
+//! | `cell` | `loggos coordinator status, members, add, remove, replace, transfer` |
+//! | `recover` | `loggos coordinator recover` |
 //! | `doctor`, `health` | `loggos doctor`, `loggos health` |
 //! | `ends` | offsets of many partitions, each by itself |
 //! | `options`, `instant`, `table`, `json` | what several of them take and print |
 //!
-//! All but `dump-log` and `cell` are clients like any other: they see Kafka's wire, or ZooKeeper's, and nothing else.
+//! All but `dump-log`, `cell` and `recover` are clients like any other: they see Kafka's wire, or ZooKeeper's, and nothing else.
 //! Called by `main`.
 
 mod acl;
@@ -49,6 +50,7 @@ mod placement;
 mod produce;
 mod quota;
 pub mod reassign;
+mod recover;
 mod registry;
 mod registry_access;
 mod registry_user;

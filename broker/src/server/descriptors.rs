@@ -1,19 +1,22 @@
 //! Divides the process's file descriptors between connections and segment files. Segment files give way as connections
 //! come, down to a minimum, and then connections are refused: a log that can't open a file would go offline.
 
+use crate::options::BrokerOptions;
+
 /// More segment files aren't kept open, however many the system allows.
 const SEGMENTS_MAX: usize = 128 << 10;
-/// For journals, indexes, the coordinator, HTTP, other brokers and connections on probation.
+/// For journals, indexes, the coordinator's files and peers, HTTP, other brokers and connections on probation.
 const RESERVE_MAX: usize = 1024;
 
-/// The process's limit of open files.
+/// The process's limit of open files, less those of its coordination server's clients.
 #[derive(Clone, Copy)]
 pub(crate) struct Descriptors(usize);
 
 impl Descriptors {
-    pub fn of_process() -> Self {
+    pub fn of_process(options: &BrokerOptions) -> Self {
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-        Self(limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX))
+        let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+        Self(limit.saturating_sub(options.beside.as_ref().map_or(0, |beside| beside.descriptors)))
     }
 
     /// How many connections may be open.

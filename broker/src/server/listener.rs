@@ -51,6 +51,7 @@ impl Listeners {
         self,
         context: Arc<Context>,
         authentication: &Authentication,
+        descriptors: Descriptors,
         stop: &watch::Receiver<bool>,
     ) -> Result<JoinHandle<()>, BrokerError> {
         warn_of_gaps(&context, authentication);
@@ -68,7 +69,7 @@ impl Listeners {
                     stop: stop.clone(),
                 }),
                 limits: Arc::clone(&limits),
-                descriptors: Descriptors::of_process(),
+                descriptors,
                 // A listener that brokers have to themselves doesn't wait for the others' clients.
                 broker_rate: (!spec.is_inter_broker || context.listeners.len() == 1)
                     .then(|| Arc::clone(&broker_rate)),

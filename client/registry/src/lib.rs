@@ -23,6 +23,7 @@ mod brokers;
 pub mod clock;
 mod consumers;
 mod controller;
+mod declared_timeout;
 mod ensemble;
 mod groups;
 pub mod keep_alive;

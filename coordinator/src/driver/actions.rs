@@ -125,7 +125,8 @@ impl Driver {
         let before = std::mem::replace(&mut self.replica.view, view);
         if view.leader.is_none() {
             self.replica.leaderless.get_or_insert_with(Instant::now);
-        } else if self.replica.leaderless.take().is_some() {
+        } else if let Some(since) = self.replica.leaderless.take() {
+            self.sessions.set_outage(since.elapsed());
             self.clients.disconnect_read_only();
         }
         if before.leader != view.leader || before.leading != view.leading {

@@ -4,6 +4,7 @@
 //! | file | job |
 //! |---|---|
 //! | `replica` | engine, tree and leader: changed by the loop, read by the owners |
+//! | `restored` | the replica's first state, from a snapshot |
 //! | `clients` | owner of connections, watches, and the order of each client's requests |
 //! | `sessions` | owner of keep-alives and expiry |
 //! | `membership` | owner of membership changes, and of this server's removal |
@@ -14,6 +15,9 @@
 //!
 //! Nothing is applied before a majority has it on disk, and reads see applied state only, so every answer survives
 //! any crash. Fed by `server` and `peer` through bounded channels.
+//!
+//! Brokers' requests and all pings have a channel of their own, which is served first. Other clients' work gets
+//! [`TURN_TIME`] in a turn, so that no amount of it costs a session.
 
 mod actions;
 mod clients;
@@ -21,10 +25,12 @@ mod membership;
 mod policy_feed;
 mod replica;
 mod report;
+mod restored;
 mod sessions;
 mod status;
 mod storage;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -34,7 +40,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use crate::client_log::ClientLog;
-use crate::error::DriverError;
+use crate::error::{DriverError, LedgerError};
 use crate::ledger::{IdentityFile, Ledger};
 use crate::metrics;
 use crate::paxos::event::{Actions, Event, Ticket};
@@ -67,6 +73,8 @@ pub(crate) const QUESTIONS_MAX: usize = 64;
 const RESULTS_MAX: usize = 64;
 /// Inputs handled in one turn, before replies go out.
 const TURN_INPUTS: usize = 512;
+/// After this long, a turn begins no more work for clients other than brokers.
+const TURN_TIME: Duration = Duration::from_millis(2);
 /// Peer events handled in one turn.
 const TURN_PEER_EVENTS: usize = 256;
 /// The longest sleep of the engine's timer.
@@ -114,6 +122,8 @@ pub(crate) struct Start {
 
 /// The channels that feed a driver.
 pub(crate) struct Inbox {
+    /// New connections, pings, operators, and everything from brokers.
+    pub urgent: mpsc::Receiver<Input>,
     pub inputs: mpsc::Receiver<Input>,
     pub peers: mpsc::Receiver<PeerEvent>,
     pub questions: mpsc::Receiver<PendingQuestion>,
@@ -162,11 +172,14 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
     let [mut ticks, mut stall_probes] = [TICK, STALL_PROBE].map(tokio::time::interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     stall_probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut inputs = Vec::with_capacity(TURN_INPUTS);
+    let [mut urgent, mut inputs] = [TURN_INPUTS; 2].map(Vec::with_capacity);
+    let mut backlog = VecDeque::with_capacity(TURN_INPUTS);
     let mut events = Vec::with_capacity(TURN_PEER_EVENTS);
     let mut stopping: Option<Instant> = None;
     loop {
         let deadline = driver.until_deadline();
+        let has_capacity = driver.clients.has_capacity();
+        let has_backlog = driver.clients.has_deferred() || (has_capacity && !backlog.is_empty());
         tokio::select! {
             biased;
             _ = &mut inbox.stop, if stopping.is_none() => {
@@ -193,13 +206,28 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
             _ = tokio::time::sleep(deadline) => driver.feed(Event::Tick),
             _ = ticks.tick() => driver.tick(),
             Some(question) = inbox.questions.recv() => driver.on_input(Input::Question(question)),
-            count = inbox.inputs.recv_many(&mut inputs, TURN_INPUTS), if driver.clients.has_capacity() => match count {
+            count = inbox.urgent.recv_many(&mut urgent, TURN_INPUTS) => match count {
                 0 => break,
-                _ if stopping.is_some() => inputs.clear(),
-                _ => inputs.drain(..).for_each(|input| driver.on_input(input)),
+                _ if stopping.is_some() => urgent.clear(),
+                _ => urgent.drain(..).for_each(|input| driver.on_input(input)),
             },
+            1.. = inbox.inputs.recv_many(&mut inputs, TURN_INPUTS), if has_capacity && backlog.is_empty() => {
+                backlog.extend(inputs.drain(..));
+                // A connection's `Connect` was sent before its requests, and must be handled before them.
+                let earlier = (0..inbox.urgent.len()).map_while(|_| inbox.urgent.try_recv().ok());
+                earlier.filter(|_| stopping.is_none()).for_each(|input| driver.on_input(input));
+            }
+            () = std::future::ready(()), if has_backlog => {}
         }
+        if stopping.is_some() {
+            backlog.clear();
+        }
+        let is_behind = driver.work_off(&mut backlog);
         driver.end_turn();
+        if is_behind {
+            // The tasks that read the sockets may share this thread.
+            tokio::task::yield_now().await;
+        }
         if driver.failure.is_some() || stopping.is_some_and(|since| driver.may_stop(since)) {
             break;
         }
@@ -236,6 +264,21 @@ impl Driver {
         }
     }
 
+    /// Serves ordinary clients for the rest of the turn's time. Returns whether the time ran out.
+    fn work_off(&mut self, backlog: &mut VecDeque<Input>) -> bool {
+        while self.clients.has_deferred() || (self.clients.has_capacity() && !backlog.is_empty()) {
+            if !self.clients.has_time() {
+                return true;
+            }
+            self.clients.resume_deferred(&self.replica);
+            self.route_client_outputs();
+            if let Some(input) = backlog.pop_front_if(|_| self.clients.has_capacity()) {
+                self.on_input(input);
+            }
+        }
+        false
+    }
+
     fn on_input(&mut self, input: Input) {
         match input {
             Input::Connect { connection, transport, connect, outbox } => {
@@ -263,6 +306,10 @@ impl Driver {
         self.feed(match event {
             PeerEvent::Frame(envelope) => Event::Received(envelope),
             PeerEvent::Unreachable(peer) => Event::Unreachable(peer),
+            PeerEvent::Superseded => {
+                return self
+                    .fail(LedgerError::Superseded { path: self.replica.options.data_dir.clone() }.into());
+            }
         });
     }
 
@@ -367,6 +414,9 @@ impl Driver {
         self.clients.close_all();
         if let Some(error) = &self.failure {
             tracing::error!(%error, "the coordinator failed; it closes all client connections and stops");
+        }
+        if let Some(DriverError::Ledger(LedgerError::Superseded { path })) = &self.failure {
+            self.storage.mark_superseded(path.clone()).await;
         }
         self.storage.close().await;
         self.failure.map_or(Ok(()), Err)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use loggos_protocol::ids::{Timestamp, Zxid};
+use loggos_protocol::ids::{SessionId, Timestamp, Zxid};
 use loggos_trust::Trust;
 
 use crate::config::CoordinatorOptions;
@@ -84,9 +84,18 @@ impl Replica {
         self.config().member(self.view.leader)
     }
 
-    /// Whether this server leads under a valid lease, so that it may expire sessions and nodes.
-    pub fn holds_lease(&self) -> bool {
-        self.view.leading && self.lease_left().is_some_and(|left| !left.is_zero())
+    /// Whether this server leads and hears a majority, so that a session's silence means something. At a distance the
+    /// lease ends before it is confirmed, hence the round trip.
+    pub fn leads_majority(&self) -> bool {
+        let until = self.engine.lease_until().map(|until| until.after(self.engine.round_trip()));
+        self.view.leading && until.is_some_and(|until| until > clocks().at)
+    }
+
+    /// The timeout that a session has declared, or else the negotiated one; `None` if the session is gone.
+    pub fn session_timeout(&self, session: SessionId) -> Option<Duration> {
+        let negotiated = Duration::from_millis(self.tree.session_timeout_ms(session)?.into());
+        let declared = self.tree.declared_timeout_ms(session).map(Duration::from_millis);
+        Some(declared.map_or(negotiated, |declared| declared.max(self.options.session_min).min(negotiated)))
     }
 
     /// The rest of the lease; `None` unless this server leads.

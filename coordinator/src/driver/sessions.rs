@@ -1,6 +1,6 @@
 //! Keep-alives ("touches"), and the expiry of sessions and nodes.
 //!
-//! Only the leader expires a session, and only under a valid lease. Other servers collect the sessions that they hear
+//! Only the leader expires a session, and only while it hears a majority. Other servers collect the sessions that they hear
 //! from and report them in batches. A ping is answered when the leader has registered its batch, on the leader too,
 //! so an answered ping guarantees the session a full time-out.
 //!
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use loggos_protocol::ids::SessionId;
+use loggos_protocol::zookeeper::broker_session::declaring_session;
 
 use super::replica::{Replica, clocks};
 use crate::metrics;
@@ -24,6 +25,8 @@ use crate::watches::ConnectionId;
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// An expiry that isn't applied within this time is proposed again.
 const EXPIRE_AGAIN: Duration = Duration::from_secs(1);
+/// The most extra time that sessions get after an outage.
+const OUTAGE_GRACE_MAX: Duration = Duration::from_secs(3);
 /// The most nodes of each kind that one sweep removes.
 const SWEEP_NODES: usize = 10_000;
 
@@ -51,6 +54,8 @@ pub(super) struct Sessions {
     pings: VecDeque<Ping>,
     /// The leader before the latest one.
     former_leader: ServerId,
+    /// The length of the last period without a leader.
+    outage: Duration,
     /// The uptime at the last search for unused nodes.
     swept: Duration,
 }
@@ -115,9 +120,13 @@ impl Sessions {
         if let Some(session) = applied.session().filter(|_| replica.view.leading && !applied.skipped) {
             if matches!(command, Command::Attach { .. }) {
                 self.touch(replica, session);
-            } else if let Some(timeout_ms) = replica.tree.session_timeout_ms(session) {
-                self.expiry.track(session, Duration::from_millis(timeout_ms.into()), replica.uptime());
+            } else {
+                self.track(replica, session);
             }
+        }
+        if replica.view.leading {
+            let declaring = applied.events.iter().filter_map(|event| declaring_session(&event.event.path));
+            declaring.for_each(|session| self.track(replica, session));
         }
         for session in &applied.ended {
             self.expiry.forget(*session);
@@ -125,11 +134,23 @@ impl Sessions {
         }
     }
 
+    fn track(&mut self, replica: &Replica, session: SessionId) {
+        if let Some(timeout) = replica.session_timeout(session) {
+            self.expiry.track(session, timeout, replica.uptime());
+        }
+    }
+
+    /// A leader is known again, after so long without one.
+    pub fn set_outage(&mut self, outage: Duration) {
+        self.outage = outage;
+    }
+
     pub fn set_former_leader(&mut self, server: ServerId) {
         self.former_leader = server;
     }
 
-    /// A new leader gives every session a full time-out, because it couldn't hear them before.
+    /// A new leader gives every session a full time-out, because it couldn't hear them before. It adds the time
+    /// that their touches travel, and more after an outage, from which links and clients return one by one.
     ///
     /// A client inside the process of a former leader that fell silent gets less. Its last `sync` needed a majority,
     /// and the majority that elected this server hasn't answered that leader for a whole lease. The client relies on a
@@ -137,13 +158,17 @@ impl Sessions {
     pub fn on_elected(&mut self, replica: &Replica) {
         self.expiry = SessionExpiry::default();
         let (now, former) = (replica.uptime(), self.former_leader);
+        // This server is among those that answer.
+        let answering = replica.engine.members_within(clocks().at, u64::MAX);
         let fell_silent =
-            replica.engine.leads_after_silence() && !former.is_none() && former != replica.identity.server;
-        for (session, timeout_ms) in replica.tree.sessions() {
-            let timeout = Duration::from_millis(timeout_ms.into());
+            replica.engine.leads_after_silence() && !former.is_none() && !answering.contains(&former);
+        let outage = self.outage.saturating_sub(replica.options.engine().election_max).min(OUTAGE_GRACE_MAX);
+        let grace = outage + replica.engine.round_trip() * 2;
+        for (session, _) in replica.tree.sessions() {
+            let Some(timeout) = replica.session_timeout(session) else { continue };
             let lost = fell_silent && replica.tree.server_beside(session) == former.raw();
             let spent = if lost { replica.options.lease + timeout / 4 } else { Duration::ZERO };
-            self.expiry.track_silent(session, timeout, spent, now);
+            self.expiry.track_until(session, timeout, timeout.saturating_sub(spent) + grace, now);
         }
     }
 
@@ -162,7 +187,7 @@ impl Sessions {
     /// The proposal that ends the next batch of sessions whose deadlines have passed.
     pub fn expire(&mut self, replica: &Replica) -> Option<Event> {
         self.last_expiring = None;
-        if !replica.holds_lease() {
+        if !replica.leads_majority() {
             return None;
         }
         let now = replica.uptime();
@@ -171,9 +196,8 @@ impl Sessions {
             self.last_expiring = Some(session);
             metrics::expired(1);
             tracing::info!(session = format_args!("{:#x}", session.raw()), "a session expires");
-            if let Some(timeout_ms) = replica.tree.session_timeout_ms(session) {
-                let timeout = Duration::from_millis(timeout_ms.into());
-                self.expiry.track_silent(session, timeout, timeout.saturating_sub(EXPIRE_AGAIN), now);
+            if let Some(timeout) = replica.session_timeout(session) {
+                self.expiry.track_until(session, timeout, timeout.min(EXPIRE_AGAIN), now);
             }
             entries.push(Command::Expire { session, epoch: replica.tree.epoch() }.encode());
         }
@@ -182,7 +206,7 @@ impl Sessions {
 
     /// Entries that remove overdue lingering nodes and, at longer intervals, unused containers and TTL nodes.
     pub fn sweep(&mut self, replica: &Replica) -> Vec<Bytes> {
-        if !replica.holds_lease() {
+        if !replica.leads_majority() {
             return Vec::new();
         }
         let time_ms = clocks().wall.raw();

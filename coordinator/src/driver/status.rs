@@ -42,6 +42,8 @@ pub struct CellStatus {
     pub ballot: String,
     /// The rest of this server's lease; 0 if it doesn't lead.
     pub lease_left_ms: u64,
+    /// The round trip by which this server stretches its timeouts; 0 on a fast network.
+    pub round_trip_ms: u64,
     /// The last slot applied here.
     pub applied: u64,
     /// Slots up to this one are covered by a snapshot.
@@ -96,6 +98,7 @@ impl Driver {
             leader_client: replica.leader().map(|leader| leader.client.clone()).unwrap_or_default(),
             ballot: replica.view.ballot.to_string(),
             lease_left_ms: u64::try_from(lease_left.as_millis()).unwrap_or(u64::MAX),
+            round_trip_ms: u64::try_from(engine.round_trip.as_millis()).unwrap_or(u64::MAX),
             applied: replica.applied.raw(),
             log_floor: engine.floor.raw(),
             zxid: replica.tree.zxid().raw(),

@@ -2,17 +2,21 @@
 //!
 //! Votes go to the journal. All other slow work runs on blocking threads and comes back as a [`Completion`].
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use loggos_storage::disk::FsDisk;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 
 use super::replica::Replica;
 use crate::error::LedgerError;
-use crate::ledger::{Identity, IdentityFile, Ledger, Place, Received, Snapshot, VotesScrubbed};
+use crate::ledger::{
+    Identity, IdentityFile, Ledger, Place, Received, Snapshot, VotesScrubbed, mark_superseded,
+};
 use crate::metrics;
 use crate::paxos::ballot::Slot;
 use crate::paxos::codec::decode_history;
@@ -250,6 +254,12 @@ Completion::Chunk(envelope)
         }
     }
 
+    pub async fn mark_superseded(&self, dir: PathBuf) {
+        if let Ok(Err(error)) = spawn_blocking(move || mark_superseded(&FsDisk, &dir)).await {
+            tracing::error!(%error, "failed to mark the directory; never start a server on it again");
+        }
+    }
+
     pub async fn close(self) {
         // A failure loses nothing: every acknowledged write is durable already.
         let _ = spawn_blocking(move || self.ledger.close()).await;
@@ -272,6 +282,10 @@ Completion::Chunk(envelope)
         match read {
             Ok(VotesScrubbed { damage: Some((path, position)), .. }) => {
                 tracing::error!(path = %path.display(), position, "a scrub found corrupt votes; repairing from memory");
+            }
+            Err(error) if error.is_out_of_descriptors() => {
+                tracing::warn!(%error, "a scrub is skipped until the next one is due");
+                return None;
             }
             Err(error) => tracing::error!(%error, "a scrub failed to read votes; repairing from memory"),
             Ok(VotesScrubbed { next, bytes, .. }) => {

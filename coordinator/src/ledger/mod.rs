@@ -24,8 +24,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf, BufMut, Bytes};
-use loggos_storage::disk::Disk;
-use loggos_storage::journal::{Lsn, Scrubbed};
+use loggos_storage::disk::{Disk, OpenMode};
+use loggos_storage::journal::{JournalError, Lsn, Scrubbed};
 use parking_lot::Mutex;
 
 use crate::error::LedgerError;
@@ -40,6 +40,8 @@ use votes::Votes;
 
 /// Bytes of each copy of the promise.
 const PROMISE_COPY_LEN: usize = 4096;
+/// An empty file: the directory's cell was replaced by a recovered one.
+const SUPERSEDED: &str = "superseded";
 
 /// Told when a write and all before it are durable, or never will be. Must not wait for anything.
 pub type Told = Arc<dyn Fn(Result<Ticket, LedgerError>) + Send + Sync>;
@@ -84,6 +86,21 @@ pub fn refuse_old_layout(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerE
         }),
         Err(error) => Err(LedgerError::io("look into", dir, &error)),
     }
+}
+
+/// Refuses a directory whose cell is known to have been replaced.
+pub fn refuse_superseded(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError> {
+    match disk.exists(&dir.join(SUPERSEDED)).map_err(|e| LedgerError::io("look into", dir, &e))? {
+        true => Err(LedgerError::Superseded { path: dir.to_owned() }),
+        false => Ok(()),
+    }
+}
+
+/// Makes every later start on `dir` fail. Waits for the disk.
+pub fn mark_superseded(disk: &dyn Disk, dir: &Path) -> Result<(), LedgerError> {
+    let path = dir.join(SUPERSEDED);
+    let created = disk.open(&path, OpenMode { create: true, ..OpenMode::default() });
+    created.and_then(|_| disk.sync_dir(dir)).map_err(|e| LedgerError::io("make", &path, &e))
 }
 
 /// How long the files are that `dir` holds: those of snapshots, and those of votes.
@@ -298,11 +315,7 @@ impl Ledger {
     /// knows them. That they are gone is written first, and stays: who has forgotten must not seem to have accepted
     /// nothing. Waits for the disk.
     pub fn release_held_elsewhere(&self, upto: Slot) -> Result<(), LedgerError> {
-        let (tell, told) = std::sync::mpsc::sync_channel(1);
-        self.votes.append(upto, &[], Box::new(move |result| drop(tell.send(result))));
-        // Without an answer the journal is closed, and nothing needs to be let go.
-        let Ok(noted) = told.recv() else { return Ok(()) };
-        noted?;
+        self.append_hint(upto)?;
         self.votes.release(upto.minus(1))
     }
 
@@ -322,6 +335,24 @@ impl Ledger {
     pub fn forget_before(&self, place: Place, upto: Slot) -> Result<(), LedgerError> {
         self.snapshots.lock().keep_from(upto)?;
         self.votes.release_before(place.0)
+    }
+
+    /// Makes a snapshot beyond all votes the ledger's whole content, and ends the suspicion of lost votes. Waits for the
+    /// disk.
+    pub fn reset(&self, slot: Slot, head: &[u8], state: &[u8]) -> Result<(), LedgerError> {
+        self.keep_snapshot(slot, head, state)?;
+        // Corrupt votes at the journal's end must lie before the place that is released.
+        self.append_hint(slot)?;
+        self.forget_before(self.place(), slot)?;
+        let mut promise = self.promise.lock();
+        let promised = promise.promised;
+        promise.write(promised, None)
+    }
+
+    fn append_hint(&self, chosen_upto: Slot) -> Result<(), LedgerError> {
+        let (tell, told) = std::sync::mpsc::sync_channel(1);
+        self.votes.append(chosen_upto, &[], Box::new(move |result| drop(tell.send(result))));
+        told.recv().unwrap_or(Err(JournalError::Closed.into()))
     }
 
     /// Reads the kept snapshots and the promise again, mends a copy of the promise, and says which snapshots can't be
@@ -344,7 +375,11 @@ impl Ledger {
             let store = self.snapshots.lock();
             if store.kept().contains(&slot) { store.read(slot).err() } else { None }
         };
-        kept.into_iter().filter_map(read).chain(promise).collect()
+        kept.into_iter()
+            .filter_map(read)
+            .filter(|error| !error.is_out_of_descriptors())
+            .chain(promise)
+            .collect()
     }
 
     /// Ends: what was handed over is written, nothing more is taken. Waits for the disk.

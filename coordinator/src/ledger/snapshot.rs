@@ -82,6 +82,7 @@ impl SnapshotStore {
             if newest.is_none() {
                 match store.read(slot) {
                     Ok(found) => newest = Some(found),
+                    Err(error) if error.is_out_of_descriptors() => return Err(error),
                     Err(error) => {
                         tracing::warn!(%error, "failed to read a snapshot; trying an older one");
                         unreadable.get_or_insert(error);

@@ -231,6 +231,23 @@ impl CellId {
     pub const fn raw(self) -> u128 {
         self.0
     }
+
+    /// The id of a cell that is recovered from this one: the same upper half, the next generation in the 32 bits
+    /// below, and random lowest bits, in which two recoveries of one cell differ.
+    pub const fn successor(self, random: u32) -> Self {
+        let generation = self.generation().wrapping_add(1);
+        Self(self.0 >> 64 << 64 | (generation as u128) << 32 | random as u128 | 1)
+    }
+
+    /// Whether this cell was recovered from `earlier`, directly or not.
+    pub const fn succeeds(self, earlier: Self) -> bool {
+        self.0 >> 64 == earlier.0 >> 64
+            && self.generation().wrapping_sub(earlier.generation()).cast_signed() > 0
+    }
+
+    const fn generation(self) -> u32 {
+        (self.0 >> 32) as u32
+    }
 }
 
 impl fmt::Display for CellId {
@@ -248,6 +265,16 @@ impl fmt::Debug for CellId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_recovered_cell_succeeds_its_ancestors_only() {
+        for old in [CellId::new(7 << 64 | 5), CellId::new(u128::MAX)] {
+            let (new, sibling) = (old.successor(2), old.successor(4));
+            assert!(new.succeeds(old) && new.successor(2).succeeds(old));
+            assert!(!old.succeeds(new) && !old.succeeds(old) && !new.succeeds(CellId::new(8 << 64)));
+            assert!(new != sibling && !new.succeeds(sibling));
+        }
+    }
 
     #[test]
     fn ballots_order_by_round_and_then_by_owner() {

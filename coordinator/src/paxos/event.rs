@@ -367,6 +367,10 @@ pub struct Options {
     pub snapshot_bytes: u64,
     /// Slots kept below the snapshot for servers that lag a little.
     pub keep_slots: u64,
+    /// The most bytes of those slots.
+    pub keep_bytes: usize,
+    /// The longest measured round trip by which timeouts are stretched; zero keeps them as they are.
+    pub round_trip_max: Duration,
     /// Whether read barriers may use the lease.
     pub lease_reads: bool,
     /// A voter silent for so long gives its place to a caught-up learner.
@@ -398,6 +402,8 @@ impl Default for Options {
             snapshot_entries: 100_000,
             snapshot_bytes: 32 * 1024 * 1024,
             keep_slots: 4096,
+            keep_bytes: 4 * 1024 * 1024,
+            round_trip_max: Duration::from_secs(1),
             lease_reads: true,
             replace_after: Duration::from_secs(3 * 3600),
             auto_promote: true,
@@ -452,6 +458,8 @@ pub struct Status {
     pub config: Config,
     /// Until when the lease may be used; `None` if not leading.
     pub lease_until: Option<Moment>,
+    /// The measured round trip; zero on a fast network.
+    pub round_trip: Duration,
     /// Whether damage is still being repaired.
     pub uncertain: bool,
     /// Votes for slots that are open here. A witness keeps them until every full voter holds what was chosen.

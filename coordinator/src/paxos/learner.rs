@@ -144,14 +144,21 @@ impl Learner {
         self.snapshot_under_way = false;
     }
 
-    /// A snapshot taken here is stored: cuts the log, keeping `keep` slots below it. The new floor, if it moved.
-    pub fn snapshot_stored(&mut self, mark: SnapshotMark, keep: u64) -> Option<Slot> {
+    /// A snapshot taken here is stored: cuts the log, keeping a tail below it that is bounded in slots and in bytes.
+    /// The new floor, if it moved.
+    pub fn snapshot_stored(&mut self, mark: SnapshotMark, options: &Options) -> Option<Slot> {
         self.snapshot_under_way = false;
         if self.snapshot.is_some_and(|known| known.slot >= mark.slot) || mark.slot > self.chosen_upto {
             return None;
         }
         self.snapshot = Some(mark);
-        let floor = mark.slot.minus(keep);
+        let mut bytes = 0;
+        let covered = self.log.iter().take(mark.slot.since(self.floor) as usize).rev();
+        let tail = covered.take(options.keep_slots as usize).take_while(|value| {
+            bytes += value.weight();
+            bytes <= options.keep_bytes
+        });
+        let floor = mark.slot.minus(tail.count() as u64);
         if floor <= self.floor {
             return None;
         }
@@ -221,12 +228,20 @@ mod tests {
     #[test]
     fn the_log_is_cut_below_a_stored_snapshot_and_not_further() {
         let mut learner = filled(10);
-        let floor = learner.snapshot_stored(SnapshotMark { slot: Slot::new(8), bytes: 1 }, 3);
+        let options = Options { keep_slots: 3, ..Options::default() };
+        let floor = learner.snapshot_stored(SnapshotMark { slot: Slot::new(8), bytes: 1 }, &options);
         assert_eq!(floor, Some(Slot::new(5)));
         assert_eq!(learner.value(Slot::new(5)), None);
         assert_eq!(learner.value(Slot::new(6)), Some(&value(6)));
         assert_eq!(learner.values_from(Slot::new(9), usize::MAX), vec![value(9), value(10)]);
         assert_eq!(learner.values_from(Slot::new(6), 1).len(), 1);
+    }
+
+    #[test]
+    fn the_tail_below_a_snapshot_is_bounded_in_bytes() {
+        let options = Options { keep_bytes: 2 * value(1).weight() + 1, ..Options::default() };
+        let floor = filled(10).snapshot_stored(SnapshotMark { slot: Slot::new(8), bytes: 1 }, &options);
+        assert_eq!(floor, Some(Slot::new(6)));
     }
 
     #[test]

@@ -31,6 +31,7 @@ pub mod mutation;
 mod outbox;
 mod proposer;
 pub mod quorum;
+mod round_trip;
 pub mod stalls;
 pub mod succession;
 pub mod value;

@@ -18,6 +18,7 @@ use super::exchange::SecretExchange;
 use super::framing::{self, FRAME_LIMIT, FramedSocket};
 use super::handshake::{Answer, Channel, Hello, Question, ServerInfo, Welcome};
 use crate::client_log::{ClientLog, Reason};
+use crate::config::descriptor_limit;
 use crate::paxos::codec::decode_envelope;
 use crate::paxos::event::Identity;
 use crate::paxos::membership::Change;
@@ -25,6 +26,9 @@ use crate::tls;
 
 /// Connections of others at one time: two of each member, and questions.
 const CONNECTIONS_MAX: usize = 512;
+/// Under a low descriptor limit, each of the two ports gets one descriptor in so many, but not less than the minimum.
+const DESCRIPTORS_PER_CONNECTION: usize = 16;
+const CONNECTIONS_MIN: usize = 16;
 /// The deadline for a peer's first frame.
 const HELLO_DEADLINE: Duration = Duration::from_secs(5);
 /// A question is answered by then.
@@ -82,7 +86,8 @@ impl From<io::Error> for End {
 
 /// Accepts on `listener` until it is dropped with its task.
 pub(crate) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let most = (descriptor_limit() / DESCRIPTORS_PER_CONNECTION).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
+    let places = Arc::new(Semaphore::new(most));
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -95,7 +100,7 @@ pub(crate) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
             }
         };
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
-            shared.log.report(peer, &Reason::Full { most: CONNECTIONS_MAX });
+            shared.log.report(peer, &Reason::Full { most });
             continue;
         };
         let shared = Arc::clone(&shared);

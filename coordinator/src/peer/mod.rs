@@ -57,6 +57,8 @@ pub(crate) enum PeerEvent {
     Frame(Envelope),
     /// A peer's socket was refused or reset: its process is gone, or was.
     Unreachable(ServerId),
+    /// A member's address answers for a cell that was recovered from this one.
+    Superseded,
 }
 
 /// The two connections to one peer.
@@ -225,6 +227,10 @@ impl Dialler {
             let mut socket = FramedSocket::dial(&self.address(), credentials).await?;
             socket.send(&self.hello.encode()).await?;
             let welcome = Welcome::decode(socket.frame().await?).map_err(io::Error::other)?;
+            if welcome.cell.succeeds(self.hello.cell) {
+                // Sending fails only after the driver has ended.
+                drop(self.events.send(PeerEvent::Superseded).await);
+            }
             if (welcome.cell, welcome.server) != (self.hello.cell, self.to) {
                 return Err(io::Error::other(format!(
                     "server {} of cell {} answers there",

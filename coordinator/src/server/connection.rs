@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use loggos_protocol::frame::{FrameDecoder, FrameError, make_room};
-use loggos_protocol::zookeeper::WORD_REFUSED;
-use loggos_protocol::zookeeper::{ConnectRequest, Request};
+use loggos_protocol::zookeeper::{ConnectRequest, Request, WORD_REFUSED, broker_session};
 use loggos_trust::stream::Stream;
 use loggos_trust::{Mode, Subject, Trust, principal};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -19,6 +18,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use super::admission::Permit;
 use crate::client_log::{ClientLog, Reason};
 use crate::driver::Input;
 use crate::tls;
@@ -36,6 +36,14 @@ const WRITE_DEADLINE: Duration = Duration::from_secs(30);
 const WORD_DEADLINE: Duration = Duration::from_secs(2);
 /// Room made in the buffer where a read wants it.
 const READ_ROOM: usize = 16 << 10;
+
+/// The driver's two channels for clients.
+#[derive(Clone, Debug)]
+pub(crate) struct Lanes {
+    /// For new connections, pings, and everything from brokers.
+    pub urgent: mpsc::Sender<Input>,
+    pub ordinary: mpsc::Sender<Input>,
+}
 
 /// The resource limits of a connection.
 #[derive(Clone, Debug)]
@@ -67,12 +75,12 @@ impl From<io::Error> for End {
 }
 
 /// Serves the client until either side ends it.
-pub(crate) async fn serve(
-    stream: TcpStream,
-    peer: SocketAddr,
+pub(super) async fn serve(
+    (stream, peer): (TcpStream, SocketAddr),
     id: ConnectionId,
-    driver: &mpsc::Sender<Input>,
+    lanes: &Lanes,
     limits: Limits,
+    permit: &mut Permit,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%peer, %error, "can't switch Nagle's algorithm off");
@@ -83,10 +91,13 @@ pub(crate) async fn serve(
         let stream = tls::accept(stream, trust.credentials()).await.map_err(End::CutOff)?;
         first(&stream, &mut buffer, decoder).await.map(|first| (Arc::new(stream), first))
     };
-    let (stream, connect) = match timeout(HANDSHAKE_DEADLINE, greeting).await {
+    let Some(greeting) = permit.unless_evicted(timeout(HANDSHAKE_DEADLINE, greeting)).await else {
+        return tracing::debug!(%peer, "a silent connection is closed to make room for a new one");
+    };
+    let (stream, connect) = match greeting {
         Ok(Ok((stream, First::Connect(connect)))) if is_allowed(&stream, trust) => (stream, connect),
         Ok(Ok((_, First::Connect(_)))) => return limits.client_log.report(peer, &Reason::Plaintext),
-        Ok(Ok((stream, First::Word(word)))) => return answer_word(word, &stream, trust, driver).await,
+        Ok(Ok((stream, First::Word(word)))) => return answer_word(word, &stream, trust, &lanes.urgent).await,
         // This server's own broker tries TLS until the cell has its secret.
         Ok(Err(End::CutOff(Reason::Tls))) if trust.mode() == Mode::Open && peer.ip().is_loopback() => return,
         Ok(Err(End::CutOff(why))) => return limits.client_log.report(peer, &why),
@@ -95,10 +106,16 @@ pub(crate) async fn serve(
         }
         Err(_) => return tracing::debug!(%peer, "a client says nothing"),
     };
-    let transport = Box::new(transport(&stream, peer, trust));
+    let transport = Box::new(transport(&stream, peer, trust, &connect));
+    if !transport.is_broker
+        && let Err(why) = permit.make_ordinary()
+    {
+        return limits.client_log.report(peer, &why);
+    }
+    let driver = if transport.is_broker { &lanes.urgent } else { &lanes.ordinary };
     let outbox = Arc::new(Outbox::new(limits.unsent).with_socket(Arc::<Stream>::downgrade(&stream)));
     let input = Input::Connect { connection: id, transport, connect, outbox: Arc::clone(&outbox) };
-    if driver.send(input).await.is_err() {
+    if lanes.urgent.send(input).await.is_err() {
         return;
     }
     let _end = EndOnDrop(&outbox);
@@ -108,6 +125,7 @@ pub(crate) async fn serve(
         connection: id,
         outbox: &outbox,
         driver,
+        pings: &lanes.urgent,
         budget: limits.budget.for_connection(),
     };
     let ended = tokio::select! {
@@ -138,10 +156,18 @@ fn is_allowed(stream: &Stream, trust: &Trust) -> bool {
     }
 }
 
-fn transport(stream: &Stream, peer: SocketAddr, trust: &Trust) -> Transport {
+fn transport(stream: &Stream, peer: SocketAddr, trust: &Trust, connect: &ConnectRequest) -> Transport {
     let name = stream.peer_certificates().first().and_then(|leaf| principal::subject(leaf));
     let subject = tls::subject(stream, trust.credentials());
-    Transport { peer, is_tls: stream.is_tls(), subject, distinguished_name: name.unwrap_or_default() }
+    let may_be_broker = trust.mode() != Mode::Required || subject == Some(Subject::Server);
+    let is_broker = may_be_broker && broker_session::is_marked(connect.timeout_ms);
+    Transport {
+        peer,
+        is_tls: stream.is_tls(),
+        is_broker,
+        subject,
+        distinguished_name: name.unwrap_or_default(),
+    }
 }
 
 impl Socket for Stream {
@@ -216,6 +242,7 @@ struct RequestReader<'a> {
     connection: ConnectionId,
     outbox: &'a Outbox,
     driver: &'a mpsc::Sender<Input>,
+    pings: &'a mpsc::Sender<Input>,
     budget: RequestBudget,
 }
 
@@ -234,9 +261,10 @@ impl RequestReader<'_> {
                 };
                 let (header, request) =
                     Request::decode(frame).map_err(|_| End::CutOff(Reason::Unreadable))?;
+                let lane = if matches!(request, Ok(Request::Ping)) { self.pings } else { self.driver };
                 let arrival = Arrival { header, request, at: Instant::now(), permit };
                 outbox.began();
-                if self.driver.send(Input::Request { connection, arrival }).await.is_err() {
+                if lane.send(Input::Request { connection, arrival }).await.is_err() {
                     return Ok(());
                 }
             }

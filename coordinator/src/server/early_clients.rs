@@ -17,8 +17,6 @@ use crate::wire::four_letter::{self, Report, Word};
 
 /// How often those who wait are looked at.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Clients that wait at most; the kernel keeps some more.
-const WAITING_MAX: usize = 1024;
 
 /// The clients that wait for the server to become ready.
 #[derive(Debug, Default)]
@@ -27,12 +25,12 @@ pub(crate) struct EarlyClients {
 }
 
 impl EarlyClients {
-    /// Minds the clients for as long as it's polled.
-    pub async fn accept(&mut self, listener: &TcpListener) -> Infallible {
+    /// Minds the clients for as long as it's polled. At `most` so many wait; the kernel keeps some more.
+    pub async fn accept(&mut self, listener: &TcpListener, most: usize) -> Infallible {
         let mut polls = tokio::time::interval(POLL_INTERVAL);
         loop {
             tokio::select! {
-                accepted = listener.accept(), if self.waiting.len() < WAITING_MAX => match accepted {
+                accepted = listener.accept(), if self.waiting.len() < most => match accepted {
                     Ok(client) => self.waiting.push(client),
                     Err(error) => {
                         tracing::warn!(%error, "failed to accept a client connection; retrying shortly");

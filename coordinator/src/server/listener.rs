@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use super::connection::{self, Limits};
+use super::admission::{Admission, Capacity};
+use super::connection::{self, Lanes, Limits};
 use crate::client_log::Reason;
-use crate::driver::Input;
 use crate::error::CoordinatorError;
 use crate::watches::ConnectionId;
 use crate::wire::BACKLOG;
@@ -41,7 +41,7 @@ pub(crate) fn bind(option: &'static str, address: SocketAddr) -> Result<TcpListe
 /// How many clients may be connected: in all, and from one address (0: as many as in all).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionLimits {
-    pub all: usize,
+    pub all: Capacity,
     pub per_address: usize,
 }
 
@@ -83,12 +83,12 @@ impl Drop for AddressPermit {
 /// closed, have a moment to send what is queued for them.
 pub(crate) async fn accept(
     (listener, waiting): (TcpListener, Vec<(TcpStream, SocketAddr)>),
-    driver: mpsc::Sender<Input>,
+    driver: Lanes,
     limits: Limits,
     most: ConnectionLimits,
     mut stop: oneshot::Receiver<()>,
 ) {
-    let places = Arc::new(Semaphore::new(most.all));
+    let mut admission = Admission::new(most.all);
     let by_address = Arc::new(ByAddress::default());
     let mut connections = JoinSet::new();
     let mut id = ConnectionId::default();
@@ -110,19 +110,19 @@ pub(crate) async fn accept(
                 continue;
             }
         };
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
-            limits.client_log.report(peer, &Reason::Full { most: most.all });
-            continue;
-        };
         let Some(address_permit) = by_address.take(peer.ip().to_canonical(), most.per_address) else {
             limits.client_log.report(peer, &Reason::FullOfAddress { most: most.per_address });
+            continue;
+        };
+        let Ok(mut permit) = admission.admit().await.inspect_err(|why| limits.client_log.report(peer, why))
+        else {
             continue;
         };
         id = id.next();
         let (driver, limits) = (driver.clone(), limits.clone());
         connections.spawn(async move {
-            connection::serve(stream, peer, id, &driver, limits).await;
-            drop((place, address_permit));
+            connection::serve((stream, peer), id, &driver, limits, &mut permit).await;
+            drop((permit, address_permit));
         });
     }
     let all = async { while connections.join_next().await.is_some() {} };

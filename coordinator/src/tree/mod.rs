@@ -8,6 +8,7 @@
 //! | `acl`, `path`, `node` | access control, valid paths, one node |
 //! | `linger` | ephemeral nodes that outlive their session for a while |
 //! | `quota` | how much a subtree may hold |
+//! | `recovery` | offline changes after the loss of a majority |
 //! | `sessions` | to which connection a session is attached, and which of its entries is the next |
 //! | `snapshot` | all of it as bytes, and the digest that compares two trees |
 //! | `setting` | per-session settings |
@@ -21,6 +22,7 @@ mod linger;
 mod node;
 mod path;
 mod quota;
+mod recovery;
 mod sessions;
 mod setting;
 mod snapshot;

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use imbl::OrdSet;
 use loggos_protocol::ids::SessionId;
 use loggos_protocol::zookeeper::ErrorCode;
+use loggos_protocol::zookeeper::broker_session::declared_path;
 
+use super::node::Owner;
 use super::{NodeEvent, Outcome, SESSION_TAG, Tree};
 
 /// Names one attachment of a session to a connection: drawn at random, never 0.
@@ -47,6 +49,13 @@ impl Tree {
     pub fn attachment(&self, session: SessionId) -> Option<Stamp> {
         let session = self.sessions.get(&session)?;
         Some(Stamp { fence: session.fence, number: session.next_number })
+    }
+
+    /// The timeout in the session's own node. A node that another session has created declares nothing.
+    pub(crate) fn declared_timeout_ms(&self, session: SessionId) -> Option<u64> {
+        let node =
+            self.find(&declared_path(session)).filter(|node| node.owner == Owner::Ephemeral(session))?;
+        str::from_utf8(node.data.as_deref()?).ok()?.parse().ok()
     }
 
     /// The number of a session's ephemeral nodes.

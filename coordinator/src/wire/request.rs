@@ -41,6 +41,8 @@ const MULTI_READ_BYTES_MAX: usize = 4 << 20;
 pub(crate) struct Transport {
     pub peer: SocketAddr,
     pub is_tls: bool,
+    /// Whether it is served before other clients.
+    pub is_broker: bool,
     /// The holder of its certificate.
     pub subject: Option<Subject>,
     /// That certificate's subject as Java writes it, or empty.

@@ -90,6 +90,7 @@ impl Cell {
             election_min: Duration::from_secs(1000),
             election_max: Duration::from_secs(1000),
             announce_after: Duration::ZERO,
+            round_trip_max: Duration::ZERO,
             alpha: self.alpha,
             ..Options::default()
         }

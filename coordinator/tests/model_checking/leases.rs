@@ -38,6 +38,7 @@ impl Leases {
             lease: Duration::from_millis(60),
             clock_drift_ppm: 100_000,
             announce_after: Duration::ZERO,
+            round_trip_max: Duration::ZERO,
             ..Options::default()
         }
     }

@@ -526,7 +526,7 @@ impl Host {
             self.propose_again(now);
         }
         if let Some((epoch, expiry)) = &mut self.leading
-            && status.lease_until.is_some_and(|until| until > now)
+            && status.lease_until.is_some_and(|until| until.after(status.round_trip) > now)
         {
             // Every session fills a batch, so that some wait while they are overdue.
             let decisions: Vec<Bytes> = expiry

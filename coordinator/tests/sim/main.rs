@@ -58,6 +58,8 @@ use world::World;
 
 /// Seeds of the slice that every change runs.
 const SLICE: u64 = 128;
+/// From this seed on, round trips are 80, 150 or 300 ms. The last outlasts a lease.
+const DISTANT: u64 = 1 << 32;
 /// Threads that share the seeds.
 const THREADS: usize = 2;
 /// Seeds that once showed an error: they run always.
@@ -74,7 +76,12 @@ fn catching(world: &mut World, run: fn(&mut World) -> Result<(), Broken>) -> Res
 
 /// Runs one seed to its end.
 fn run(seed: u64, trace: bool) -> (Coverage, Result<(), Broken>) {
-    let plan = Plan::draw(&mut SmallRng::seed_from_u64(seed), Mutations::NONE);
+    let mut plan = Plan::draw(&mut SmallRng::seed_from_u64(seed), Mutations::NONE);
+    if seed >= DISTANT {
+        plan.weather.distance = [40_000, 75_000, 150_000][seed as usize % 3];
+        // Elections take longer, and something must happen between them.
+        (plan.gap, plan.duration) = (plan.gap * 3, plan.duration * 2);
+    }
     let mut world = World::new(plan, seed, trace);
     world.judge.say(|| format!("{:?}", world.plan));
     let outcome = catching(&mut world, |world| {
@@ -125,7 +132,10 @@ fn every_invariant_holds_and_the_cell_lives() {
     let one = number("LOGGOS_PAXOS_SEED");
     let seeds: Vec<u64> = match one {
         Some(seed) => vec![seed],
-        None => KEPT.iter().copied().chain(0..number("LOGGOS_PAXOS_SEEDS").unwrap_or(SLICE)).collect(),
+        None => {
+            let count = number("LOGGOS_PAXOS_SEEDS").unwrap_or(SLICE);
+            KEPT.iter().copied().chain(0..count).chain(DISTANT..DISTANT + count / 8).collect()
+        }
     };
     let trace = std::env::var_os("LOGGOS_PAXOS_TRACE").is_some();
     let (coverage, failures) = run_all(&seeds, trace);

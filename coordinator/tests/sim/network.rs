@@ -18,6 +18,8 @@ pub struct Weather {
     pub duplication: f64,
     /// Shortest way, in microseconds.
     pub delay: u64,
+    /// A further delay that no healing takes away, in microseconds.
+    pub distance: u64,
     /// The largest random extra delay, in microseconds. It reorders messages.
     pub jitter: u64,
     /// Share of messages that are on their way for up to [`LONG`].
@@ -72,7 +74,8 @@ impl Network {
     pub fn heal(&mut self) {
         self.cuts.clear();
         self.ambush = 0;
-        self.weather = Weather { delay: 300, jitter: 500, ..Weather::default() };
+        self.weather =
+            Weather { delay: 300, jitter: 500, distance: self.weather.distance, ..Weather::default() };
     }
 
     /// Whether a message could pass.
@@ -102,7 +105,7 @@ impl Network {
                 coverage.count(Seen::LongDelay);
                 return rng.random_range(0..=LONG);
             }
-            weather.delay + rng.random_range(0..=weather.jitter)
+            weather.distance + weather.delay + rng.random_range(0..=weather.jitter)
         };
         let mut fate = vec![delay()];
         if weather.duplication > 0.0 {

@@ -142,6 +142,7 @@ impl Plan {
                 loss: rate(rng, 0.15),
                 duplication: rate(rng, 0.15),
                 delay: rng.random_range(50..5_000),
+                distance: 0,
                 jitter: rng.random_range(0..20_000),
                 long: rate(rng, 0.01),
             },

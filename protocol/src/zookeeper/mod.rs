@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `code` | operation codes, error codes, special xids |
+//! | [`broker_session`] | how brokers mark their sessions and declare timeouts |
 //! | `stat` | stat, ACL, watch event |
 //! | [`jute`] | integers, buffers, strings and vectors, read with checks and written |
 //! | [`request`] | the connect request and every operation's body |
@@ -10,6 +11,7 @@
 //!
 //! Called by the coordinator's server and tree.
 
+pub mod broker_session;
 pub mod code;
 pub mod jute;
 pub mod reply;

@@ -1,5 +1,5 @@
-//! Three coordination servers that are 150 ms from one another, each way: with the options that docs/OPERATIONS.md gives for
-//! it one of them leads and goes on leading, a write costs one round trip, and no session ends that was in time.
+//! Servers that are far from one another: one of them leads and goes on leading, a write costs one round trip, no session
+//! ends that was in time, and brokers' timeouts follow the distance.
 //!
 //! The others know a server by an address where a relay holds back what it passes on.
 
@@ -10,12 +10,12 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use zookeeper_client::{Acls, CreateMode};
 
 use crate::support::cell::{Cell, Node, Writer, check, connect};
-use crate::support::process::free_port;
+use crate::support::process::{Server, eventually, free_port, loggos, loggos_ok};
 
 /// How long everything is under way from one server to another.
 const WAY: Duration = Duration::from_millis(150);
@@ -31,33 +31,42 @@ const FAR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 const UNDER_WAY_MAX: usize = 1024;
 const PIECE_BYTES: usize = 16 << 10;
 
+/// How long the way is now; `None` during an outage.
+type Way = watch::Receiver<Option<Duration>>;
+
+async fn travel_time(way: &mut Way) -> Duration {
+    way.wait_for(Option::is_some).await.ok().and_then(|way| *way).unwrap_or(WAY)
+}
+
 /// Leads connections from `FAR` to `NEAR`.
-async fn relay(port: u16) {
+async fn relay(port: u16, way: Way) {
     let listener = TcpListener::bind((FAR, port)).await.expect("nobody else listens there");
     loop {
         let (dialler, _) = listener.accept().await.expect("a connection");
+        let mut way = way.clone();
         tokio::spawn(async move {
             // To connect takes a round trip already.
-            sleep(WAY * 2).await;
+            sleep(travel_time(&mut way).await * 2).await;
             let Ok(server) = TcpStream::connect((NEAR, port)).await else { return };
             for stream in [&dialler, &server] {
                 stream.set_nodelay(true).expect("a socket");
             }
             let (said, hears) = dialler.into_split();
             let (answered, asked) = server.into_split();
-            tokio::join!(carry(said, asked), carry(answered, hears));
+            tokio::join!(carry(said, asked, way.clone()), carry(answered, hears, way));
         });
     }
 }
 
 /// Passes on each piece, and the end, when it has been under way for long enough.
-async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
+async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut way: Way) {
     let (sender, mut under_way) = mpsc::channel(UNDER_WAY_MAX);
     let reading = async move {
         loop {
             let mut piece = Vec::with_capacity(PIECE_BYTES);
             let is_end = !matches!(from.read_buf(&mut piece).await, Ok(1..));
-            if sender.send((Instant::now() + WAY, piece)).await.is_err() || is_end {
+            let takes = travel_time(&mut way).await;
+            if sender.send((Instant::now() + takes, piece)).await.is_err() || is_end {
                 return;
             }
         }
@@ -83,15 +92,16 @@ fn form_apart() -> Cell {
     let node =
         |(at, port)| Node::new(dir.path().join(format!("server{at}")), &arguments, format!("{NEAR}:{port}"));
     let nodes = ports.into_iter().enumerate().map(node).collect();
+    let way = watch::channel(Some(WAY)).1;
     for port in ports {
-        tokio::spawn(relay(port));
+        tokio::spawn(relay(port, way.clone()));
     }
     let mut cell = Cell { nodes, dir };
     cell.nodes.iter_mut().for_each(Node::start);
     let status = cell.nodes[cell.wait_for_leader()].status();
     for member in status["members"].as_array().expect("a list") {
         let bulk = member["bulk_port"].as_u64().expect("a port");
-        tokio::spawn(relay(u16::try_from(bulk).expect("a port")));
+        tokio::spawn(relay(u16::try_from(bulk).expect("a port"), way.clone()));
     }
     cell
 }
@@ -127,4 +137,82 @@ async fn servers_far_apart_keep_their_leader_and_their_clients() {
     cell.wait_for_agreement();
     check(&cell, "/far", &written).await;
     assert!(owner.check_stat("/mine").await.expect("the session lives").is_some(), "it was in time");
+}
+
+/// Three combined servers whose coordinators talk through relays.
+fn combined_apart(dir: &TempDir, way: &Way, extra: &[&str]) -> Vec<Server> {
+    let ports = [(); 3].map(|()| (free_port(), free_port()));
+    let list = ports.map(|(peer, _)| format!("{FAR}:{peer}")).join(",");
+    for port in ports.into_iter().flat_map(<[u16; 2]>::from) {
+        tokio::spawn(relay(port, way.clone()));
+    }
+    let start = |(peer, bulk): (u16, u16)| {
+        let (data, peer, bulk) =
+            (dir.path().join(peer.to_string()), format!("{NEAR}:{peer}"), format!("{NEAR}:{bulk}"));
+        Server::start_in(
+            &data,
+            &[&["--servers", &list, "--peer-listen", &peer, "--bulk-listen", &bulk], extra].concat(),
+        )
+    };
+    std::thread::scope(|scope| {
+        ports
+            .map(|ports| scope.spawn(move || start(ports)))
+            .map(|server| server.join().expect("it starts"))
+            .into()
+    })
+}
+
+/// The brokers' sessions, with the timeouts that they have declared in milliseconds.
+fn declared_timeouts(server: &Server) -> Vec<(String, u64)> {
+    let coordinator = server.addresses().coordinator.expect("a combined server").to_string();
+    let read = |verb, path: &str| {
+        let output = loggos(&["registry", verb, path, "--coordinator", &coordinator]);
+        String::from_utf8(output.stdout).expect("text")
+    };
+    let names = read("ls", "/zookeeper");
+    let declared =
+        |name: &str| Some((name.to_owned(), read("get", &format!("/zookeeper/{name}")).trim().parse().ok()?));
+    names.lines().filter(|name| name.starts_with("timeout-")).filter_map(declared).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn brokers_on_the_defaults_follow_a_round_trip_that_rises() {
+    let dir = TempDir::with_prefix("loggos-distance-").expect("a temporary directory");
+    let (distance, way) = watch::channel(Some(Duration::ZERO));
+    let servers = combined_apart(&dir, &way, &[]);
+    let bootstrap = servers[0].bootstrap();
+    loggos_ok(&["topic", "create", "far", "--partitions", "3", "--bootstrap", &bootstrap]);
+    distance.send_replace(Some(WAY / 2));
+    eventually("all brokers have lengthened their timeouts", || {
+        declared_timeouts(&servers[0]).iter().filter(|(_, timeout)| *timeout > 600).count() == 3
+    });
+    let lines = dir.path().join("lines");
+    std::fs::write(&lines, "far\n").expect("a file");
+    for partition in ["0", "1", "2"] {
+        loggos_ok(&[
+            "produce",
+            "far",
+            lines.to_str().expect("a path"),
+            "--partition",
+            partition,
+            "--bootstrap",
+            &bootstrap,
+        ]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_outage_of_the_whole_network_costs_no_broker_its_session() {
+    let dir = TempDir::with_prefix("loggos-outage-").expect("a temporary directory");
+    let (distance, way) = watch::channel(Some(Duration::ZERO));
+    let servers = combined_apart(&dir, &way, &["--session-timeout-ms", "2500"]);
+    let sessions = || declared_timeouts(&servers[0]).into_iter().map(|(name, _)| name).collect::<Vec<_>>();
+    eventually("each broker has one session", || sessions().len() == 3);
+    let before = sessions();
+    distance.send_replace(None);
+    sleep(Duration::from_secs(4)).await;
+    distance.send_replace(Some(Duration::ZERO));
+    // Longer than a session that was given up would last.
+    sleep(Duration::from_secs(7)).await;
+    eventually("the same sessions go on", || sessions() == before);
 }

@@ -1,9 +1,10 @@
 //! Servers that stand by: one in the lost server's zone takes its place, by itself, after `--replace-after-ms`.
+//! An operator swaps one in with `replace`.
 
 use tempfile::TempDir;
 
 use crate::support::cell::{Cell, Node, Writer, check, connect};
-use crate::support::process::{eventually, free_port};
+use crate::support::process::{eventually, free_port, loggos};
 
 fn node(dir: &TempDir, name: &str, zone: &str, peer: &str, where_to: [&str; 2]) -> Node {
     let extra = [where_to[0], where_to[1], "--zone", zone, "--grow-to", "3", "--replace-after-ms", "3000"];
@@ -57,4 +58,30 @@ async fn a_spare_of_the_same_zone_takes_a_dead_servers_place() {
     eventually("the other spare votes too", || role(&cell.nodes[leader], 4) == "voter");
     cell.wait_for_agreement();
     check(&cell, "/spares", &written).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replace_swaps_a_voter_for_a_spare_that_works() {
+    let mut cell = Cell::form(&[]);
+    let spare = cell.join(&[]);
+    eventually("it stands by", || cell.nodes[spare].mode() == "observer");
+    let http = cell.nodes[0].http.clone();
+    let replace = |old, new| {
+        let output = loggos(&["coordinator", "replace", old, new, "--http", &http]);
+        String::from_utf8([output.stdout, output.stderr].concat()).expect("text")
+    };
+    eventually("the first server knows the spare", || role(&cell.nodes[0], 4) == "learner");
+    for (old, new, why) in [("4", "2", "no voter"), ("2", "3", "votes already"), ("2", "9", "no member")] {
+        assert!(replace(old, new).contains(why), "{old} {new}");
+    }
+    cell.nodes[spare].kill();
+    // Longer than the leader counts a silent server as live.
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    assert!(!replace("2", "4").contains("done"), "a dead spare gets no vote");
+    cell.nodes[spare].start();
+    eventually("the spare votes", || replace("2", "4") == "done\n" || role(&cell.nodes[0], 4) == "voter");
+    eventually("the old voter says that it is out", || cell.nodes[1].mode() == "removed");
+    cell.nodes[1].kill();
+    cell.nodes[2].kill();
+    Writer::start(connect(&cell.nodes[0].client).await, "/replaced").wait_for(5).await;
 }

@@ -171,6 +171,11 @@ impl Server {
         &self.data_dir
     }
 
+    /// The options that it was given.
+    pub fn arguments(&self) -> Vec<String> {
+        self.extra.clone()
+    }
+
     /// SIGKILL: nothing is flushed, no goodbye.
     pub fn kill(&mut self) {
         let mut child = self.child.take().expect("a running server");

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Capability, Session, ask, call, created_or_exists, error_of, zk};
+use super::{Capability, Session, call, created_or_exists, zk};
 use crate::RegistryError;
 
 /// Where a session tells Loggos' coordinator how long its nodes shall linger when it expires.
@@ -94,13 +94,7 @@ impl Session {
     /// # Errors
     /// As `get`; `Expired`.
     pub async fn prove(&self) -> Result<(), RegistryError> {
-        let client = self.client();
-        match ask(|| client.delete("/no-such-node", None)).await? {
-            // The session is looked at first: whatever is said of the node proves that it is there. Where nobody may delete,
-            // that is what is said.
-            Ok(()) | Err(zk::Error::NoNode | zk::Error::NoAuth) => Ok(()),
-            Err(error) => Err(error_of(&error)),
-        }
+        self.established().prove().await
     }
 
     /// Lists a node's children after a `sync`; none if there is no node.

@@ -1,10 +1,13 @@
 //! How a session begins, is taken up again, is replaced once it has expired, and ends. Called by `session` alone.
 
+use std::sync::Weak;
 use std::time::{Duration, Instant};
 
+use loggos_protocol::zookeeper::broker_session::negotiated_ms;
 use loggos_protocol::zookeeper::{WORD_REFUSED, meant_session_ms};
 use zookeeper_client as zk;
 
+use super::established::{Established, declarable_min};
 use super::servers::Servers;
 use super::{CALL_DEADLINE, Session, Shared, call, ensure_node, error_of};
 use crate::RegistryError;
@@ -19,6 +22,8 @@ const DIAGNOSE_AFTER: Duration = Duration::from_secs(1);
 const PATIENT: Duration = Duration::from_secs(4);
 /// Pauses between attempts to replace an expired session.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a disconnected session may still reconnect once a new one could be opened. It covers the library's back-off.
+const RECONNECT_CHANCE: Duration = Duration::from_secs(2);
 
 impl Session {
     /// Says goodbye, and waits so long at most until the ensemble has heard it: the session is over then, and not only
@@ -37,38 +42,113 @@ impl Session {
     }
 }
 
-/// The first session: an ensemble that is only being formed, or has just lost its leader, is waited for.
-pub(super) async fn first(
-    servers: &Servers,
-    near: Option<&str>,
-    timeout: Duration,
-) -> Result<zk::Client, RegistryError> {
-    tokio::select! {
-        client = retry_first(servers, near, timeout) => client,
-        error = missing_tls(servers) => Err(error),
-    }
+/// Opens sessions.
+pub(super) struct Dialer {
+    pub servers: Servers,
+    /// The one server of them that this client keeps to, if it can.
+    pub near: Option<String>,
+    pub is_broker: bool,
 }
 
-async fn retry_first(
-    servers: &Servers,
-    near: Option<&str>,
-    timeout: Duration,
-) -> Result<zk::Client, RegistryError> {
-    let deadline = tokio::time::Instant::now() + CONNECT_DEADLINE;
-    let mut failed = 0;
-    loop {
-        match begin(servers, near, timeout, failed).await {
-            Err(error) if tokio::time::Instant::now() < deadline => {
-                tracing::debug!(%error, "no session with the coordinator yet");
-                failed += 1;
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
-            Err(RegistryError::Unreachable { cluster, mut reason }) if servers.security.has_tls() => {
-                reason += "; if it runs, its log says why TLS fails (an external ZooKeeper needs --coordinator-config)";
-                return Err(RegistryError::Unreachable { cluster, reason });
-            }
-            other => return other,
+impl Dialer {
+    /// The first session: an ensemble that is only being formed, or has just lost its leader, is waited for.
+    pub async fn first(&self, timeout: Duration) -> Result<Established, RegistryError> {
+        tokio::select! {
+            session = self.retry_first(timeout) => session,
+            error = missing_tls(&self.servers) => Err(error),
         }
+    }
+
+    async fn retry_first(&self, timeout: Duration) -> Result<Established, RegistryError> {
+        let deadline = tokio::time::Instant::now() + CONNECT_DEADLINE;
+        let mut failed = 0;
+        loop {
+            match self.begin(timeout, failed).await {
+                Err(error) if tokio::time::Instant::now() < deadline => {
+                    tracing::debug!(%error, "no session with the coordinator yet");
+                    failed += 1;
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                Err(RegistryError::Unreachable { cluster, mut reason })
+                    if self.servers.security.has_tls() =>
+                {
+                    reason += "; if it runs, its log says why TLS fails (an external ZooKeeper needs --coordinator-config)";
+                    return Err(RegistryError::Unreachable { cluster, reason });
+                }
+                other => return other,
+            }
+        }
+    }
+
+    /// A session, after so many attempts that failed. The client library waits for one no longer than for a part of the
+    /// time-out that it asks for, and a ZooKeeper begins it only when a majority has it on disk: a short one may never
+    /// come. So each attempt asks for more than the last.
+    async fn begin(&self, wanted: Duration, failed: u32) -> Result<Established, RegistryError> {
+        let asked = wanted.saturating_mul(2_u32.saturating_pow(failed)).min(PATIENT).max(wanted);
+        let session = self.connect(asked).await?;
+        if asked > wanted && session.shortest_timeout() <= meant(asked) {
+            // This ensemble would have given a shorter one, and answers by now. The longer one ends with its client.
+            match self.connect(wanted).await {
+                Ok(shorter) => return Ok(shorter),
+                Err(error) => tracing::debug!(%error, "the session stays longer than it was to be"),
+            }
+        }
+        Ok(session)
+    }
+
+    async fn connect(&self, timeout: Duration) -> Result<Established, RegistryError> {
+        if let Some(near) = &self.near {
+            // The library takes the servers of a list in any order.
+            let reached = tokio::time::timeout(NEAR_DEADLINE.max(timeout), self.reach(near, timeout, true));
+            match reached.await.unwrap_or(Err(RegistryError::Timeout)) {
+                Ok(session) => return Ok(session),
+                Err(error) => tracing::debug!(near, %error, "trying another server of the coordinator"),
+            }
+        }
+        let session = self.reach(&self.servers.rooted().await, timeout, false).await?;
+        if let Some(chroot) = self.servers.chroot() {
+            make_chroot(&session.client, chroot).await?;
+        }
+        Ok(session)
+    }
+
+    /// Makes one attempt to establish a session. A broker declares its timeout if the server knows of that.
+    async fn reach(
+        &self,
+        cluster: &str,
+        timeout: Duration,
+        is_near: bool,
+    ) -> Result<Established, RegistryError> {
+        if self.is_broker && self.servers.security.external.is_none() {
+            let mut connector = zk::Client::connector().with_session_timeout(in_ms(timeout, negotiated_ms));
+            if !is_near {
+                // A silent server must be left before the declared timeout ends, not the negotiated one.
+                connector = connector.with_connection_timeout(timeout * 2 / 5);
+            }
+            let deadline = if is_near { CONNECT_DEADLINE } else { timeout * 7 / 5 };
+            let client = self.open(connector, cluster, deadline).await?;
+            match declarable_min(&client).await {
+                Ok(Some(min)) if min > timeout => return Box::pin(self.reach(cluster, min, is_near)).await,
+                Ok(Some(_)) => return Established::declaring(client, timeout, is_near).await,
+                Err(error) if error.retriable() => return Err(error),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        let connector = zk::Client::connector().with_session_timeout(meant(timeout));
+        self.open(connector, cluster, CONNECT_DEADLINE).await.map(Established::fixed)
+    }
+
+    async fn open(
+        &self,
+        connector: zk::Connector,
+        cluster: &str,
+        deadline: Duration,
+    ) -> Result<zk::Client, RegistryError> {
+        let connected = tokio::time::timeout(deadline, self.servers.security.connect(connector, cluster));
+        connected.await.unwrap_or(Err(zk::Error::Timeout)).map_err(|error| RegistryError::Unreachable {
+            cluster: self.servers.text().to_owned(),
+            reason: error.to_string(),
+        })
     }
 }
 
@@ -85,51 +165,6 @@ async fn missing_tls(servers: &Servers) -> RegistryError {
     std::future::pending().await
 }
 
-/// A session, after so many attempts that failed. The client library waits for one no longer than for a part of the
-/// time-out that it asks for, and a ZooKeeper begins it only when a majority has it on disk: a short one may never
-/// come. So each attempt asks for more than the last.
-async fn begin(
-    servers: &Servers,
-    near: Option<&str>,
-    wanted: Duration,
-    failed: u32,
-) -> Result<zk::Client, RegistryError> {
-    let asked = wanted.saturating_mul(2_u32.saturating_pow(failed)).min(PATIENT).max(wanted);
-    let client = connect(servers, near, asked).await?;
-    if asked > wanted && client.session_timeout() <= meant(asked) {
-        // This ensemble would have given a shorter one, and answers by now. The longer one ends with its client.
-        match connect(servers, near, wanted).await {
-            Ok(shorter) => return Ok(shorter),
-            Err(error) => tracing::debug!(%error, "the session stays longer than it was to be"),
-        }
-    }
-    Ok(client)
-}
-
-async fn connect(
-    servers: &Servers,
-    near: Option<&str>,
-    timeout: Duration,
-) -> Result<zk::Client, RegistryError> {
-    if let Some(near) = near {
-        // The library takes the servers of a list in any order.
-        match tokio::time::timeout(NEAR_DEADLINE, reach(servers, timeout, near)).await {
-            Ok(Ok(client)) => return Ok(client),
-            Ok(Err(reason)) => {
-                tracing::debug!(near, reason, "another server of the coordinator is looked for")
-            }
-            Err(_) => tracing::debug!(near, "another server of the coordinator is looked for"),
-        }
-    }
-    let unreachable =
-        |reason: String| RegistryError::Unreachable { cluster: servers.text().to_owned(), reason };
-    let client = reach(servers, timeout, &servers.rooted().await).await.map_err(unreachable)?;
-    if let Some(chroot) = servers.chroot() {
-        make_chroot(&client, chroot).await?;
-    }
-    Ok(client)
-}
-
 /// Makes the node that our part of the tree begins at, and those above it, where they aren't there.
 async fn make_chroot(client: &zk::Client, chroot: &str) -> Result<(), RegistryError> {
     let whole = client.clone().chroot("/").map_err(|_| RegistryError::Absent)?;
@@ -144,82 +179,129 @@ async fn make_chroot(client: &zk::Client, chroot: &str) -> Result<(), RegistryEr
 
 /// The time-out to ask for: Loggos' coordinator gives a short session to nobody who doesn't say that it's meant.
 fn meant(timeout: Duration) -> Duration {
-    let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
-    Duration::from_millis(u64::try_from(meant_session_ms(timeout_ms)).unwrap_or(0))
+    in_ms(timeout, meant_session_ms)
 }
 
-/// Makes one attempt to establish a session.
-async fn reach(servers: &Servers, timeout: Duration, cluster: &str) -> Result<zk::Client, String> {
-    let connector = zk::Client::connector().with_session_timeout(meant(timeout));
-    match tokio::time::timeout(CONNECT_DEADLINE, servers.security.connect(connector, cluster)).await {
-        Ok(connected) => connected.map_err(|error| error.to_string()),
-        Err(_) => Err("no answer".to_owned()),
-    }
+fn in_ms(timeout: Duration, convert: fn(i32) -> i32) -> Duration {
+    let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
+    Duration::from_millis(u64::try_from(convert(timeout_ms)).unwrap_or(0))
 }
 
 /// Takes the session up again that the client library has given up.
 async fn resume(shared: &Shared) -> Result<zk::Client, RegistryError> {
-    let session = shared.client.read().session().clone();
+    let session = shared.established.read().client.session().clone();
     // The time-out is negotiated again, and must not become shorter than the lease assumes.
-    let timeout = shared.client.read().session_timeout();
+    let timeout = shared.established.read().client.session_timeout();
     let connector = zk::Client::connector().with_session_timeout(meant(timeout)).with_session(session);
-    let servers = shared.servers.rooted().await;
-    let client = tokio::time::timeout(CONNECT_DEADLINE, shared.servers.security.connect(connector, &servers));
+    let (servers, security) = (shared.dialer.servers.rooted().await, &shared.dialer.servers.security);
+    let client = tokio::time::timeout(CONNECT_DEADLINE, security.connect(connector, &servers));
     client.await.map_err(|_| RegistryError::Timeout)?.map_err(|error| error_of(&error))
 }
 
-/// Waits for the session's end and begins a new one, as long as anybody uses it.
-pub(super) async fn replace_expired(shared: std::sync::Weak<Shared>) {
-    loop {
-        let Some(mut states) = shared.upgrade().map(|shared| shared.client.read().state_watcher()) else {
-            return;
+/// Why a session may have to be replaced.
+enum Trouble {
+    /// The library has given it up, or the ensemble has expired it.
+    Ended,
+    /// A broker cannot reconnect. The cell may be down, or too distant for the session's connection timeout.
+    Disconnected,
+    /// A broker has lost its connection to a cell that has become distant, and needs this timeout to keep one.
+    Outgrown(Duration),
+}
+
+/// Replaces each session that ends or cannot be used, as long as anybody has a handle.
+pub(super) async fn replace_expired(shared: Weak<Shared>) {
+    while let Some((trouble, mut states)) = next_trouble(&shared).await {
+        let next = match trouble {
+            Trouble::Ended if resume_within_grace(&shared).await => continue,
+            Trouble::Ended => next_session(&shared, Duration::ZERO).await,
+            Trouble::Outgrown(needed) => next_session(&shared, needed.min(PATIENT)).await,
+            Trouble::Disconnected => {
+                let mut ends = states.clone();
+                let replacement = async {
+                    let next = next_session(&shared, Duration::ZERO).await;
+                    // The cell is back, so the old session gets its chance first.
+                    let ended = wait_for(&mut ends, zk::SessionState::is_terminated);
+                    let _ = tokio::time::timeout(RECONNECT_CHANCE, ended).await;
+                    next
+                };
+                tokio::select! {
+                    biased;
+                    () = wait_for(&mut states, |state| state == zk::SessionState::SyncConnected) => continue,
+                    next = replacement => next,
+                }
+            }
         };
-        while !states.state().is_terminated() {
-            tokio::select! {
-                _ = states.changed() => {}
-                () = tokio::time::sleep(CALL_DEADLINE) => {
-                    if shared.strong_count() == 0 {
-                        return;
-                    }
-                }
+        let (Some(next), Some(shared)) = (next, shared.upgrade()) else { return };
+        tracing::warn!("the session with the coordinator has expired; continuing with a new session");
+        shared.replace(next);
+        shared.generation.send_modify(|generation| *generation += 1);
+    }
+}
+
+async fn wait_for(states: &mut zk::StateWatcher, wanted: impl Fn(zk::SessionState) -> bool) {
+    while !wanted(states.state()) {
+        states.changed().await;
+    }
+}
+
+/// Watches the current session; `None` once the last handle is gone.
+async fn next_trouble(shared: &Weak<Shared>) -> Option<(Trouble, zk::StateWatcher)> {
+    let current = || shared.upgrade().map(|shared| shared.established.read().clone());
+    let (mut states, declares, shortest) = current()
+        .map(|session| (session.client.state_watcher(), session.declares(), session.shortest_timeout()))?;
+    let trouble = loop {
+        let state = states.state();
+        if state.is_terminated() {
+            break Trouble::Ended;
+        }
+        if !declares || state != zk::SessionState::Disconnected {
+            let _ = tokio::time::timeout(CALL_DEADLINE, states.changed()).await;
+            shared.upgrade()?;
+            continue;
+        }
+        if let Some(needed) = current()?.outgrown_by() {
+            break Trouble::Outgrown(needed);
+        }
+        if tokio::time::timeout(shortest, states.changed()).await.is_err() {
+            break Trouble::Disconnected;
+        }
+    };
+    Some((trouble, states))
+}
+
+/// Whether the session goes on with a new client.
+async fn resume_within_grace(shared: &Weak<Shared>) -> bool {
+    let lost = Instant::now();
+    while let Some(held) = shared.upgrade().filter(|held| lost.elapsed() < held.grace) {
+        match resume(&held).await {
+            Ok(client) => {
+                tracing::info!("the session with the coordinator goes on");
+                held.replace(Established::fixed(client));
+                return true;
+            }
+            Err(RegistryError::Expired) => break,
+            Err(error) => tracing::debug!(%error, "the session is not taken up yet"),
+        }
+        drop(held);
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    false
+}
+
+/// Opens a session with at least this timeout; `None` once the last handle is gone.
+async fn next_session(shared: &Weak<Shared>, at_least: Duration) -> Option<Established> {
+    let mut failed = 0;
+    loop {
+        let held = shared.upgrade()?;
+        let timeout = at_least.max(*held.timeout.read());
+        match held.dialer.begin(timeout, failed).await {
+            Ok(session) => return Some(session),
+            Err(error) => {
+                tracing::warn!(%error, "failed to open a new session with the coordinator; retrying")
             }
         }
-        let lost = Instant::now();
-        let mut resumable = true;
-        let mut failed = 0;
-        loop {
-            let Some(held) = shared.upgrade() else { return };
-            if resumable && lost.elapsed() < held.grace {
-                match resume(&held).await {
-                    Ok(client) => {
-                        tracing::info!("the session with the coordinator goes on");
-                        held.replace(client);
-                        break;
-                    }
-                    Err(RegistryError::Expired) => resumable = false,
-                    Err(error) => tracing::debug!(%error, "the session is not taken up yet"),
-                }
-                drop(held);
-                tokio::time::sleep(RETRY_PAUSE).await;
-                continue;
-            }
-            let next_timeout = *held.timeout.read();
-            match begin(&held.servers, held.near.as_deref(), next_timeout, failed).await {
-                Ok(client) => {
-                    tracing::warn!(
-                        "the session with the coordinator has expired; continuing with a new session"
-                    );
-                    held.replace(client);
-                    held.generation.send_modify(|generation| *generation += 1);
-                    break;
-                }
-                Err(error) => {
-                    failed += 1;
-                    tracing::warn!(%error, "failed to open a new session with the coordinator; retrying");
-                }
-            }
-            drop(held);
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
+        drop(held);
+        failed += 1;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }

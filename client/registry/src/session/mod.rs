@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `lifecycle` | connects, resumes, replaces and closes sessions |
+//! | `established` | one session and its timeout |
 //! | `servers` | parses and resolves the connection string |
 //! | `capabilities` | detects operations that an older ZooKeeper lacks |
 //! | `node`, `tree_watch` | nodes, operations and watches |
@@ -15,6 +16,7 @@
 
 mod capabilities;
 mod ephemeral;
+mod established;
 mod four_letter;
 mod lifecycle;
 mod node;
@@ -35,6 +37,7 @@ use zookeeper_client as zk;
 
 use super::RegistryError;
 use capabilities::{Capabilities, Capability};
+pub(crate) use established::Established;
 pub use node::{Done, Op, Znode};
 pub use security::RegistrySecurity;
 use servers::Servers;
@@ -61,12 +64,15 @@ pub struct SessionOptions {
     pub near: Option<String>,
     /// See [`Session::connect_with_grace`].
     pub grace: Duration,
+    /// Whether this is a broker's session. Loggos' coordinator serves it first, and lets a
+    /// [`KeepAlive`](crate::keep_alive::KeepAlive) change its timeout. Not for use with `grace`.
+    pub is_broker: bool,
 }
 
 impl SessionOptions {
     /// Options without a preferred server or a grace period.
     pub const fn new(timeout: Duration, security: RegistrySecurity) -> Self {
-        Self { timeout, security, near: None, grace: Duration::ZERO }
+        Self { timeout, security, near: None, grace: Duration::ZERO, is_broker: false }
     }
 }
 
@@ -77,16 +83,14 @@ pub struct Session {
 }
 
 struct Shared {
-    servers: Servers,
-    /// The one server of them that this client keeps to, if it can.
-    near: Option<String>,
+    dialer: lifecycle::Dialer,
     /// The time-out that the first session requested.
     asked: Duration,
     /// The time-out that the next session will request.
     timeout: RwLock<Duration>,
     /// How long a session that seems lost is asked for again before a new one takes its place.
     grace: Duration,
-    client: RwLock<zk::Client>,
+    established: RwLock<Established>,
     /// Counts the clients that there were.
     connection: AtomicU64,
     generation: watch::Sender<u64>,
@@ -94,8 +98,8 @@ struct Shared {
 }
 
 impl Shared {
-    fn replace(&self, client: zk::Client) {
-        *self.client.write() = client;
+    fn replace(&self, established: Established) {
+        *self.established.write() = established;
         self.connection.fetch_add(1, Ordering::Release);
     }
 }
@@ -139,7 +143,7 @@ impl Session {
     ) -> Result<Self, RegistryError> {
         Self::connect_with(
             cluster,
-            SessionOptions { timeout, security: RegistrySecurity::default(), near, grace },
+            SessionOptions { timeout, security: RegistrySecurity::default(), near, grace, is_broker: false },
         )
         .await
     }
@@ -149,20 +153,20 @@ impl Session {
     /// # Errors
     /// `Unreachable`.
     pub async fn connect_with(cluster: &str, options: SessionOptions) -> Result<Self, RegistryError> {
-        let SessionOptions { timeout, security, near, grace } = options;
+        let SessionOptions { timeout, security, near, grace, is_broker } = options;
         let mut servers = Servers::parse(cluster)
             .map_err(|reason| RegistryError::Unreachable { cluster: cluster.to_owned(), reason })?;
         servers.security = security.clone();
-        let client = lifecycle::first(&servers, near.as_deref(), timeout).await?;
+        let dialer = lifecycle::Dialer { servers, near, is_broker };
+        let established = dialer.first(timeout).await?;
         let capabilities = Capabilities::default();
-        capabilities.learn(&client).await;
+        capabilities.learn(&established.client).await;
         let shared = Arc::new(Shared {
-            servers,
-            near,
+            dialer,
             asked: timeout,
             timeout: RwLock::new(timeout),
             grace,
-            client: RwLock::new(client),
+            established: RwLock::new(established),
             connection: AtomicU64::new(0),
             generation: watch::Sender::new(0),
             capabilities,
@@ -188,9 +192,9 @@ impl Session {
         self.client().session_id().0
     }
 
-    /// How long the ensemble waits for a sign of us.
+    /// How long the ensemble waits for a sign of us, at least.
     pub fn timeout(&self) -> Duration {
-        self.client().session_timeout()
+        self.established().shortest_timeout()
     }
 
     /// Whether a server of the ensemble hears us, as far as we know.
@@ -213,12 +217,9 @@ impl Session {
     /// # Errors
     /// As `get`.
     pub async fn touch(&self) -> Result<(i64, Duration), RegistryError> {
-        let client = self.client();
-        let (id, timeout) = (client.session_id().0, client.session_timeout());
-        // An answer that comes later than this renews nothing.
-        let answer = tokio::time::timeout(timeout, client.sync("/")).await;
-        answer.map_err(|_| RegistryError::Timeout)?.map_err(|error| error_of(&error))?;
-        Ok((id, timeout))
+        let session = self.established();
+        session.sync().await?;
+        Ok((session.id(), session.shortest_timeout()))
     }
 
     /// The text of `/zookeeper/config`, whatever the chroot.
@@ -230,11 +231,11 @@ impl Session {
 
     /// Host and port of the first server that it was given.
     pub(super) fn first_server(&self) -> Option<(String, u16)> {
-        self.shared.servers.first().map(|(host, port)| (host.to_owned(), port))
+        self.shared.dialer.servers.first().map(|(host, port)| (host.to_owned(), port))
     }
 
     pub(super) fn security(&self) -> &RegistrySecurity {
-        &self.shared.servers.security
+        &self.shared.dialer.servers.security
     }
 
     pub(super) async fn get_outside_chroot(&self, path: &str) -> Result<Option<Znode>, RegistryError> {
@@ -242,7 +243,11 @@ impl Session {
     }
 
     fn client(&self) -> zk::Client {
-        self.shared.client.read().clone()
+        self.shared.established.read().client.clone()
+    }
+
+    pub(crate) fn established(&self) -> Established {
+        self.shared.established.read().clone()
     }
 
     /// A node, if there is one.

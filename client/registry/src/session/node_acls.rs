@@ -60,7 +60,7 @@ impl Session {
     /// # Errors
     /// As `get`.
     pub async fn update_acls(&self) -> Result<(), RegistryError> {
-        let roots = if self.shared.servers.chroot().is_some() { &["/"] } else { &ROOTS[..] };
+        let roots = if self.shared.dialer.servers.chroot().is_some() { &["/"] } else { &ROOTS[..] };
         let mut paths: Vec<String> = roots.iter().map(|root| (*root).to_owned()).collect();
         while !paths.is_empty() {
             let step = paths.split_off(paths.len().saturating_sub(STEP));

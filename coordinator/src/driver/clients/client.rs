@@ -17,7 +17,7 @@ use crate::tree::Stamp;
 use crate::wire::backpressure::Permit;
 use crate::wire::four_letter::Last;
 use crate::wire::outbox::Outbox;
-use crate::wire::request::{Arrival, Shape};
+use crate::wire::request::{Arrival, Shape, Transport};
 
 /// The answer to a request.
 pub(super) type Outcome = Result<Reply, ErrorCode>;
@@ -34,6 +34,10 @@ pub(super) struct Client {
     pub login: Login,
     /// Unanswered requests, oldest first; empty unless a write or a barrier is under way.
     pub pending: VecDeque<Pending>,
+    /// Its reads wait for another turn.
+    pub is_deferred: bool,
+    /// It is served before other clients.
+    pub is_broker: bool,
     /// Proposed entries that aren't applied, oldest first.
     pub unapplied: VecDeque<Bytes>,
     /// The last time that one of them was applied, or all were proposed.
@@ -112,7 +116,7 @@ impl Pending {
 impl Client {
     pub fn new(
         outbox: Arc<Outbox>,
-        peer: SocketAddr,
+        transport: &Transport,
         login: Login,
         timeout: Duration,
         connect: &ConnectRequest,
@@ -120,7 +124,9 @@ impl Client {
         let (session, password, at) = (connect.session, connect.password.clone(), Instant::now());
         Self {
             outbox,
-            peer,
+            peer: transport.peer,
+            is_deferred: false,
+            is_broker: transport.is_broker,
             session: SessionId::new(0),
             timeout,
             stage: Stage::Opening(Handshake { session, password, at, synced: false, early: Vec::new() }),

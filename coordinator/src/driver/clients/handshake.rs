@@ -2,7 +2,7 @@
 //!
 //! A session moves by an entry of the log. Once that is applied, everything sent on earlier connections has taken
 //! effect or never will. This server may lag: a client that has seen a newer zxid waits for a third of its time-out,
-//! and a session is refused as unknown only after a read barrier.
+//! and a session is refused as unknown, or as another cell's, only after a read barrier.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::code::op;
 use loggos_protocol::zookeeper::{ConnectRequest, ErrorCode};
 
-use super::client::{Call, Client, Stage};
+use super::client::{Call, Client, Handshake, Stage};
 use super::login::Login;
 use super::{Clients, Output, Replica};
 use crate::client_log::Reason;
@@ -22,6 +22,8 @@ use crate::wire::request::Transport;
 
 /// The session id of every read-only client that came without one. It is valid for one connection.
 const READ_ONLY_SESSION: SessionId = SessionId::new(i64::MAX >> 1);
+/// The most sessions of other cells that a lone server remembers.
+const FOREIGN_MAX: usize = 16 << 10;
 
 impl Clients {
     pub fn on_connect(
@@ -38,7 +40,7 @@ impl Clients {
         }
         let timeout = replica.options.session_timeout(connect.timeout_ms);
         let login = Login::new(replica, transport);
-        self.connections.insert(connection, Client::new(outbox, transport.peer, login, timeout, &connect));
+        self.connections.insert(connection, Client::new(outbox, transport, login, timeout, &connect));
         let read_only =
             replica.leaderless.is_some() && replica.options.read_only && connect.read_only == Some(true);
         let seen = connect.last_zxid_seen;
@@ -46,7 +48,10 @@ impl Clients {
         match (read_only, is_ahead) {
             (true, true) => self.refuse_ahead(replica, connection, seen),
             (true, false) => self.open_read_only(replica, connection, &connect),
-            (false, true) => self.ahead.push((connection, seen, Instant::now() + timeout / 3)),
+            (false, true) => {
+                self.ahead.push((connection, seen, Instant::now() + timeout / 3));
+                self.request_barrier(connection);
+            }
             (false, false) => self.propose_handshake(replica, connection),
         }
     }
@@ -54,7 +59,35 @@ impl Clients {
     /// Continues the handshakes of clients that this server has caught up with.
     pub fn resume_handshakes(&mut self, replica: &Replica) {
         let ready: Vec<_> = self.ahead.extract_if(.., |(_, seen, _)| *seen <= replica.tree.zxid()).collect();
-        ready.into_iter().for_each(|(connection, ..)| self.propose_handshake(replica, connection));
+        for (connection, ..) in ready {
+            self.barriers.retain(|_, waiting| *waiting != connection);
+            self.propose_handshake(replica, connection);
+        }
+    }
+
+    /// A handshake's read barrier has passed. If the client is still ahead, this cell never issued its zxid.
+    pub(super) fn on_handshake_synced(&mut self, replica: &Replica, connection: ConnectionId) {
+        let Some(&(_, seen, _)) = self.ahead.iter().find(|(id, ..)| *id == connection) else {
+            return self.propose_handshake(replica, connection);
+        };
+        let Some(client) = self.connections.get_mut(&connection) else { return };
+        let Stage::Opening(Handshake { session, .. }) = client.stage else { return };
+        // A lone server may be a wiped member that was started without its list, while its cell lives on. A client of
+        // that cell finds another server within its timeout, or has expired there too.
+        if replica.config().members.len() == 1 {
+            match self.foreign.iter().find(|known| (known.0, known.1) == (session, seen)) {
+                Some((.., since)) if since.elapsed() >= client.timeout => {}
+                Some(_) => return,
+                None => {
+                    self.foreign.drain(..self.foreign.len().saturating_sub(FOREIGN_MAX));
+                    return self.foreign.push_back((session, seen, Instant::now()));
+                }
+            }
+        }
+        self.ahead.retain(|(id, ..)| *id != connection);
+        self.log.report(client.peer, &Reason::OtherCell { seen: seen.raw() });
+        client.refuse_session();
+        self.dirty.insert(connection);
     }
 
     /// Disconnects the clients that this server hasn't caught up with in time.

@@ -27,6 +27,7 @@ use bytes::Bytes;
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::reply::encode_notification;
 
+use super::TURN_TIME;
 use super::replica::Replica;
 use crate::client_log::ClientLog;
 use crate::metrics;
@@ -66,6 +67,8 @@ pub(super) struct Clients {
     opening: BTreeMap<Fence, ConnectionId>,
     /// Connections that have seen a zxid that isn't applied here, with the end of their wait.
     ahead: Vec<(ConnectionId, Zxid, Instant)>,
+    /// Sessions of another cell with their last zxid, and when they first came here; oldest first.
+    foreign: VecDeque<(SessionId, Zxid, Instant)>,
     reconfigs: BTreeMap<ConnectionId, Reconfig>,
     watches: Watches,
     /// Read barriers under way, for a `sync` or a handshake.
@@ -78,6 +81,10 @@ pub(super) struct Clients {
     /// Entries to be proposed at the end of this turn.
     proposals: Vec<Bytes>,
     outputs: VecDeque<Output>,
+    /// Connections whose next read is ready, but had no time in its turn.
+    deferred: VecDeque<ConnectionId>,
+    /// When the ordinary clients' time in this turn ends; `None` before it has begun.
+    turn_ends: Option<Instant>,
     /// Connections whose outbox has grown in this turn.
     dirty: BTreeSet<ConnectionId>,
     /// Connections that have sent a request in this turn.
@@ -113,6 +120,17 @@ impl Clients {
         self.unapplied < UNAPPLIED_MAX
     }
 
+    /// Whether ordinary clients have time left in this turn. The first call starts it.
+    pub fn has_time(&mut self) -> bool {
+        let now = Instant::now();
+        now < *self.turn_ends.get_or_insert(now + TURN_TIME)
+    }
+
+    /// Whether reads wait for another turn.
+    pub fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
     /// Whether all commands are applied.
     pub const fn is_idle(&self) -> bool {
         self.unapplied == 0
@@ -128,6 +146,7 @@ impl Clients {
 
     /// Sends the frames that were queued in this turn, and a TCP acknowledgement to clients that must wait for a reply.
     pub fn flush(&mut self) {
+        self.turn_ends = None;
         let (dirty, heard) = (std::mem::take(&mut self.dirty), std::mem::take(&mut self.heard));
         let outbox = |id| self.connections.get(id).map(|client| &client.outbox);
         let mut outboxes = dirty.iter().filter_map(outbox);
@@ -194,7 +213,7 @@ impl Clients {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         if let Stage::Opening(handshake) = &mut client.stage {
             handshake.synced = true;
-            self.propose_handshake(replica, connection);
+            self.on_handshake_synced(replica, connection);
         } else {
             client.reach_barrier(id);
             self.answer_ready(replica, connection);

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use loggos_protocol::ids::Zxid;
 use loggos_protocol::registry::policy_path::POLICY_IN_FORCE;
+use loggos_protocol::zookeeper::broker_session::TIMEOUT_MIN;
 use loggos_protocol::zookeeper::code::{XID_AUTH, XID_PING, op};
 use loggos_protocol::zookeeper::reply::encode_notification;
 use loggos_protocol::zookeeper::{ErrorCode, Reply, Request, Stat};
@@ -68,6 +69,10 @@ impl Clients {
             }
             Classified::Command { entry, shape, last } => {
                 client.stamp.number += 1;
+                // Deferred reads must not see this write.
+                if client.is_deferred {
+                    while self.answer_next(replica, connection) {}
+                }
                 self.propose(connection, entry);
                 (Progress::Proposed(shape), last)
             }
@@ -90,6 +95,10 @@ impl Clients {
             {
                 let record = replica.trust.policy().map(|policy| policy.seal().into());
                 (Progress::Decided(Ok(Reply::Data(record, Stat::default()))), false)
+            }
+            Classified::Read(Request::GetData { path, .. }) if path == TIMEOUT_MIN => {
+                let text = options.session_min.as_millis().to_string();
+                (Progress::Decided(Ok(Reply::Data(Some(text.into()), Stat::default()))), false)
             }
             Classified::Read(Request::Sync { path }) => {
                 (Progress::Sync { id: self.request_barrier(connection), path, reached: false }, false)
@@ -144,14 +153,43 @@ impl Clients {
         }
     }
 
-    /// Answers a client's requests up to the first that must wait.
+    /// Answers a client's requests up to the first that must wait, or for which the turn has no time.
     pub(super) fn answer_ready(&mut self, replica: &Replica, connection: ConnectionId) {
-        while let Some(client) = self.connections.get_mut(&connection)
-            && let Some(next) = client.pending.pop_front_if(|next| next.is_ready())
+        while let Some(client) = self.connections.get(&connection)
+            && let Some(next) = client.pending.front().filter(|next| next.is_ready())
         {
-            self.answer(replica, connection, next);
+            // A read cannot wait while a later write of its client is under way: it would see that write.
+            let may_wait = matches!(next.state, Progress::Read(_)) && client.unapplied.is_empty();
+            if may_wait && !client.is_broker && !self.has_time() {
+                return self.defer(connection);
+            }
+            self.answer_next(replica, connection);
         }
         self.submit_reconfig(replica, connection);
+    }
+
+    /// Answers a client's oldest request, if it is ready.
+    fn answer_next(&mut self, replica: &Replica, connection: ConnectionId) -> bool {
+        let client = self.connections.get_mut(&connection);
+        let next = client.and_then(|client| client.pending.pop_front_if(|next| next.is_ready()));
+        next.map(|next| self.answer(replica, connection, next)).is_some()
+    }
+
+    fn defer(&mut self, connection: ConnectionId) {
+        if let Some(client) = self.connections.get_mut(&connection)
+            && !std::mem::replace(&mut client.is_deferred, true)
+        {
+            self.deferred.push_back(connection);
+        }
+    }
+
+    /// Goes on with the client whose reads have waited longest.
+    pub fn resume_deferred(&mut self, replica: &Replica) {
+        let Some(connection) = self.deferred.pop_front() else { return };
+        if let Some(client) = self.connections.get_mut(&connection) {
+            client.is_deferred = false;
+            self.answer_ready(replica, connection);
+        }
     }
 
     fn answer_in_turn(&mut self, replica: &Replica, connection: ConnectionId, pending: Pending) {

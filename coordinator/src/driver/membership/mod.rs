@@ -10,14 +10,14 @@
 
 mod server_list;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use loggos_protocol::zookeeper::{ErrorCode, Id};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::replica::{RECONFIG_DEADLINE, Replica};
+use super::replica::{RECONFIG_DEADLINE, Replica, clocks};
 use crate::paxos::ballot::ServerId;
 use crate::paxos::event::{Event, RequestId};
 use crate::paxos::membership::{Change, ChangeError, Config};
@@ -90,6 +90,13 @@ impl Membership {
             Question::Announcement { .. } | Question::Policy { .. } | Question::Unauthenticated => None,
             _ if self.removed => {
                 respond(answer, Answer::Refused("this server was removed from its cell".to_owned()))
+            }
+            Question::Change(Change::Voters(ids))
+                if replica.view.leading && swaps_in_unready(replica, &ids) =>
+            {
+                let why =
+                    "the new voter doesn't answer or hasn't caught up; see `loggos coordinator status` there";
+                respond(answer, Answer::Refused(why.to_owned()))
             }
             Question::Change(change) => self.start_change(change, Requester { answer, is_client: false }),
             _ if !replica.view.leading => respond(answer, redirect(replica)),
@@ -241,6 +248,13 @@ fn validate(replica: &Replica, request: &ReconfigRequest) -> Result<Change, Erro
     let ids: Vec<Id> = request.identities.iter().cloned().map(|(scheme, id)| Id { scheme, id }).collect();
     replica.tree.may_write(CONFIG, &ids)?;
     Ok(Change::Roles(roles))
+}
+
+/// Whether a voter that works would give its vote to a server that doesn't.
+fn swaps_in_unready(replica: &Replica, voters: &BTreeSet<ServerId>) -> bool {
+    let (config, live) = (replica.config(), replica.engine.live_members(clocks().at));
+    let is_unready = |id: &ServerId| config.role(*id).is_some_and(|role| !role.votes()) && !live.contains(id);
+    config.voters().difference(voters).any(|id| live.contains(id)) && voters.iter().any(is_unready)
 }
 
 /// Whether `server` was a member before `config`, and is none in it.

@@ -10,7 +10,7 @@ use super::super::ballot::{CellId, Incarnation, SlotRange};
 use super::super::digests::Digest;
 use super::super::message::{Envelope, Heartbeat, HeartbeatAck, Message, Promise, Report};
 use super::super::moment::Moment;
-use super::{CodecError, Reader, VERSION, put_bytes, put_list, put_value, take_value};
+use super::{CodecError, Reader, VERSION, put_bytes, put_list, put_value, take_entries, take_value};
 
 /// Bytes around a message: version, cell, two addresses, the membership's slot, the checksum.
 const AROUND: usize = 1 + 16 + 2 * (2 + 8) + 8 + 4;
@@ -234,7 +234,7 @@ fn take_message(reader: &mut Reader) -> Result<Message, CodecError> {
             total: reader.u64()?,
             bytes: reader.bytes()?,
         },
-        16 => Message::Forward { entries: reader.list(usize::MAX, Reader::bytes)? },
+        16 => Message::Forward { entries: take_entries(reader)? },
         17 => Message::ReadIndex { id: reader.u64()? },
         18 => Message::ReadIndexOk { id: reader.u64()?, slot: reader.slot()? },
         19 => Message::ReadIndexNo { id: reader.u64()? },

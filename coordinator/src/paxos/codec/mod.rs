@@ -201,10 +201,15 @@ fn take_value(reader: &mut Reader) -> Result<Value, CodecError> {
         2 => Value::Config { config: Arc::new(take_config(reader)?), time: take_time(reader)? },
         3 => {
             let time = take_time(reader)?;
-            Value::Batch(Arc::new(Batch { time, entries: reader.list(usize::MAX, Reader::bytes)? }))
+            Value::Batch(Arc::new(Batch { time, entries: take_entries(reader)? }))
         }
         _ => return Err(CodecError::Range("the kind of a value")),
     })
+}
+
+/// Entries are copied: the log keeps them, and a slice would keep the socket's whole read buffer with it.
+fn take_entries(reader: &mut Reader) -> Result<Vec<Bytes>, CodecError> {
+    reader.list(usize::MAX, |reader| Ok(Bytes::copy_from_slice(&reader.bytes()?)))
 }
 
 fn take_time(reader: &mut Reader) -> Result<Timestamp, CodecError> {

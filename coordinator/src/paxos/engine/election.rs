@@ -130,7 +130,7 @@ impl Engine {
         }
         let mut pre_votes = Tally::new();
         pre_votes.add(self.identity.server);
-        self.state = State::PreCandidate { ballot, pre_votes };
+        self.state = State::PreCandidate { ballot, pre_votes, since: step.at() };
         let chosen_upto = self.learner.chosen_upto();
         for voter in self.other_voters() {
             self.addressing.send(step.actions, voter, Message::Canvass { ballot, chosen_upto });
@@ -139,10 +139,12 @@ impl Engine {
     }
 
     pub(super) fn on_canvass_ok(&mut self, step: &mut Step<'_>, from: ServerId, answered: Ballot) {
-        if let State::PreCandidate { ballot, pre_votes } = &mut self.state
+        if let State::PreCandidate { ballot, pre_votes, since } = &mut self.state
             && *ballot == answered
         {
             pre_votes.add(from);
+            let since = *since;
+            self.sample_round_trip(since, step.at(), 1);
             self.canvassed(step);
         }
     }

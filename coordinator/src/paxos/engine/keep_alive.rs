@@ -1,7 +1,8 @@
 //! Session keep-alives ("touches") on their way to the leader, and its confirmation that it has registered them.
 //!
-//! The confirmation guarantees the sessions a full time-out. So the leader gives it only under a valid lease, when no
-//! other server can be timing them. And a server passes it on only after applying all entries that the leader had
+//! The confirmation guarantees the sessions a full time-out. So the leader gives it only when no other server can have
+//! been timing them as they arrived: under a valid lease, or once a majority has acknowledged a later round of
+//! heartbeats, which works at any distance. And a server passes it on only after applying all entries that the leader had
 //! queued when the touches arrived, because one of those may expire a session.
 
 use std::collections::BTreeMap;
@@ -11,6 +12,8 @@ use bytes::Bytes;
 use super::{Engine, State, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::Action;
+use crate::paxos::lease::Tenure;
+use crate::paxos::proposer::Proposer;
 
 /// Of the sessions that are connected here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -31,12 +34,19 @@ impl Touches {
     }
 }
 
+/// How far a leader has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Point {
+    entries: u64,
+    round: u64,
+}
+
 /// A leader's record of one server's batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Batches {
     newest: u64,
-    /// A batch that will be registered as soon as all entries up to the number behind it have their slots.
-    next: Option<(u64, u64)>,
+    /// A batch that will be registered as soon as the leader has got past the point of its arrival.
+    next: Option<(u64, Point)>,
     registered: u64,
 }
 
@@ -51,13 +61,13 @@ impl KeepAlives {
     }
 
     /// A batch has come in. False if it had before.
-    fn hear(&mut self, server: ServerId, batch: u64, asked: u64) -> bool {
+    fn hear(&mut self, server: ServerId, batch: u64, now: Point) -> bool {
         let heard = self.0.entry(server).or_default();
         let is_new = batch > heard.newest;
         if is_new {
             heard.newest = batch;
             // One that waits already isn't put off by those that follow.
-            heard.next.get_or_insert((batch, asked));
+            heard.next.get_or_insert((batch, now));
         }
         is_new
     }
@@ -67,18 +77,23 @@ impl KeepAlives {
         self.0.get(&server).is_some_and(|heard| heard.next.is_some())
     }
 
-    /// The last batch that is registered, when `placed` of the entries asked for, of `asked`, have their slots; `None` if
-    /// nothing may be registered now.
-    fn register(&mut self, server: ServerId, placed: Option<u64>, asked: u64) -> u64 {
+    /// The last batch that is registered, when the entries up to `done` have their slots and its round is confirmed.
+    fn register(&mut self, server: ServerId, done: Option<Point>, now: Point) -> u64 {
         let Some(heard) = self.0.get_mut(&server) else { return 0 };
-        if let Some((batch, _)) =
-            heard.next.take_if(|(_, behind)| placed.is_some_and(|placed| *behind <= placed))
-        {
+        let is_past = |arrival: Point| {
+            done.is_some_and(|done| arrival.entries <= done.entries && arrival.round < done.round)
+        };
+        if let Some((batch, _)) = heard.next.take_if(|(_, arrival)| is_past(*arrival)) {
             heard.registered = batch;
-            heard.next = (heard.newest > batch).then_some((heard.newest, asked));
+            heard.next = (heard.newest > batch).then_some((heard.newest, now));
         }
         heard.registered
     }
+}
+
+/// The entries that were queued and the round that was begun.
+fn begun(proposer: &Proposer, tenure: &Tenure) -> Point {
+    Point { entries: proposer.asked(), round: tenure.round() }
 }
 
 impl Engine {
@@ -110,7 +125,7 @@ impl Engine {
         payload: Bytes,
     ) -> bool {
         let State::Leader(leading) = &mut self.state else { return false };
-        let is_new = leading.keep_alives.hear(from, batch, leading.proposer.asked());
+        let is_new = leading.keep_alives.hear(from, batch, begun(&leading.proposer, &leading.tenure));
         if is_new {
             step.act(Action::Touched { from, payload });
         }
@@ -121,11 +136,14 @@ impl Engine {
     pub(super) fn registered_touches(&mut self, step: &Step<'_>, server: ServerId) -> u64 {
         let State::Leader(leading) = &mut self.state else { return 0 };
         // Before the own `LeaderStart` is applied, ends that a former leader decided may still come.
-        let may_register = leading.started
-            && leading.keep_alives.waits(server)
-            && step.at() < leading.lease_until(&self.configs, &self.learner, &self.options);
-        let (placed, asked) = (leading.proposer.placed(), leading.proposer.asked());
-        leading.keep_alives.register(server, may_register.then_some(placed), asked)
+        let done = (leading.started && leading.keep_alives.waits(server)).then(|| {
+            let has_lease = step.at() < leading.lease_until(&self.configs, &self.learner, &self.options);
+            let open = self.configs.open(self.learner.chosen_upto());
+            let round = if has_lease { u64::MAX } else { leading.tenure.confirmed_round(open) };
+            Point { entries: leading.proposer.placed(), round }
+        });
+        let now = begun(&leading.proposer, &leading.tenure);
+        leading.keep_alives.register(server, done, now)
     }
 
     /// Clients of a leader wait like those of others.
@@ -165,24 +183,41 @@ impl Engine {
 mod tests {
     use super::*;
 
+    const fn at(entries: u64) -> Point {
+        Point { entries, round: 7 }
+    }
+
+    const fn leased(entries: u64) -> Option<Point> {
+        Some(Point { entries, round: u64::MAX })
+    }
+
+    #[test]
+    fn without_a_lease_a_batch_waits_for_a_round_begun_after_it() {
+        let server = ServerId::new(2);
+        let mut keep_alives = KeepAlives::default();
+        keep_alives.hear(server, 1, at(0));
+        assert_eq!(keep_alives.register(server, Some(at(0)), at(0)), 0);
+        assert_eq!(keep_alives.register(server, Some(Point { entries: 0, round: 8 }), at(0)), 1);
+    }
+
     #[test]
     fn a_batch_is_registered_behind_all_that_was_asked_for_before_it() {
         let server = ServerId::new(2);
         let mut keep_alives = KeepAlives::default();
-        assert!(keep_alives.hear(server, 1, 10));
-        assert!(!keep_alives.hear(server, 1, 10), "it was heard");
-        assert_eq!(keep_alives.register(server, None, 10), 0);
-        assert_eq!(keep_alives.register(server, Some(9), 10), 0);
-        assert_eq!(keep_alives.register(server, Some(10), 10), 1);
+        assert!(keep_alives.hear(server, 1, at(10)));
+        assert!(!keep_alives.hear(server, 1, at(10)), "it was heard");
+        assert_eq!(keep_alives.register(server, None, at(10)), 0);
+        assert_eq!(keep_alives.register(server, leased(9), at(10)), 0);
+        assert_eq!(keep_alives.register(server, leased(10), at(10)), 1);
     }
 
     #[test]
     fn nothing_is_registered_that_may_not_be_though_nothing_was_asked_for() {
         let server = ServerId::new(2);
         let mut keep_alives = KeepAlives::default();
-        keep_alives.hear(server, 1, 0);
-        assert_eq!(keep_alives.register(server, None, 0), 0);
-        assert_eq!(keep_alives.register(server, Some(0), 0), 1);
+        keep_alives.hear(server, 1, at(0));
+        assert_eq!(keep_alives.register(server, None, at(0)), 0);
+        assert_eq!(keep_alives.register(server, leased(0), at(0)), 1);
     }
 
     #[test]
@@ -190,10 +225,10 @@ mod tests {
         let server = ServerId::new(2);
         let mut keep_alives = KeepAlives::default();
         for batch in 1..=20 {
-            keep_alives.hear(server, batch, 10 * batch);
+            keep_alives.hear(server, batch, at(10 * batch));
         }
-        assert_eq!(keep_alives.register(server, Some(10), 200), 1);
-        assert_eq!(keep_alives.register(server, Some(199), 210), 1, "the newest came behind 200");
-        assert_eq!(keep_alives.register(server, Some(200), 210), 20);
+        assert_eq!(keep_alives.register(server, leased(10), at(200)), 1);
+        assert_eq!(keep_alives.register(server, leased(199), at(210)), 1, "the newest came behind 200");
+        assert_eq!(keep_alives.register(server, leased(200), at(210)), 20);
     }
 }

@@ -328,13 +328,19 @@ impl Engine {
         if leading.proposer.ballot() != ack.ballot {
             return Ok(());
         }
+        let confirmed = |tenure: &Tenure| tenure.confirmed_at(self.configs.open(self.learner.chosen_upto()));
+        let before = confirmed(&leading.tenure);
         leading.tenure.acknowledge(from, ack.round, step.at());
+        let confirmed = confirmed(&leading.tenure);
         leading.tenure.watch_clock(from, ack.round, ack.clock, step.at(), &self.options);
         let progress = leading.members.entry(from).or_default();
         progress.applied = progress.applied.max(ack.applied_upto);
         progress.known = progress.known.max(ack.known_upto);
         progress.lag = self.learner.chosen_upto().since(progress.applied);
         progress.heard = step.at();
+        if confirmed > before {
+            self.sample_round_trip(confirmed, step.at(), 1);
+        }
         if self.touched(step, from, ack.touches, ack.payload) {
             // Clients wait for it there; the shell bounds how often it comes.
             self.send_heartbeat(step, from);

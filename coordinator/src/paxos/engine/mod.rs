@@ -43,6 +43,7 @@ mod snapshot;
 mod transfer;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use loggos_protocol::ids::Timestamp;
 
@@ -68,6 +69,7 @@ use super::moment::{Moment, Now};
 use super::mutation::Mutations;
 use super::outbox::Outbox;
 use super::quorum::Tally;
+use super::round_trip::RoundTrip;
 use super::stalls::Stalls;
 
 /// A step either succeeds or proves that safety was broken somewhere.
@@ -100,6 +102,8 @@ enum State {
         ballot: Ballot,
         /// Those who said yes.
         pre_votes: Tally,
+        /// When it asked.
+        since: Moment,
     },
     /// Phase 1.
     Candidate(Candidacy),
@@ -111,7 +115,10 @@ enum State {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Engine {
     identity: Identity,
+    configured: Options,
+    /// The configured options, stretched by the round trip.
     options: Options,
+    round_trip: RoundTrip,
     mutations: Mutations,
     rng: Rng,
     addressing: Addressing,
@@ -206,6 +213,8 @@ impl Engine {
             stopped: false,
             configs: recovered.configs,
             entry: recovered.entry,
+            round_trip: RoundTrip::default(),
+            configured: options.clone(),
             options,
         }
     }
@@ -249,6 +258,7 @@ impl Engine {
             floor: self.learner.floor(),
             config: self.configs.at(self.learner.chosen_upto().next()).as_ref().clone(),
             lease_until: self.lease_until(),
+            round_trip: self.round_trip(),
             uncertain: self.acceptor.is_uncertain(),
             votes_kept: self.acceptor.kept().0,
         }
@@ -278,6 +288,20 @@ impl Engine {
     /// Whether this server leads because the majority had heard nobody else for a whole lease.
     pub fn leads_after_silence(&self) -> bool {
         matches!(&self.state, State::Leader(leading) if !leading.by_transfer)
+    }
+
+    /// The measured round trip to a majority or to the leader; zero on a fast network.
+    pub fn round_trip(&self) -> Duration {
+        self.round_trip.estimate()
+    }
+
+    /// A request sent at `sent` has had its response, after `trips` round trips.
+    fn sample_round_trip(&mut self, sent: Moment, now: Moment, trips: u32) {
+        let before = self.round_trip();
+        self.round_trip.sample(sent, now, trips, &self.configured);
+        if self.round_trip() != before {
+            self.options = self.round_trip.stretch(&self.configured);
+        }
     }
 
     /// The memberships that are known here.

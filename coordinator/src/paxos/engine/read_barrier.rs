@@ -58,6 +58,7 @@ pub(super) struct FollowerReads {
 struct ReadIndexRequest {
     id: u64,
     reads: Vec<ReadId>,
+    first_sent: Moment,
     sent: Moment,
     tries: u32,
 }
@@ -134,12 +135,15 @@ impl Engine {
         }
         reads.last += 1;
         let (id, waiting) = (reads.last, std::mem::take(&mut reads.waiting));
-        reads.asked = Some(ReadIndexRequest { id, reads: waiting, sent: step.at(), tries: 0 });
+        reads.asked =
+            Some(ReadIndexRequest { id, reads: waiting, first_sent: step.at(), sent: step.at(), tries: 0 });
         self.addressing.send(step.actions, self.view.leader, Message::ReadIndex { id });
     }
 
     pub(super) fn on_read_index_ok(&mut self, step: &mut Step<'_>, id: u64, slot: Slot) {
         let Some(request) = self.reads.asked.take_if(|request| request.id == id) else { return };
+        // One trip to the leader, and the leader's round.
+        self.sample_round_trip(request.first_sent, step.at(), 2);
         self.reads.answered.entry(slot).or_default().extend(request.reads);
         self.release_reads(step, self.learner.chosen_upto());
         self.request_read_index(step);

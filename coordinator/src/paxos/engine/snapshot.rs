@@ -76,7 +76,7 @@ impl Engine {
         if slot <= self.learner.chosen_upto() {
             self.stored.push(mark);
         }
-        if let Some(upto) = self.learner.snapshot_stored(mark, self.options.keep_slots) {
+        if let Some(upto) = self.learner.snapshot_stored(mark, &self.options) {
             assert!(upto <= slot, "I17: only slots that a snapshot covers are released");
             self.configs.forget_below(upto);
             step.act(Action::Release { upto });

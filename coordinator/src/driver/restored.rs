@@ -1,0 +1,38 @@
+//! The state machines as a snapshot has them, for a start and for a recovery.
+
+use std::path::Path;
+
+use loggos_protocol::ids::Zxid;
+
+use super::membership::config_text;
+use super::replica::Restored;
+use crate::error::LedgerError;
+use crate::ledger::{self, Snapshot};
+use crate::paxos::ballot::Slot;
+use crate::paxos::codec::decode_history;
+use crate::paxos::membership::{ConfigHistory, Role};
+use crate::tree::Tree;
+
+impl Restored {
+    /// The state in the newest snapshot of `dir`, or else that of the cell's founding.
+    pub fn from_snapshot(
+        snapshot: Option<&Snapshot>,
+        identity: &ledger::Identity,
+        dir: &Path,
+        alpha: u64,
+    ) -> Result<Self, LedgerError> {
+        let Some(snapshot) = snapshot else {
+            let mut tree = Tree::default();
+            if identity.entry.role(identity.server).is_none_or(Role::holds_state) {
+                tree.found(config_text(&identity.founding, Zxid::new(0)));
+            }
+            let configs = ConfigHistory::founding(identity.entry.clone(), alpha);
+            return Ok(Self { tree, applied: Slot::ZERO, configs });
+        };
+        let corrupt = |why: String| LedgerError::Damaged { path: dir.to_owned(), why };
+        let configs = decode_history(snapshot.head.clone(), alpha)
+            .map_err(|_| corrupt("the head of a snapshot is of another version".to_owned()))?;
+        let tree = Tree::restore(&snapshot.state).map_err(|error| corrupt(error.to_string()))?;
+        Ok(Self { tree, applied: snapshot.mark.slot, configs })
+    }
+}

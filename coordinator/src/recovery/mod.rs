@@ -1,0 +1,221 @@
+//! Makes a new cell out of one stopped server, after a majority was lost for good (docs/decisions/0027).
+//!
+//! | file | job |
+//! |---|---|
+//! | `counters` | keeps epochs and ids from being issued twice |
+//!
+//! The new cell id is written first, and the snapshot with the new membership second. After a crash in between, the
+//! server can neither lead nor talk to its old cell, and the recovery is run again.
+
+mod counters;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use loggos_protocol::ids::{BrokerId, Timestamp};
+use loggos_storage::disk::Disk;
+use loggos_trust::Trust;
+
+use crate::driver::{Restored, config_text};
+use crate::error::LedgerError;
+use crate::ledger::{Identity, IdentityFile, Ledger, refuse_superseded};
+use crate::paxos::ballot::{CellId, Slot};
+use crate::paxos::codec::encode_history;
+use crate::paxos::event::{Options, Record};
+use crate::paxos::membership::{Config, ConfigHistory, Member, Role};
+use crate::paxos::quorum::majority;
+use crate::paxos::value::Value;
+use crate::peer::ask;
+use crate::peer::handshake::{Answer, Question};
+use crate::tree::{Command, Entry, Tree};
+
+/// Why a directory can't become a cell.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryError {
+    /// It has no identity.
+    #[error("{} holds no coordination server's data", .0.display())]
+    NoMember(PathBuf),
+    /// It has no tree.
+    #[error("{} belongs to a witness, which holds no tree; recover a full server", .0.display())]
+    Witness(PathBuf),
+    /// It can't be read or written.
+    #[error(transparent)]
+    Ledger(#[from] LedgerError),
+}
+
+/// What a survivor has.
+#[derive(Clone, Debug)]
+pub struct Preview {
+    /// The cell that it belongs to.
+    pub cell: CellId,
+    /// Its number.
+    pub server: u16,
+    /// Its last slot.
+    pub slot: u64,
+    /// The zxid after that slot.
+    pub zxid: i64,
+    /// The time of its last entry.
+    pub time: Option<Timestamp>,
+    /// Slots with a vote that is not known to be chosen. They are kept, because clients may have had a response.
+    pub unconfirmed: usize,
+    /// Whether corruption has destroyed votes.
+    pub has_lost_votes: bool,
+    /// The nodes of the tree.
+    pub nodes: usize,
+    /// The sessions, which all end.
+    pub sessions: usize,
+    /// The number of partitions.
+    pub partitions: usize,
+    /// For each broker, the number of partitions for which it is in sync or eligible to lead.
+    pub in_sync: BTreeMap<BrokerId, usize>,
+}
+
+/// What answers at another member's address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerState {
+    /// Nothing, or a server that is empty or of an unrelated cell.
+    Lost,
+    /// A server of the same cell, without a leader.
+    Running,
+    /// A server of the same cell that knows a leader.
+    Serving,
+    /// A server of a cell that was recovered from this one already.
+    Recovered,
+}
+
+/// A stopped server's directory, with all that it has applied to its tree.
+pub struct Survivor {
+    file: IdentityFile,
+    ledger: Ledger,
+    tree: Tree,
+    config: Config,
+    preview: Preview,
+}
+
+impl Survivor {
+    /// Reads the coordinator's directory as a start would. The caller holds its lock. Waits for the disk.
+    pub fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, RecoveryError> {
+        if !disk.exists(&dir.join("identity")).map_err(|e| LedgerError::io("look into", dir, &e))? {
+            return Err(RecoveryError::NoMember(dir.to_owned()));
+        }
+        refuse_superseded(disk, dir)?;
+        let file = IdentityFile::open(disk, dir, 0)?;
+        let identity = file.get();
+        match identity.entry.role(identity.server) {
+            None => return Err(RecoveryError::NoMember(dir.to_owned())),
+            Some(role) if !role.holds_state() => return Err(RecoveryError::Witness(dir.to_owned())),
+            Some(_) => {}
+        }
+        let (ledger, memory) = Ledger::open(Arc::clone(disk), dir, 0, true)?;
+        let alpha = Options::default().alpha;
+        let mut state = Restored::from_snapshot(memory.snapshot.as_ref(), identity, dir, alpha)?;
+        // A slot's last record has the highest ballot or the chosen value. Gaps are no-ops, as for a new leader.
+        let records: BTreeMap<Slot, &Record> =
+            memory.records.iter().map(|record| (record.slot(), record)).collect();
+        records.values().for_each(|record| replay(&mut state, record));
+        let is_open =
+            |record: &&&Record| matches!(record, Record::Accepted { slot, .. } if *slot > memory.chosen_upto);
+        let Restored { tree, applied, configs } = state;
+        let partitions = counters::partitions(&tree);
+        let mut in_sync = BTreeMap::new();
+        partitions
+            .iter()
+            .flat_map(|state| state.isr.iter().chain(&state.elr.replicas))
+            .for_each(|id| *in_sync.entry(*id).or_default() += 1);
+        let preview = Preview {
+            cell: identity.cell,
+            server: identity.server.raw(),
+            slot: applied.max(memory.chosen_upto).raw(),
+            zxid: tree.zxid().raw(),
+            time: Some(tree.time_ms()).filter(|time| *time > 0).map(Timestamp::new),
+            unconfirmed: records.values().filter(is_open).count(),
+            has_lost_votes: memory.uncertain_above.is_some(),
+            nodes: tree.node_count(),
+            sessions: tree.session_count(),
+            partitions: partitions.len(),
+            in_sync,
+        };
+        Ok(Self { config: Config::clone(configs.latest().1), file, ledger, tree, preview })
+    }
+
+    /// What it has.
+    pub const fn preview(&self) -> &Preview {
+        &self.preview
+    }
+
+    /// Whether it is a cell of its own that can start.
+    pub fn is_whole_cell(&self) -> bool {
+        self.others().next().is_none()
+            && !self.preview.has_lost_votes
+            && self.config.may_lead(self.file.get().server)
+    }
+
+    fn others(&self) -> impl Iterator<Item = &Member> {
+        self.config.members.iter().filter(|member| member.id != self.file.get().server)
+    }
+
+    /// Contacts the other members.
+    pub async fn peers(&self, trust: &Trust) -> Vec<(Member, PeerState)> {
+        let (mut peers, cell) = (Vec::new(), self.preview.cell);
+        for member in self.others() {
+            let state = match ask(trust, &member.peer, None, &Question::Info).await {
+                Ok((Answer::ServerInfo(info), _)) if info.cell.succeeds(cell) => PeerState::Recovered,
+                Ok((Answer::ServerInfo(info), _)) if info.cell == cell && info.leader.is_none() => {
+                    PeerState::Running
+                }
+                Ok((Answer::ServerInfo(info), _)) if info.cell == cell => PeerState::Serving,
+                _ => PeerState::Lost,
+            };
+            peers.push((member.clone(), state));
+        }
+        peers
+    }
+
+    /// Whether it would have a majority with those of `peers` that run.
+    pub fn has_majority(&self, peers: &[(Member, PeerState)]) -> bool {
+        let running =
+            peers.iter().filter(|(_, state)| *state == PeerState::Running).map(|(member, _)| member.id);
+        let voting = running.chain([self.file.get().server]).filter(|id| self.config.is_voter(*id));
+        !self.preview.has_lost_votes && voting.count() >= majority(self.config.voters().len())
+    }
+
+    /// Makes it the only member of a new cell, and returns that cell's id. Waits for the disk.
+    pub fn recover(mut self) -> Result<CellId, RecoveryError> {
+        let identity = self.file.get().clone();
+        let own = self.config.member(identity.server).or_else(|| identity.entry.member(identity.server));
+        let own = Member { role: Role::Voter, ..own.expect("`open` found it in its entry").clone() };
+        let config = Config { members: vec![own], next_id: self.config.next_id.max(identity.entry.next_id) };
+        self.tree.skip_lost_entries();
+        counters::raise(&mut self.tree);
+        self.tree.configure(0, |zxid| config_text(&config, zxid));
+        let (chosen_at, alpha) = (Slot::new(self.preview.slot).next(), Options::default().alpha);
+        let history =
+            ConfigHistory::from_entries(vec![(chosen_at, Arc::new(config))], alpha).expect("one entry");
+        let cell = identity.cell.successor(rand::random());
+        self.file.keep(Identity { cell, ..identity })?;
+        let head = encode_history(&history);
+        self.ledger.reset(history.governs_from(chosen_at), &head, &self.tree.snapshot())?;
+        self.ledger.close();
+        Ok(cell)
+    }
+}
+
+fn replay(Restored { tree, applied, configs }: &mut Restored, record: &Record) {
+    *applied = record.slot();
+    match record.value() {
+        Value::LeaderStart { ballot, time } => tree.lead(ballot.raw(), time.raw()),
+        Value::Config { config, time } if configs.admits(*applied) => {
+            tree.configure(time.raw(), |zxid| config_text(config, zxid));
+            configs.push(*applied, Arc::clone(config));
+        }
+        Value::Noop | Value::Config { .. } => {}
+        Value::Batch(batch) => {
+            for command in batch.entries.iter().filter_map(|bytes| Command::decode(bytes).ok()) {
+                tree.apply(&Entry { time_ms: batch.time.raw(), command });
+            }
+        }
+    }
+}

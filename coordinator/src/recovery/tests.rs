@@ -1,0 +1,132 @@
+//! Recovery on the simulated disk.
+
+use bytes::Bytes;
+use loggos_protocol::ids::SessionId;
+use loggos_protocol::zookeeper::Acl;
+use loggos_storage::disk_sim::{Faults, SimDisk};
+
+use super::*;
+use crate::paxos::ballot::{Ballot, ServerId};
+use crate::paxos::event::{Ticket, Write as LedgerWrite};
+use crate::tree::{CreateKind, Fence, Stamp, Write};
+
+const DIR: &str = "/coordinator";
+const OLD: CellId = CellId::new(9 << 64 | 1);
+const STATE: &str = "/kafka/brokers/topics/t/partitions/0/state";
+/// The last of them is only voted for.
+const NODES: [(&str, &str); 11] = [
+    ("/kafka", ""),
+    ("/kafka/controller_epoch", "3"),
+    ("/kafka/latest_producer_id_block", r#"{"version":1,"broker":1,"block_start":"0","block_end":"999"}"#),
+    ("/kafka/brokers", ""),
+    ("/kafka/brokers/topics", ""),
+    ("/kafka/brokers/topics/t", ""),
+    ("/kafka/brokers/topics/t/partitions", ""),
+    ("/kafka/brokers/topics/t/partitions/0", ""),
+    (STATE, r#"{"leader":2,"leader_epoch":7,"controller_epoch":3,"isr":[2,1],"later":true}"#),
+    ("/ephemeral", ""),
+    ("/last", "voted"),
+];
+
+fn open(disk: &SimDisk) -> Result<Survivor, RecoveryError> {
+    Survivor::open(&(Arc::new(disk.clone()) as Arc<dyn Disk>), Path::new(DIR))
+}
+
+/// Server 2 of three, with one session that has created `NODES`.
+fn survivor() -> SimDisk {
+    let sim = SimDisk::new(1, Faults::default());
+    let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(sim.clone()), Path::new(DIR));
+    let (ledger, _) = Ledger::open(Arc::clone(&disk), dir, 0, true).expect("a new ledger");
+    disk.sync_dir(Path::new("/")).expect("a healthy disk");
+    let member = |id| {
+        let [peer, client, zone] = Default::default();
+        Member { id: ServerId::new(id), role: Role::Voter, peer, bulk_port: 0, client, zone, token: 0 }
+    };
+    let entry = Config::founding([1, 2, 3].map(member).into());
+    let identity = Identity {
+        cell: OLD,
+        server: ServerId::new(2),
+        founding: entry.clone(),
+        entry,
+        ..Identity::default()
+    };
+    IdentityFile::open(&disk, dir, 1).and_then(|mut file| file.keep(identity)).expect("an identity");
+    let (fence, session) = (Fence(1), SessionId::new(0x4c << 56 | 1));
+    let creates = NODES.iter().zip(1..).map(|((path, data), number)| {
+        let kind = if *path == "/ephemeral" { CreateKind::Ephemeral } else { CreateKind::Persistent };
+        let write = Write::Create {
+            path: (*path).to_owned(),
+            data: Some(Bytes::from(*data)),
+            acl: Acl::open(),
+            kind,
+        };
+        Command::Write { session, stamp: Stamp { fence, number }, ids: Vec::new(), write }
+    });
+    let commands =
+        [Command::CreateSession { timeout_ms: 600, password: [0; 16], fence }].into_iter().chain(creates);
+    let (ledger, ballot) = (Arc::new(ledger), Ballot::of(1, ServerId::FIRST));
+    for (command, slot) in commands.zip(1..) {
+        let value = Value::batch(Timestamp::new(1000), vec![command.encode()]);
+        let write = LedgerWrite {
+            ticket: Ticket(slot),
+            promise: Some(ballot),
+            records: vec![Record::Accepted { ballot, slot: Slot::new(slot), value }],
+            chosen_upto: Slot::new(slot - 1),
+            uncertain: false,
+        };
+        ledger.persist(write, Arc::new(|result| assert!(result.is_ok())));
+    }
+    sim
+}
+
+#[test]
+fn a_survivor_keeps_its_votes_ends_sessions_and_skips_counters() {
+    let disk = survivor();
+    let before = open(&disk).expect("a survivor");
+    let preview = before.preview().clone();
+    assert_eq!((preview.unconfirmed, preview.sessions, preview.partitions), (1, 1, 1));
+    assert!(!before.is_whole_cell() && !before.has_majority(&[]));
+    assert!(before.recover().expect("a healthy disk").succeeds(OLD));
+    let after = open(&disk).expect("a cell");
+    assert!(after.is_whole_cell() && after.preview().zxid > preview.zxid + (1 << 31));
+    let text = |path| String::from_utf8(after.tree.data(path).expect(path).into()).expect("text");
+    assert_eq!((text("/last").as_str(), text("/kafka/controller_epoch").as_str()), ("voted", "100003"));
+    assert!(text(STATE).contains(r#""leader_epoch":100007"#) && text(STATE).contains(r#""later":true"#));
+    assert!(text("/kafka/latest_producer_id_block").contains(r#""block_end":"4294968295""#));
+    assert_eq!((after.tree.stat("/ephemeral"), after.tree.session_count()), (None, 0));
+}
+
+#[test]
+fn a_crash_at_any_step_loses_nothing_and_never_shrinks_the_old_cell() {
+    let original = survivor();
+    for step in 1.. {
+        let disk = original.after_crash(step, Faults::default());
+        let opened = open(&disk).expect("a survivor");
+        disk.set_faults(Faults { crash_at: Some(disk.steps() + step), ..Faults::default() });
+        let is_done = opened.recover().is_ok();
+        let disk = disk.after_crash(step, Faults::default());
+        let mut again = open(&disk).expect("it opens after a crash");
+        if !again.is_whole_cell() {
+            assert!(!is_done, "a finished recovery is durable");
+            again.recover().expect("it is repeated");
+            again = open(&disk).expect("a cell");
+        }
+        assert!(again.is_whole_cell() && again.preview().cell.succeeds(OLD), "step {step}");
+        assert_eq!(again.tree.data("/last").as_deref(), Some(&b"voted"[..]), "step {step}");
+        if is_done {
+            return assert!(step > 5, "the crashes were injected");
+        }
+    }
+}
+
+#[test]
+fn corrupt_votes_are_reported_and_do_not_outlast_the_recovery() {
+    let disk = survivor();
+    let votes = Path::new(DIR).join("votes");
+    let first = disk.list(&votes).expect("a journal").into_iter().find(|file| file.name.starts_with('0'));
+    disk.rot(&votes.join(first.expect("a file").name), 100);
+    let before = open(&disk).expect("a survivor");
+    assert!(before.preview().has_lost_votes);
+    before.recover().expect("a healthy disk");
+    assert!(open(&disk).expect("a cell").is_whole_cell());
+}

@@ -1,0 +1,139 @@
+//! How many connections the client port takes, so that clients never get the descriptors of logs, peers or brokers.
+//!
+//! Ordinary sessions have a limit. Beyond it there is room for brokers, four-letter words, and connections that have
+//! not said yet what they are. When all room is taken, the oldest of the last kind is closed for a new one.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+use crate::client_log::Reason;
+use crate::config::descriptor_limit;
+
+/// The most descriptors that are kept for the ledger, the peers and HTTP.
+const RESERVE_MAX: usize = 1024;
+/// The least room beyond the ordinary sessions.
+const EXTRA_MIN: usize = 8;
+/// How long an evicted connection's task may take to end.
+const EVICTION_DEADLINE: Duration = Duration::from_millis(100);
+
+/// The limits of the client port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Capacity {
+    ordinary: usize,
+}
+
+impl Capacity {
+    /// At most `wanted` ordinary sessions, within the process's descriptor limit.
+    pub fn of_process(wanted: usize) -> Self {
+        Self::within(wanted, descriptor_limit())
+    }
+
+    fn within(wanted: usize, limit: usize) -> Self {
+        let available = limit - (limit / 3).min(RESERVE_MAX);
+        Self { ordinary: wanted.min(available.saturating_sub(EXTRA_MIN) / 9 * 8) }
+    }
+
+    /// The most connections of all kinds.
+    pub fn total(self) -> usize {
+        self.ordinary + (self.ordinary / 8).max(EXTRA_MIN)
+    }
+}
+
+/// The listener's count of connections.
+pub(super) struct Admission {
+    capacity: Capacity,
+    all: Arc<Semaphore>,
+    ordinary: Arc<Semaphore>,
+    /// Connections that may not have sent their first frame, oldest first.
+    opening: VecDeque<oneshot::Sender<()>>,
+}
+
+/// One connection's share.
+pub(super) struct Permit {
+    capacity: Capacity,
+    ordinary: Arc<Semaphore>,
+    eviction: oneshot::Receiver<()>,
+    held: Vec<OwnedSemaphorePermit>,
+}
+
+impl Admission {
+    pub fn new(capacity: Capacity) -> Self {
+        let [all, ordinary] =
+            [capacity.total(), capacity.ordinary].map(|most| Arc::new(Semaphore::new(most)));
+        Self { capacity, all, ordinary, opening: VecDeque::new() }
+    }
+
+    /// Makes room for a connection that was just accepted.
+    pub async fn admit(&mut self) -> Result<Permit, Reason> {
+        if self.opening.len() >= self.capacity.total() * 2 {
+            self.opening.retain(|evict| !evict.is_closed());
+        }
+        if self.all.available_permits() == 0 {
+            while self.opening.pop_front().is_some_and(|evict| evict.send(()).is_err()) {}
+        }
+        let acquired = tokio::time::timeout(EVICTION_DEADLINE, Arc::clone(&self.all).acquire_owned()).await;
+        let held = acquired.ok().and_then(Result::ok).ok_or(Reason::Full { most: self.capacity.total() })?;
+        let (evict, eviction) = oneshot::channel();
+        self.opening.push_back(evict);
+        Ok(Permit {
+            capacity: self.capacity,
+            ordinary: Arc::clone(&self.ordinary),
+            eviction,
+            held: vec![held],
+        })
+    }
+}
+
+impl Permit {
+    /// Waits for a connection's first frame; `None` if a newer connection needs the room first.
+    pub async fn unless_evicted<T>(&mut self, first_frame: impl Future<Output = T>) -> Option<T> {
+        let first = tokio::select! {
+            biased;
+            first = first_frame => Some(first),
+            Ok(()) = &mut self.eviction => None,
+        };
+        self.eviction.close();
+        first
+    }
+
+    /// Counts the connection as an ordinary session.
+    pub fn make_ordinary(&mut self) -> Result<(), Reason> {
+        let acquired = Arc::clone(&self.ordinary).try_acquire_owned();
+        self.held.push(acquired.map_err(|_| Reason::Full { most: self.capacity.ordinary })?);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_leave_the_reserve() {
+        for limit in [64, 200, 1024, 20_000] {
+            assert!(Capacity::within(usize::MAX, limit).total() + (limit / 3).min(RESERVE_MAX) <= limit);
+        }
+        assert_eq!(Capacity::within(10_000, 20_000).ordinary, 10_000);
+    }
+
+    #[tokio::test]
+    async fn a_silent_connection_makes_room_and_a_session_does_not() {
+        let mut admission = Admission::new(Capacity { ordinary: 1 });
+        let mut session = admission.admit().await.expect("room");
+        session.unless_evicted(async {}).await.expect("it has sent its frame");
+        session.make_ordinary().expect("the first");
+        let mut silent = Vec::new();
+        for _ in 0..EXTRA_MIN {
+            let mut permit = admission.admit().await.expect("room");
+            silent
+                .push(tokio::spawn(async move { permit.unless_evicted(std::future::pending::<()>()).await }));
+        }
+        let mut newest = admission.admit().await.expect("the oldest silent one is evicted");
+        assert_eq!(silent.remove(0).await.expect("it ends"), None);
+        assert!(!silent[0].is_finished());
+        assert_eq!(newest.make_ordinary(), Err(Reason::Full { most: 1 }));
+    }
+}

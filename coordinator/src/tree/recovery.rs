@@ -1,0 +1,39 @@
+//! Offline changes of a tree that may have lost its latest entries. No log entry makes them; called by `recovery`.
+
+use std::sync::Arc;
+
+use loggos_protocol::ids::Zxid;
+
+use super::Tree;
+
+/// More zxids than a surviving server can have missed.
+const ZXID_GAP: i64 = 1 << 32;
+
+impl Tree {
+    /// Skips the zxids that lost entries may have had, and ends all sessions. Broker epochs, fencing tokens and session
+    /// ids are zxids, so none of them is issued twice.
+    pub(crate) fn skip_lost_entries(&mut self) {
+        self.zxid = Zxid::new(self.zxid.raw() + ZXID_GAP);
+        for (session, _) in self.sessions() {
+            self.end_session(session, false, &mut Vec::new()).expect("the session was just listed");
+        }
+    }
+
+    /// The time of the latest entry, in milliseconds since 1970.
+    pub(crate) const fn time_ms(&self) -> i64 {
+        self.time_ms
+    }
+
+    /// The paths of all nodes, sorted.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &str> {
+        self.nodes.keys().map(|path| &**path)
+    }
+
+    /// Replaces a node's data as if it had been written so many times.
+    pub(crate) fn overwrite(&mut self, path: &str, data: &[u8], writes: i32) {
+        let Some(node) = Self::for_change(&mut self.nodes, path) else { return };
+        self.data_bytes = self.data_bytes + data.len() - node.data_len();
+        node.data = Some(Arc::from(data));
+        (node.version, node.mzxid) = (node.version.saturating_add(writes), self.zxid);
+    }
+}

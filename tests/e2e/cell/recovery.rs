@@ -1,0 +1,95 @@
+//! `loggos coordinator recover`: two combined servers of three are lost for good.
+
+use std::process::Output;
+
+use tempfile::TempDir;
+
+use crate::support::combined_cluster::{cluster, in_sync};
+use crate::support::process::{Server, eventually, http_get, loggos, loggos_ok};
+
+fn recover(server: &Server, extra: &[&str]) -> (Option<i32>, String) {
+    let dir = server.data_dir().to_str().expect("a path");
+    let Output { status, stdout, stderr } =
+        loggos(&[&["coordinator", "recover", "--data-dir", dir], extra].concat());
+    (status.code(), String::from_utf8([stdout, stderr].concat()).expect("text"))
+}
+
+fn voters(server: &Server) -> usize {
+    http_get(server.addresses().http, "/commands/status").1.matches(r#""role":"voter""#).count()
+}
+
+fn produce(dir: &TempDir, server: &Server, lines: &str) {
+    let file = dir.path().join("lines");
+    std::fs::write(&file, lines).expect("a file");
+    loggos_ok(&["produce", "storm", file.to_str().expect("a path"), "--bootstrap", &server.bootstrap()]);
+}
+
+fn records(server: &Server) -> Vec<String> {
+    let read = loggos(&[
+        "consume",
+        "storm",
+        "--from",
+        "beginning",
+        "--stop-at-end",
+        "--bootstrap",
+        &server.bootstrap(),
+    ]);
+    let mut lines: Vec<_> = String::from_utf8_lossy(&read.stdout).lines().map(str::to_owned).collect();
+    lines.sort();
+    lines
+}
+
+#[test]
+fn one_survivor_becomes_a_cell_and_grows_back_to_three() {
+    let dir = TempDir::with_prefix("loggos-recovery-").expect("a temporary directory");
+    // The survivor must stay in the ISRs, however busy the machine is.
+    let mut servers = cluster(&dir, &["--session-timeout-ms", "10000"]);
+    let number = |server: &Server| {
+        let identity = std::fs::read(server.data_dir().join("broker/broker.json")).expect("a file");
+        serde_json::from_slice::<serde_json::Value>(&identity).expect("JSON")["broker_id"].to_string()
+    };
+    let lost_id = number(&servers[2]);
+    loggos_ok(&["topic", "create", "storm", "--partitions", "6", "--bootstrap", &servers[0].bootstrap()]);
+    eventually("all replicas are in sync", || in_sync(&servers[0].bootstrap(), 3));
+    produce(&dir, &servers[0], "a\nb\nc\n");
+    let (code, said) = recover(&servers[1], &["--yes"]);
+    assert!(code == Some(2) && said.contains("in use by another process"), "{said}");
+    servers[1].kill();
+    let (code, said) = recover(&servers[1], &["--yes"]);
+    assert!(code == Some(1) && said.contains("still has a majority"), "{said}");
+    servers[0].kill();
+    servers[2].kill();
+
+    let (code, said) = recover(&servers[1], &[]);
+    assert!(
+        code == Some(1) && said.contains("in sync for 6 of 6") && said.contains("repeat with --yes"),
+        "{said}"
+    );
+    let (code, said) = recover(&servers[1], &["--yes"]);
+    assert!(code == Some(0) && said.contains("only member"), "{said}");
+    assert!(recover(&servers[1], &["--yes"]).1.contains("a cell of its own already"));
+    servers[1].restart();
+    eventually("the survivor serves its records", || records(&servers[1]) == ["a", "b", "c"]);
+
+    // An old server that meets the new cell stops, and stays stopped when the new cell is away.
+    for is_survivor_up in [true, false] {
+        let log = servers[0].spawn();
+        eventually("the old server stops", || servers[0].has_ended().is_some());
+        let said = log.join().expect("its log");
+        assert!(said.contains("`loggos coordinator recover` has replaced"), "{said}");
+        if is_survivor_up { servers[1].kill() } else { servers[1].restart() }
+    }
+
+    // One comes back with its broker's logs, and one with nothing.
+    std::fs::remove_dir_all(servers[0].data_dir().join("coordinator")).expect("a directory");
+    std::fs::remove_dir_all(servers[2].data_dir()).expect("a directory");
+    servers[0].restart();
+    let own = servers[2].arguments();
+    servers[2]
+        .restart_with(&own.iter().map(String::as_str).chain(["--broker-id", &lost_id]).collect::<Vec<_>>());
+    eventually("three vote again", || voters(&servers[1]) == 3);
+    eventually("all replicas are in sync again", || in_sync(&servers[1].bootstrap(), 3));
+    produce(&dir, &servers[0], "d\n");
+    assert_eq!(servers[1].stop(), Some(0));
+    eventually("the replacements have every record", || records(&servers[2]) == ["a", "b", "c", "d"]);
+}
