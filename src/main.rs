@@ -24,6 +24,7 @@ mod roles;
 mod security_options;
 mod settings;
 mod signals;
+mod supervisor;
 mod systemd;
 mod telemetry;
 mod tools;

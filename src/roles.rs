@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use loggos_broker::listeners::ListenerSpec;
-use loggos_broker::{Beside, Broker, BrokerHandle, BrokerOptions};
+use loggos_broker::{Beside, Broker, BrokerOptions};
 use loggos_coordinator::config::descriptor_limit;
 use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
 use loggos_protocol::ids::BrokerId;
@@ -16,12 +16,12 @@ use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::Trust;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::banner::{self, Addresses};
+use crate::banner;
 use crate::config::{CellOptions, CommonOptions, CoordinatorRoleOptions, ServeOptions};
-use crate::console::embedded::{Cell, Embedded};
-use crate::http::{Names, Port, coordinator_routes};
+use crate::http::{Names, Port};
 use crate::security_options::{self, Reach};
 use crate::signals::Shutdown;
+use crate::supervisor::{BrokerPart, CoordinatorPart, Parts, StartCoordinator};
 use crate::{endpoints, host_address, telemetry};
 
 /// How long a stopping server may take to flush and say goodbye before the process ends regardless.
@@ -51,26 +51,14 @@ pub fn serve(options: ServeOptions) -> Result<ExitCode, String> {
     }
     let _lock = claim_data_dir(&options.common.data_dir)?;
     banner::name_foreign_variables();
-    let common = options.common.clone();
-    live(thread_pool(common.threads), common, started, bring_up(options, broker_options))
-}
-
-/// The running parts of a server.
-struct Up {
-    trust: Trust,
-    port: Port,
-    coordinator: Option<CoordinatorHandle>,
-    /// The broker and its options.
-    broker: Option<(BrokerHandle, BrokerOptions)>,
-    console: Option<Embedded>,
+    live(thread_pool(options.common.threads), started, bring_up(options, broker_options))
 }
 
 /// Starts everything and keeps it up until a signal ends it, which may come before all is there.
 fn live(
     builder: Builder,
-    common: CommonOptions,
     started: Instant,
-    starting: impl Future<Output = Result<Up, String>>,
+    starting: impl Future<Output = Result<Parts, String>>,
 ) -> Result<ExitCode, String> {
     let runtime = runtime(builder)?;
     let outcome = runtime.block_on(async {
@@ -82,7 +70,7 @@ fn live(
                 return Ok(ExitCode::SUCCESS);
             }
         };
-        run(common, up, shutdown, started).await
+        run(up, shutdown, started).await
     });
     // Disk work of an unfinished start is safe to abort, as by a kill.
     runtime.shutdown_timeout(BREAK_OFF_DEADLINE);
@@ -90,7 +78,7 @@ fn live(
 }
 
 /// Starts a broker, and the coordination server beside it if there is to be one.
-async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Result<Up, String> {
+async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Result<Parts, String> {
     let external = !options.coordinator.is_empty();
     let trust = security_options::open(
         &options.common,
@@ -119,9 +107,9 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
                 "--data-dir: it belongs to a witness, which serves nobody: run `loggos coordinator` on it",
             ));
         }
-        Some(handle)
+        Some(supervised(handle, &options.common.data_dir, cell, Part::BesideBroker, &trust))
     };
-    let broker_options = match &coordinator {
+    let broker_options = match coordinator.as_ref().and_then(|part| part.handle.as_ref()) {
         Some(handle) => {
             port.readiness().wait("the coordination servers have no leader yet");
             in_cell(broker_options, handle).await
@@ -143,13 +131,8 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
             .filter(|one| one.is_inter_broker)
             .for_each(|one| warn_of_itself(&given, one));
     }
-    let cell = Cell {
-        operator: coordinator.as_ref().map(CoordinatorHandle::operator),
-        ensemble: Some(given.coordinator.clone()),
-        trust: trust.clone(),
-    };
-    let console = Some(Embedded::start(&broker, &port, policy, &options.common.data_dir, cell));
-    Ok(Up { trust, port, coordinator, broker: Some((broker, given)), console })
+    let broker = Some(BrokerPart::new(broker, given, policy));
+    Ok(Parts { data_dir: options.common.data_dir, trust, port, coordinator, broker })
 }
 
 /// Runs `loggos coordinator` until a signal ends it.
@@ -157,19 +140,20 @@ pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, String> {
     let started = Instant::now();
     telemetry::start_for_server(&options.common.lines())?;
     let _lock = claim_data_dir(&options.common.data_dir)?;
-    let common = options.common.clone();
+    let common = &options.common;
     let starting = async {
         let trust = security_options::open(&options.common, reach(&options.cell, None)?, "")?;
         let port = open_http(&options.common, &options.cell, None, &trust).await?;
         port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cell yet");
         let part = if options.witness { Part::Witness } else { Part::Alone };
         let coordinator = start_coordinator(&options.common.data_dir, &options.cell, part, &trust).await?;
-        Ok(Up { trust, port, coordinator: Some(coordinator), broker: None, console: None })
+        let coordinator = Some(supervised(coordinator, &common.data_dir, options.cell.clone(), part, &trust));
+        Ok(Parts { data_dir: common.data_dir.clone(), trust, port, coordinator, broker: None })
     };
     // All decisions are one task's: a second thread mostly hands it to and fro.
     let builder =
         if common.threads > 1 { thread_pool(common.threads) } else { Builder::new_current_thread() };
-    live(builder, common, started, starting)
+    live(builder, started, starting)
 }
 
 fn server_hosts(cell: &CellOptions) -> impl Iterator<Item = String> {
@@ -213,67 +197,20 @@ async fn open_http(
 }
 
 /// After start-up: prints the banner, waits for a signal, and stops in reverse order.
-async fn run(
-    common: CommonOptions,
-    Up { trust, port, coordinator, broker, console }: Up,
-    mut shutdown: Shutdown,
-    started: Instant,
-) -> Result<ExitCode, String> {
-    let addresses = Addresses {
-        kafka: broker.as_ref().map(|(broker, _)| broker.kafka_addr()),
-        listeners: broker
-            .iter()
-            .flat_map(|(broker, _)| broker.listeners())
-            .filter(|one| one.protocol.is_some())
-            .map(|one| (one.name.clone(), one.listen))
-            .collect(),
-        coordinator: coordinator
-            .as_ref()
-            .filter(|own| own.takes_clients())
-            .map(CoordinatorHandle::client_addr),
-        peer: coordinator.as_ref().map(CoordinatorHandle::peer_addr),
-        http: port.address(),
-        pid: std::process::id(),
-    };
-    port.guard().started(broker.as_ref().map(|(broker, _)| broker));
-    if let Some((broker, given)) = &broker
-        && given.configs.keys().any(|name| name.ends_with(".location"))
-    {
-        let authentication = broker.authentication();
-        crate::signals::on_hangup(move || authentication.reload_certificates())
-            .map_err(|error| error.to_string())?;
-    }
-    // Before the addresses are published: a script that waits for them may ask at once.
-    port.start(
-        coordinator.as_ref().map(|own| coordinator_routes::router(own.operator())),
-        loggos_broker::troubles,
-    );
-    addresses.keep(&common.data_dir)?;
-    let told = broker.as_ref().map(|(broker, given)| banner::told_by_all(given, broker.listeners()));
-    banner::announce(&common.data_dir, &addresses, told.as_deref(), &trust, started.elapsed());
-    let mut coordinator = coordinator;
+async fn run(mut parts: Parts, mut shutdown: Shutdown, started: Instant) -> Result<ExitCode, String> {
+    let addresses = parts.publish().await?;
+    let broker = parts.broker.as_ref().and_then(|part| Some((part.handle.as_ref()?, &part.options)));
+    let told = broker.map(|(broker, given)| banner::told_by_all(given, broker.listeners()));
+    banner::announce(&parts.data_dir, &addresses, told.as_deref(), &parts.trust, started.elapsed());
     let signal = tokio::select! {
         signal = shutdown.signal() => signal,
-        error = failure(&mut coordinator) => {
+        error = parts.supervise() => {
             tracing::error!(%error, "the coordination server has failed; exiting");
             return Ok(ExitCode::FAILURE);
         }
     };
     tracing::info!(signal, "stopping");
-    port.readiness().wait("stopping");
-    port.guard().stopping();
-    let stopping = async {
-        if let Some(console) = console {
-            console.stop().await;
-        }
-        if let Some((broker, _)) = broker {
-            broker.shutdown().await;
-        }
-        if let Some(coordinator) = coordinator {
-            coordinator.shutdown().await;
-        }
-    };
-    let code = if tokio::time::timeout(STOP_DEADLINE, stopping).await.is_ok() {
+    let code = if tokio::time::timeout(STOP_DEADLINE, parts.stop()).await.is_ok() {
         tracing::info!("stopped cleanly");
         ExitCode::SUCCESS
     } else {
@@ -283,16 +220,24 @@ async fn run(
         );
         ExitCode::FAILURE
     };
-    let _ = tokio::time::timeout(HTTP_STOP_DEADLINE, port.close()).await;
+    let _ = tokio::time::timeout(HTTP_STOP_DEADLINE, parts.port.close()).await;
     Ok(code)
 }
 
-/// Waits for the failure of a coordination server; for ever, if there is none.
-async fn failure(coordinator: &mut Option<CoordinatorHandle>) -> loggos_coordinator::DriverError {
-    match coordinator {
-        Some(handle) => handle.failed().await,
-        None => std::future::pending().await,
-    }
+/// The coordination server of `handle`, with the way to start it again.
+fn supervised(
+    handle: CoordinatorHandle,
+    data_dir: &Path,
+    cell: CellOptions,
+    part: Part,
+    trust: &Trust,
+) -> CoordinatorPart {
+    let (data_dir, trust) = (data_dir.to_owned(), trust.clone());
+    let start: StartCoordinator = Box::new(move |cell| {
+        let (data_dir, trust) = (data_dir.clone(), trust.clone());
+        Box::pin(async move { start_coordinator(&data_dir, &cell, part, &trust).await })
+    });
+    CoordinatorPart::new(handle, cell, start)
 }
 
 /// A broker beside a coordination server of its cell: it knows all of them, its own first, and is told to clients as

@@ -52,15 +52,14 @@ pub async fn wait() {
     }
 }
 
-/// Calls `reload` at each SIGHUP, which then no longer ends the process.
-pub fn on_hangup(reload: impl Fn() + Send + 'static) -> std::io::Result<()> {
+/// Calls `reload` at each SIGHUP, which then no longer ends the process, until the task is aborted.
+pub fn on_hangup(reload: impl Fn() + Send + 'static) -> std::io::Result<tokio::task::JoinHandle<()>> {
     let mut hangups = signal(SignalKind::hangup())?;
-    tokio::spawn(async move {
+    Ok(tokio::spawn(async move {
         while hangups.recv().await.is_some() {
             reload();
         }
-    });
-    Ok(())
+    }))
 }
 
 /// A container's first process hears no signal that it has no handler for. This handler exits, until a role

@@ -91,6 +91,7 @@ const PURE: &[&str] = &[
     "broker/src/log/producers",
     "broker/src/partition/admission.rs",
     "broker/src/log/epochs.rs",
+    "broker/src/disk_health/monitor.rs",
     "broker/src/partition/replication.rs",
     "src/tools/placement.rs",
     "src/inspect/model",

@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
+use loggos_protocol::kafka::disk_health::DiskHealth;
 use loggos_registry::Registry;
 use loggos_registry::clock;
-use loggos_storage::disk::FsDisk;
+use loggos_storage::disk::{FsDisk, direct_write_fallbacks};
 use loggos_trust::Trust;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -21,6 +23,7 @@ use crate::cluster_policy;
 use crate::config::BrokerConfigs;
 use crate::controller::{Admin, Controller};
 use crate::dialer::{BrokerCredentials, Dialer};
+use crate::disk_health::{self, SteppingAside, Watchdog};
 use crate::error::BrokerError;
 use crate::facts::Collector;
 use crate::group::ownership::table::Groups;
@@ -37,7 +40,7 @@ use crate::registration::Presence;
 use crate::repair;
 use crate::security::audit::TopicWriter;
 use crate::security::{Security, SecurityConfig};
-use crate::server::{Descriptors, Listeners};
+use crate::server::{Descriptors, Listeners, OpenConnections};
 use crate::transaction::{Peers, Transactions};
 
 /// How long a start waits for its partitions to have their leaders.
@@ -68,6 +71,7 @@ pub struct BrokerHandle {
     security: Arc<Security>,
     table: Arc<Table>,
     dir: Arc<LogDir>,
+    watchdog: Watchdog,
     facts: Arc<Collector>,
     stop: watch::Sender<bool>,
     serving: JoinHandle<()>,
@@ -130,13 +134,28 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         Security::start(id, registry.clone(), cluster_id, security, trust.clone()).await?;
     let start = configs.start.clone();
     let table = Arc::new(Table::new(id, Arc::clone(&dir), configs, epoch));
+    dir.run_blocking_with(off_the_network_threads);
+    let connections = Arc::new(OpenConnections::default());
+    let theirs = Arc::clone(&connections);
+    let watchdog = Watchdog::start(&table, Box::new(move || theirs.close_all()))
+        .map_err(|_| BrokerError::Interrupted)?;
     let admin = Admin::new(id, registry.clone(), metadata.clone(), start.clone());
     let presence = Presence::new(registration, registry.clone(), metadata.clone(), Arc::clone(&table));
     let controlling = tokio::spawn(Controller::new(id, registry.clone(), metadata.clone(), start).run());
     let dialer = Dialer::new(id, metadata.clone(), trust.clone(), credentials);
     let authentication =
         Arc::new(Authentication::new(settings, trust.clone(), Arc::clone(&security), registry.clone()));
+    let peers = Arc::new(Peers::new(dialer.clone(), metadata.clone()));
+    let stepping_aside = SteppingAside {
+        table: Arc::clone(&table),
+        metadata: metadata.clone(),
+        admin: admin.clone(),
+        peers: Arc::clone(&peers),
+        shared: Arc::clone(&watchdog.shared),
+    };
     let mut tasks = vec![
+        tokio::spawn(stepping_aside.run()),
+        tokio::spawn(disk_health::follow_log_starts(Arc::clone(&table), peers)),
         tokio::spawn(Arc::clone(&authentication).run(registry.clone())),
         tokio::spawn(cluster_policy::follow(id, registry.clone(), trust.clone(), options.beside.is_none())),
         tokio::spawn(presence.keep(session)),
@@ -185,7 +204,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     tasks.push(tokio::spawn(crate::orphans::run(Arc::clone(&table), Arc::clone(&transactions))));
     tasks.push(tokio::spawn(transactions.run(queue, crate::api::local_markers(Arc::clone(&context)))));
     let (stop, stopping) = watch::channel(false);
-    let serving = sockets.serve(context, &authentication, descriptors, &stopping)?;
+    let serving = sockets.serve(context, &authentication, descriptors, &connections, &stopping)?;
     let auditing = TopicWriter::new(metadata.clone(), admin.clone(), dialer.clone());
     tasks.push(tokio::spawn(auditing.run(Arc::clone(&security))));
     tasks.push(tokio::spawn(gauges(Arc::clone(&table))));
@@ -204,6 +223,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         security,
         table,
         dir,
+        watchdog,
         facts,
         stop,
         serving,
@@ -248,6 +268,21 @@ impl BrokerHandle {
         Arc::clone(&self.facts)
     }
 
+    /// How its disk is.
+    pub fn disk_health(&self) -> watch::Receiver<DiskHealth> {
+        self.table.disk_health()
+    }
+
+    /// Why its log directory is offline. Only a new start recovers it.
+    pub fn disk_failure(&self) -> Option<LogError> {
+        self.dir.failure()
+    }
+
+    /// Whether the coordinator has lately confirmed its session.
+    pub fn has_lease(&self) -> bool {
+        self.table.lease().holds(clock::moment())
+    }
+
     /// How many partitions it keeps.
     pub fn partitions(&self) -> usize {
         self.table.all().len()
@@ -280,9 +315,12 @@ impl BrokerHandle {
         drop((self.authentication, self.dialer));
         drop((self.facts, self.metadata, self.admin, self.security, self.table));
         self.registry.end(GOODBYE_DEADLINE).await;
-        let (dir, identity) = (self.dir, self.identity);
-        let closed = tokio::task::spawn_blocking(move || close(&dir, &identity)).await;
-        if closed.is_err() {
+        let (dir, identity, watchdog) = (self.dir, self.identity, self.watchdog);
+        let closed = tokio::task::spawn_blocking(move || {
+            watchdog.stop();
+            close(&dir, &identity);
+        });
+        if closed.await.is_err() {
             tracing::error!("closing the logs failed; the next start recovers them from the journal");
         }
     }
@@ -297,6 +335,15 @@ fn close(dir: &LogDir, identity: &Identity) {
     // The identity file is in the log directory.
     if let Err(error) = IdentityFiles::new(dir.path()).complete(identity) {
         tracing::warn!(%error, "can't record the clean shutdown; copies of this data directory will count as incomplete");
+    }
+}
+
+/// Lets another thread take over this one's tasks while `work` waits for the disk.
+fn off_the_network_threads(work: &mut dyn FnMut()) {
+    if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
+        tokio::task::block_in_place(work);
+    } else {
+        work();
     }
 }
 
@@ -356,7 +403,7 @@ async fn follow(metadata: Metadata, table: Arc<Table>) {
 
 fn retry_or_report(error: &LogError) {
     if error.takes_offline() {
-        tracing::error!(%error, "can't create or delete partitions: the log directory is offline; check the disk and restart");
+        tracing::error!(%error, "can't create or delete partitions: the log directory is offline; check the disk");
     } else {
         tracing::warn!(%error, "can't create or delete partitions; retrying");
     }
@@ -426,6 +473,5 @@ fn set_gauges(table: &Table) {
     let lag: i64 = partitions.iter().map(|partition| partition.replica_lag()).sum();
     metrics::gauge!("loggos_replica_lag_records").set(lag as f64);
     metrics::gauge!("loggos_journal_used_ratio").set(table.dir().journal_used());
-    let offline = table.dir().failure().is_some();
-    metrics::gauge!("loggos_broker_log_dir_offline").set(f64::from(u8::from(offline)));
+    metrics::counter!("loggos_direct_write_fallbacks_total").absolute(direct_write_fallbacks());
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::ids::{BrokerId, TopicPartition};
+use loggos_protocol::kafka::disk_health::DiskState;
 use parking_lot::Mutex;
 
 use crate::config::topic_key;
@@ -125,12 +126,14 @@ pub async fn keep(me: BrokerId, metadata: Metadata, table: Arc<Table>) {
         show_states(&states);
 
         let wrong = sentence(&states.no_leader);
-        let offline = table.dir().failure().map(|why| format!("the log directory is offline: {why}"));
+        let disk = table.disk_health().borrow().clone();
+        let slow = (disk.state == DiskState::Slow)
+            .then(|| format!("the disk of broker {me} is slow: {}", disk.cause));
         let shared = shared_address(&view, me);
         if let Some(sentence) = shared.as_ref().filter(|sentence| !TROUBLES.lock().contains(sentence)) {
             tracing::warn!("{sentence}");
         }
-        *TROUBLES.lock() = wrong.iter().cloned().chain(offline).chain(shared).collect();
+        *TROUBLES.lock() = wrong.iter().cloned().chain(slow).chain(shared).collect();
         // An election takes its time: only what is still so at the second look is worth a line.
         if wrong == before && wrong != told {
             match &wrong {
@@ -168,7 +171,7 @@ fn show_states(states: &States) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use loggos_protocol::ids::{BrokerEpoch, PartitionId};
     use loggos_protocol::ids::{TopicId, TopicName};
 
@@ -180,7 +183,7 @@ mod tests {
         raw.iter().copied().map(BrokerId::new).collect()
     }
 
-    fn view(live: &[i32], partitions: &[(i32, &[i32], &[i32])]) -> View {
+    pub(crate) fn view(live: &[i32], partitions: &[(i32, &[i32], &[i32])]) -> View {
         let broker = |id| {
             let (host, replication) = ("h".to_owned(), "h:9092".to_owned());
             let epoch = BrokerEpoch::new(1);

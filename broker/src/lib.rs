@@ -18,6 +18,7 @@
 //! | `cleaner` | schedules log compaction |
 //! | [`client_metrics`] | the metrics that clients push |
 //! | `repair` | finds and repairs corrupt batches |
+//! | [`disk_health`] | how a broker with a failed, full or hung disk steps aside |
 //! | `orphans` | ends transactions that no coordinator will end |
 //! | `joining` | how this broker joins its cluster |
 //! | `identity` | the identity file in the data directory |
@@ -44,6 +45,7 @@ pub mod config;
 pub mod controller;
 pub mod delegation;
 mod dialer;
+pub mod disk_health;
 mod duplicate_id;
 pub mod error;
 pub mod facts;

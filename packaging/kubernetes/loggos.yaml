@@ -7,7 +7,7 @@ metadata:
   labels: {app.kubernetes.io/name: loggos}
 spec:
   clusterIP: None
-  # No server is ready before it has found the others.
+  # No server is ready before it has found the others, and one with a sick disk or without a quorum still serves clients.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: loggos}
   ports:
@@ -79,7 +79,7 @@ spec:
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
-          # /healthz also answers during recovery and without a quorum, when a restart would not help.
+          # /healthz also answers during recovery, without a quorum and on a sick disk, when a restart would not help.
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             timeoutSeconds: 5

@@ -48,7 +48,21 @@ groups:
         expr: loggos_broker_log_dir_offline > 0
         labels: {severity: page}
         annotations:
-          summary: 'A write or sync failed on {{ $labels.instance }}. Check its disk, then restart it.'
+          summary: 'A write or sync failed on {{ $labels.instance }}. Check its disk; the broker recovers when it works.'
+          console: 'http://127.0.0.1:9644/ui/brokers'
+      - alert: LoggosDiskSick
+        expr: loggos_disk_fault{cause=~"full|hung"} > 0 or loggos_disk_fault{role="coordinator"} > 0
+        for: 30s
+        labels: {severity: page}
+        annotations:
+          summary: 'The {{ $labels.role }} on {{ $labels.instance }} has stepped aside for a {{ $labels.cause }} disk.'
+          console: 'http://127.0.0.1:9644/ui/brokers'
+      - alert: LoggosDiskSlow
+        expr: loggos_disk_fault{cause="slow"} > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'The disk of {{ $labels.instance }} is slow.'
           console: 'http://127.0.0.1:9644/ui/brokers'
       - alert: LoggosCellWithoutLeader
         expr: sum by (job) (loggos_coordinator_leading) != 1

@@ -18,7 +18,7 @@ mod chart;
 pub mod embedded;
 mod layout;
 mod link;
-mod options;
+pub mod options;
 mod pages;
 mod record_query;
 mod request;

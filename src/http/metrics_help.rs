@@ -29,7 +29,10 @@ pub const MEANINGS: &[(&str, &str)] = &[
         "Requests that open mode served and required mode would deny",
     ),
     ("loggos_broker_log_bytes", "Bytes of all logs that this broker keeps"),
-    ("loggos_broker_log_dir_offline", "1 when the disk has failed and nothing is written until a restart"),
+    (
+        "loggos_broker_log_dir_offline",
+        "1 when the disk has failed and nothing is written until it works again",
+    ),
     ("loggos_broker_mended", "Damaged batches that were copied anew from another replica"),
     ("loggos_broker_near_fetches", "Consumers that were sent to a replica in their own rack"),
     ("loggos_broker_partitions", "Partitions of which this broker keeps a replica"),
@@ -49,7 +52,9 @@ pub const MEANINGS: &[(&str, &str)] = &[
     ("loggos_compaction_reclaimed_bytes_total", "Bytes that compaction has freed"),
     ("loggos_connections", "Connected Kafka clients"),
     ("loggos_connections_refused_total", "Kafka clients that were refused, by reason; the log names them"),
+    ("loggos_direct_write_fallbacks_total", "Direct writes that had to go through the page cache"),
     ("loggos_disk_bytes", "The file system of the data directory: its size (total), and what is free of it"),
+    ("loggos_disk_fault", "1 while the disk of this role is slow, hung, full or failed"),
     (
         "loggos_elections_total",
         "Elections of partition leaders by this controller: clean, unclean, or with none_left to lead",

@@ -17,4 +17,4 @@ mod routes;
 
 pub use login::Caller;
 pub use origin_check::Names;
-pub use routes::{ConsoleRoutes, Port, bind, serve_console, serve_status};
+pub use routes::{ConsoleRoutes, NotReady, Port, bind, serve_console, serve_status};

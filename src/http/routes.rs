@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
@@ -13,9 +13,11 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use loggos_trust::Trust;
 use metrics_exporter_prometheus::PrometheusHandle;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tower_service::Service as _;
 
 use super::listener::Listener;
@@ -32,14 +34,29 @@ const PAGES: [(&str, &str); 3] = [
     ("/readyz", "whether it serves its clients, and what is wrong"),
 ];
 
-/// The reason why the process isn't ready; empty when it is. The roles set it, `/readyz` shows it.
+/// A reason for a 503 from `/readyz`.
+pub struct NotReady {
+    pub reason: String,
+    /// Shown only to callers that may describe the cluster.
+    pub details: String,
+}
+
+type Condition = Box<dyn Fn() -> Option<NotReady> + Send + Sync>;
+
+/// Whether the process is ready. The roles set it, `/readyz` shows it.
 #[derive(Clone)]
-pub struct Readiness(Arc<Mutex<&'static str>>);
+pub struct Readiness {
+    /// Empty when there is nothing to wait for.
+    why: Arc<Mutex<&'static str>>,
+    condition: Slot<Condition>,
+}
 
 impl Readiness {
-    /// From now on `/readyz` answers 503, and says why.
+    /// From now on `/readyz` answers 503, and says why; no longer, if `why` is empty.
     pub fn wait(&self, why: &'static str) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = why;
+        if std::mem::replace(&mut *self.why.lock(), why) == why {
+            return;
+        }
         crate::systemd::notify(&if why.is_empty() {
             "READY=1\nSTATUS=ready".to_owned()
         } else {
@@ -47,14 +64,44 @@ impl Readiness {
         });
     }
 
+    /// Has each request check `condition` too, which then counts even while no task of the roles can run.
+    pub fn depend_on(&self, condition: Condition) {
+        self.condition.set(condition);
+    }
+
     fn get(&self) -> &'static str {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.why.lock()
     }
 }
 
 impl Default for Readiness {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new("starting")))
+        Self { why: Arc::new(Mutex::new("starting")), condition: Slot::default() }
+    }
+}
+
+/// Something that a role provides when it has started, and replaces when it starts again.
+struct Slot<T>(Arc<Mutex<Option<Arc<T>>>>);
+
+impl<T> Slot<T> {
+    fn get(&self) -> Option<Arc<T>> {
+        self.0.lock().clone()
+    }
+
+    fn set(&self, value: T) {
+        *self.0.lock() = Some(Arc::new(value));
+    }
+}
+
+impl<T> Clone for Slot<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T> Default for Slot<T> {
+    fn default() -> Self {
+        Self(Arc::default())
     }
 }
 
@@ -83,9 +130,11 @@ struct Shared {
     metrics: PrometheusHandle,
     ready: Readiness,
     guard: Arc<Guard>,
-    role: Arc<OnceLock<Role>>,
-    console: Arc<OnceLock<ConsoleRoutes>>,
-    more_metrics: Arc<OnceLock<MetricsText>>,
+    role: Slot<Role>,
+    console: Slot<ConsoleRoutes>,
+    more_metrics: Slot<MetricsText>,
+    /// Where the role's routes run.
+    runtime: Handle,
     data_dir: Option<PathBuf>,
 }
 
@@ -95,9 +144,10 @@ impl Shared {
             metrics: metrics::install()?,
             ready: Readiness::default(),
             guard: Arc::default(),
-            role: Arc::default(),
-            console: Arc::default(),
-            more_metrics: Arc::default(),
+            role: Slot::default(),
+            console: Slot::default(),
+            more_metrics: Slot::default(),
+            runtime: Handle::current(),
             data_dir,
         })
     }
@@ -106,24 +156,26 @@ impl Shared {
         // Prometheus scrapes under any name, so only the pages are behind the origin check.
         let pages =
             routes.pages.map(|pages| pages.route_layer(from_fn_with_state(names, origin_check::guard)));
-        self.console.get_or_init(|| ConsoleRoutes { pages, exporter: routes.exporter });
+        self.console.set(ConsoleRoutes { pages, exporter: routes.exporter });
     }
 
     fn start(&self, mut role: Role) {
-        if let Some(ConsoleRoutes { pages, exporter }) = self.console.get() {
+        if let Some(ConsoleRoutes { pages, exporter }) = self.console.get().as_deref() {
             role.routes = role.routes.merge(exporter.clone()).merge(pages.clone().unwrap_or_default());
         }
-        self.role.get_or_init(|| role);
+        self.role.set(role);
         self.ready.wait("");
     }
 }
 
-/// The port of a role that takes its time to start: it answers from the beginning.
+/// The port of a role that takes its time to start: it answers from the beginning. It has a thread of its own, so that
+/// probes and metrics are answered while a disk blocks the network threads.
 pub struct Port {
     address: SocketAddr,
     shared: Shared,
     names: Arc<Names>,
-    server: JoinHandle<std::io::Result<()>>,
+    /// Dropped by the thread at its end.
+    ended: oneshot::Receiver<()>,
     stop: oneshot::Sender<()>,
 }
 
@@ -141,9 +193,24 @@ impl Port {
         let listener = bind(address).await?;
         let address = listener.local_addr().map_err(|error| format!("--http-listen: {error}"))?;
         let shared = Shared { guard: Arc::new(Guard::new(trust)), ..Shared::new(Some(data_dir))? };
-        let (stop, stopped) = oneshot::channel();
-        let server = tokio::spawn(answer(listener, shared.clone(), async move { drop(stopped.await) }));
-        Ok(Self { address, shared, names: Arc::new(names), server, stop })
+        let ((stop, stopped), (end, ended)) = (oneshot::channel(), oneshot::channel());
+        let theirs = shared.clone();
+        let start = || {
+            let listener = listener.into_std()?;
+            let serve = move || {
+                let _end: oneshot::Sender<()> = end;
+                Builder::new_current_thread().enable_all().build()?.block_on(async {
+                    answer(TcpListener::from_std(listener)?, theirs, async { drop(stopped.await) }).await
+                })
+            };
+            std::thread::Builder::new().name("http".to_owned()).spawn(move || {
+                if let Err(error) = serve() {
+                    tracing::error!(%error, "the HTTP port has failed");
+                }
+            })
+        };
+        start().map_err(|error| format!("--http-listen: {error}"))?;
+        Ok(Self { address, shared, names: Arc::new(names), ended, stop })
     }
 
     /// Where it listens.
@@ -168,7 +235,7 @@ impl Port {
 
     /// Appends `render`'s text to `/metrics`.
     pub fn add_metrics(&self, render: MetricsText) {
-        self.shared.more_metrics.get_or_init(|| render);
+        self.shared.more_metrics.set(render);
     }
 
     /// After start-up: the process is ready, and `commands` are served behind the origin check.
@@ -185,7 +252,7 @@ impl Port {
     /// Finishes the answers that are under way.
     pub async fn close(self) {
         drop(self.stop);
-        let _ = self.server.await;
+        let _ = self.ended.await;
     }
 }
 
@@ -259,7 +326,13 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, String> {
 async fn route_of_role(State(shared): State<Shared>, request: Request) -> Response {
     let Some(role) = shared.role.get() else { return not_ready(shared.ready.get()).into_response() };
     let unknown = (StatusCode::NOT_FOUND, "there is no such page; / names those that there are\n");
-    role.routes.clone().fallback(unknown).call(request).await.into_response()
+    // The set cancels the request when its client leaves.
+    let mut task = JoinSet::new();
+    task.spawn_on(role.routes.clone().fallback(unknown).call(request), &shared.runtime);
+    match task.join_next().await {
+        Some(Ok(response)) => response.into_response(),
+        _ => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
 }
 
 fn not_ready(why: &str) -> (StatusCode, String) {
@@ -290,28 +363,31 @@ async fn index(State(shared): State<Shared>, headers: HeaderMap) -> Response {
     (vary, format!("Loggos {}\n\n{lines}", env!("CARGO_PKG_VERSION"))).into_response()
 }
 
-async fn render_metrics(State(shared): State<Shared>) -> ([(&'static str, &'static str); 1], String) {
-    let mut text = metrics::render(&shared.metrics, shared.data_dir.as_deref());
-    text.extend(shared.more_metrics.get().map(|render| render()));
-    ([("content-type", "text/plain; version=0.0.4; charset=utf-8")], text)
+async fn render_metrics(State(shared): State<Shared>) -> Response {
+    // It asks the file system for its free space, which a probe must not wait for.
+    let rendered = tokio::task::spawn_blocking(move || {
+        let mut text = metrics::render(&shared.metrics, shared.data_dir.as_deref());
+        text.extend(shared.more_metrics.get().map(|render| render()));
+        ([("content-type", "text/plain; version=0.0.4; charset=utf-8")], text)
+    });
+    rendered.await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR).into_response()
 }
 
 async fn show_readiness(
     State(shared): State<Shared>,
     Extension(caller): Extension<Caller>,
 ) -> (StatusCode, String) {
-    match shared.ready.get() {
-        // Problems elsewhere are no reason to send clients away from here.
-        "" => {
-            let troubles = shared
-                .role
-                .get()
-                .filter(|_| shared.guard.shows_details(&caller))
-                .into_iter()
-                .flat_map(|role| (role.troubles)())
-                .map(|trouble| trouble + "\n");
-            (StatusCode::OK, format!("ready\n{}", troubles.collect::<String>()))
-        }
-        why => not_ready(why),
+    let shows_details = shared.guard.shows_details(&caller);
+    let unmet = shared.ready.condition.get().and_then(|condition| condition());
+    let unmet = unmet.map(
+        |NotReady { reason, details }| if shows_details { format!("{reason}: {details}") } else { reason },
+    );
+    let awaited = Some(shared.ready.get()).filter(|why| !why.is_empty());
+    let reasons: Vec<&str> = unmet.as_deref().into_iter().chain(awaited).collect();
+    if !reasons.is_empty() {
+        return not_ready(&reasons.join("; "));
     }
+    // Problems elsewhere are no reason to send clients away from here.
+    let troubles = shared.role.get().filter(|_| shows_details).into_iter().flat_map(|role| (role.troubles)());
+    (StatusCode::OK, format!("ready\n{}", troubles.map(|trouble| trouble + "\n").collect::<String>()))
 }

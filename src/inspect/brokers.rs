@@ -38,6 +38,7 @@ impl Inspector {
             if let Some(dirs) = dirs.get(&broker.broker) {
                 broker.bytes = Some(dirs.replicas.iter().map(|(_, size)| size).sum());
                 (broker.disk, broker.log_dir_offline) = (dirs.disk, dirs.is_offline);
+                broker.disk_health.clone_from(&dirs.health);
             }
             let Some(facts) = facts.remove(&broker.broker) else { continue };
             broker.rates = Some(facts.traffic.values().flat_map(|partitions| partitions.values()).sum());

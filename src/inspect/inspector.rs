@@ -13,11 +13,11 @@ use loggos_client::metadata::{Metadata, Node};
 use loggos_client::{ClientError, Cluster, Lane};
 use loggos_protocol::facts::{self, Commit, Facts, Points, Query, Series};
 use loggos_protocol::ids::{BrokerId, GroupId, Offset, PartitionId, Timestamp, TopicName, TopicPartition};
+use loggos_protocol::kafka::disk_health::DiskHealth;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
 use loggos_protocol::kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use loggos_protocol::kafka::messages::{
-    DescribeClusterRequest, DescribeClusterResponse, DescribeConfigsRequest, DescribeLogDirsRequest,
-    ListOffsetsRequest,
+    DescribeClusterRequest, DescribeClusterResponse, DescribeConfigsRequest, ListOffsetsRequest,
 };
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
 use loggos_registry::clock;
@@ -275,7 +275,7 @@ impl Inspector {
 
     /// The disks of the brokers, and the sizes of their replicas.
     pub(super) async fn log_dirs(&self) -> BTreeMap<BrokerId, LogDirs> {
-        let responses = self.ask_all(&DescribeLogDirsRequest::default().with_topics(None)).await;
+        let responses = self.ask_all(&DiskHealth::request()).await;
         let allowed = responses.into_iter().filter(|(_, response)| self.is_ok(response.error_code, "sizes"));
         allowed.map(|(id, response)| (id, LogDirs::new(&response.results))).collect()
     }

@@ -1,13 +1,14 @@
-//! Measures what a durable append costs on a disk, with the calls that the log uses.
+//! Tries a disk with the calls that the log uses: whether it takes a durable write, and what that costs.
 
 use std::hash::{BuildHasher, RandomState};
-use std::io;
+use std::io::{self, IoSlice};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::disk::{DIRECT_ALIGNMENT, Disk, DiskFile, OpenMode};
 use crate::write_behind::WriteBehind;
 
 /// Appends of each size. The fastest counts, because other writers only ever add to a sample.
@@ -69,9 +70,7 @@ impl ScratchFile {
     /// # Errors
     /// The disk's.
     pub fn create(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
-        let file = disk.open(path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-        disk.remove_file(path)?;
-        Ok(Self { file: WriteBehind::new(file), len: 0 })
+        Ok(Self { file: WriteBehind::new(nameless(disk, path)?), len: 0 })
     }
 
     /// Appends durably; returns how long the write and the sync took.
@@ -88,6 +87,56 @@ impl ScratchFile {
         self.file.sync_data()?;
         Ok(began.elapsed())
     }
+}
+
+fn nameless(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+    let file = disk.open(path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
+    disk.remove_file(path)?;
+    Ok(file)
+}
+
+/// A page in a file without a name, which is overwritten to see whether its disk works.
+#[derive(Debug)]
+pub struct WriteProbe(Arc<dyn DiskFile>);
+
+impl WriteProbe {
+    /// Creates one in `dir`.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn create(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
+        nameless(disk, &dir.join("write-probe")).map(Self)
+    }
+
+    /// Writes the page durably.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn write(&self) -> io::Result<()> {
+        self.0.write_all_at(&[IoSlice::new(&[1; DIRECT_ALIGNMENT])], 0)?;
+        self.0.sync_data()
+    }
+
+    /// Checks that `bytes` are free. The next write needs a new page, for file systems that can't reserve.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn check_space(&self, bytes: u64) -> io::Result<()> {
+        let reserved = self.0.reserve(0, bytes);
+        // A reservation that fails may keep what it got.
+        self.0.set_len(0).and(reserved)
+    }
+}
+
+/// Checks whether a disk works again after an operation on the file `failed` below `dir` went wrong. This vouches for
+/// none of the earlier writes.
+///
+/// # Errors
+/// The disk's.
+pub fn check_recovered(disk: &dyn Disk, dir: &Path, failed: Option<&Path>) -> io::Result<()> {
+    WriteProbe::create(disk, dir)?.write()?;
+    let file = failed.and_then(|path| disk.open(path, OpenMode::default()).ok());
+    file.map_or(Ok(()), |file| file.sync_data())
 }
 
 /// Bytes that no disk or file system can compress.

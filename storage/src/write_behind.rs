@@ -82,6 +82,11 @@ impl WriteBehind {
         }
     }
 
+    /// Whether a drain is under way, so that any other change of the file would wait for the disk.
+    pub fn is_writing(&self) -> bool {
+        self.writing.is_locked()
+    }
+
     /// Writes the queued bytes by direct I/O, and waits for the disk.
     ///
     /// # Errors

@@ -10,6 +10,10 @@ tests:
       - {series: 'loggos_group_lag_seconds{group="billing",topic="orders",job="loggos",instance="a"}', values: 0+60x120}
       - {series: 'loggos_disk_bytes{kind="free",job="loggos",instance="a"}', values: 1000x9 1000-5x120}
       - {series: 'loggos_broker_log_dir_offline{job="loggos",instance="a"}', values: 0x9 1x120}
+      - {series: 'loggos_disk_fault{role="broker",cause="failed",job="loggos",instance="a"}', values: 0x9 1x120}
+      - {series: 'loggos_disk_fault{role="coordinator",cause="failed",job="loggos",instance="a"}', values: 0x9 1x120}
+      - {series: 'loggos_disk_fault{role="broker",cause="hung",job="loggos",instance="b"}', values: 0x9 1x120}
+      - {series: 'loggos_disk_fault{role="broker",cause="slow",job="loggos",instance="c"}', values: 0x9 1x120}
       - {series: 'loggos_coordinator_leading{job="loggos",instance="a"}', values: 1x9 0x120}
       - {series: 'loggos_request_seconds_bucket{api="Produce",le="0.1",job="loggos",instance="a"}', values: 0+100x9 990+90x120}
       - {series: 'loggos_request_seconds_bucket{api="Produce",le="1",job="loggos",instance="a"}', values: 0+100x130}
@@ -67,7 +71,25 @@ tests:
         exp_alerts:
           - exp_labels: {job: loggos, severity: page, instance: a}
             exp_annotations:
-              summary: A write or sync failed on a. Check its disk, then restart it.
+              summary: A write or sync failed on a. Check its disk; the broker recovers when it works.
+              console: http://127.0.0.1:9644/ui/brokers
+      - alertname: LoggosDiskSick
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page, instance: a, role: coordinator, cause: failed}
+            exp_annotations:
+              summary: The coordinator on a has stepped aside for a failed disk.
+              console: http://127.0.0.1:9644/ui/brokers
+          - exp_labels: {job: loggos, severity: page, instance: b, role: broker, cause: hung}
+            exp_annotations:
+              summary: The broker on b has stepped aside for a hung disk.
+              console: http://127.0.0.1:9644/ui/brokers
+      - alertname: LoggosDiskSlow
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: ticket, instance: c, role: broker, cause: slow}
+            exp_annotations:
+              summary: The disk of c is slow.
               console: http://127.0.0.1:9644/ui/brokers
       - alertname: LoggosCellWithoutLeader
         eval_time: 60m

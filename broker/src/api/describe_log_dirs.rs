@@ -1,10 +1,11 @@
-//! DescribeLogDirs: how large each replica is and how far it is compacted, and how much space is left.
+//! DescribeLogDirs: how large each replica is and how far it is compacted, how much space is left, and how the disk is.
 
 use std::collections::BTreeMap;
 
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::compaction::STATUS_TAG;
+use loggos_protocol::kafka::disk_health::HEALTH_TAG;
 use loggos_protocol::kafka::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
@@ -21,7 +22,8 @@ pub(super) fn handle(context: &Context, request: DescribeLogDirsRequest) -> Desc
     };
     let wants_compaction = request.unknown_tagged_fields.contains_key(&STATUS_TAG);
     let mut topics: BTreeMap<TopicName, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
-    for partition in context.table.all() {
+    let wants_none = request.topics.as_ref().is_some_and(Vec::is_empty);
+    for partition in if wants_none { Vec::new() } else { context.table.all() } {
         if !wanted(partition.topic(), partition.id()) {
             continue;
         }
@@ -43,12 +45,15 @@ pub(super) fn handle(context: &Context, request: DescribeLogDirsRequest) -> Desc
     let topics = topics.into_iter().map(|(name, partitions)| {
         DescribeLogDirsTopic::default().with_name(names::wire_topic(&name)).with_partitions(partitions)
     });
+    let wants_health = request.unknown_tagged_fields.contains_key(&HEALTH_TAG);
+    let health = wants_health.then(|| (HEALTH_TAG, context.table.disk_health().borrow().to_bytes().into()));
     let result = DescribeLogDirsResult::default()
         .with_error_code(code.raw())
         .with_log_dir(names::text(&context.log_dir().display().to_string()))
         .with_topics(topics.collect())
         .with_total_bytes(total)
-        .with_usable_bytes(usable);
+        .with_usable_bytes(usable)
+        .with_unknown_tagged_fields(health.into_iter().collect());
     DescribeLogDirsResponse::default().with_results(vec![result])
 }
 

@@ -145,7 +145,7 @@ pub(super) fn begin(
     }))
 }
 
-/// Each append may create a file, or sync one to close it. Thousands of them must not delay the renewal of the lease.
+/// Each append may open or create a file. Thousands of them must not delay the renewal of the lease.
 fn blocking_if_wide(partitions: usize, appends: impl FnOnce()) {
     if partitions > INLINE_PARTITIONS && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
         tokio::task::block_in_place(appends);

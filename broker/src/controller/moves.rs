@@ -147,18 +147,40 @@ impl Admin {
     /// The registry's.
     pub async fn leave(&self, partitions: &[Named]) -> Result<usize, AdminError> {
         let view = self.metadata.view();
+        let is_alive = |broker: BrokerId| broker != self.me && view.brokers.contains_key(&broker);
+        let due = partitions.iter().filter_map(|named| {
+            let partition = view.topics.get(&named.0)?.partitions.get(&named.1)?;
+            let elected = election::leave(partition, self.me, is_alive)?;
+            // Nobody gains by a partition without a leader.
+            (elected.leader != BrokerId::NONE).then(|| (named.clone(), elected))
+        });
+        Ok(self.write_elections(&view, due.collect()).await?.len())
+    }
+
+    /// Writes new states of partitions that haven't changed since `view`; gives those that were written.
+    pub(crate) async fn write_elections(
+        &self,
+        view: &View,
+        elections: Vec<(Named, Elected)>,
+    ) -> Result<Vec<NewState>, AdminError> {
         let fence = self.registry.current_fence().await?;
-        let due = self.departures(&view, &fence, |named, _| partitions.contains(named));
-        let mut left = 0;
+        let state = |((name, id), elected): (Named, Elected)| {
+            new_state(view, view.topics.get(&name)?, id, elected, fence.epoch)
+        };
+        let (due, mut written): (Vec<NewState>, _) =
+            (elections.into_iter().filter_map(state).collect(), Vec::new());
         for chunk in due.chunks(STATES_MAX) {
             match self.registry.set_states_apart(chunk, &[], &[fence.check()]).await {
-                Ok(fates) => left += fates.iter().filter(|fate| **fate == Fate::Written).count(),
+                Ok(fates) => {
+                    let taken = chunk.iter().zip(fates).filter(|(_, fate)| *fate == Fate::Written);
+                    written.extend(taken.map(|(state, _)| state.clone()));
+                }
                 // The controller changed: nothing was written, and the caller retries.
                 Err(RegistryError::Refused { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(left)
+        Ok(written)
     }
 
     /// Lets others lead what this broker leads, and gives the new states to `written` as they are written. What is

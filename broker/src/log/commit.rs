@@ -43,6 +43,8 @@ pub(super) struct Commit {
     /// Logs that wait for a writeback. Both lists have a log at most once.
     dirty: Mutex<Vec<Weak<Log>>>,
     failed: Mutex<Option<LogError>>,
+    /// Whether a write found the disk full, and no probe has found space since.
+    pub is_full: AtomicBool,
     /// Whether a log waits for a checkpoint.
     wants_checkpoint: AtomicBool,
 }
@@ -81,6 +83,7 @@ impl Commit {
             watched: Mutex::default(),
             dirty: Mutex::default(),
             failed: Mutex::default(),
+            is_full: AtomicBool::new(false),
             wants_checkpoint: AtomicBool::new(false),
         })
     }
@@ -152,7 +155,9 @@ impl Commit {
 
     /// Journals a log's entries up to `end`, which count as `backlog` bytes until they are written.
     fn append(&self, core: &Arc<Core>, mut entries: Vec<journal::Entry>, end: Offset, backlog: usize) {
-        if let Some(error) = self.failure() {
+        // A journal that has failed refuses by itself.
+        let failed = self.failed.lock().clone();
+        if let Some(error) = failed {
             return core.fail(&error);
         }
         core.journal_backlog.fetch_add(backlog, Ordering::Relaxed);
@@ -221,13 +226,18 @@ impl Commit {
         !dirty.is_empty()
     }
 
-    /// The disk failed: nothing is written any more.
-    pub(super) fn fail(&self, error: &LogError) {
-        self.failed.lock().get_or_insert_with(|| error.clone());
+    /// Notes what the error of a write says about the disk. After a failure nothing is written any more.
+    pub(super) fn note(&self, error: &LogError) {
+        if error.takes_offline() {
+            self.failed.lock().get_or_insert_with(|| error.clone());
+        } else if matches!(error, LogError::Full { .. }) {
+            self.is_full.store(true, Ordering::Release);
+        }
     }
 
     pub(super) fn failure(&self) -> Option<LogError> {
-        self.failed.lock().clone()
+        let failed = self.failed.lock().clone();
+        failed.or_else(|| self.journal.failure().map(LogError::from))
     }
 
     /// Ends the threads, after what was asked of them.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use loggos_protocol::ids::Offset;
+use loggos_storage::disk::is_out_of_descriptors;
 use loggos_storage::journal::JournalError;
 use thiserror::Error;
 
@@ -19,7 +20,7 @@ pub enum LogError {
         /// The file that could not grow.
         path: PathBuf,
     },
-    /// The disk failed; the log directory is offline until the next start.
+    /// The disk failed, and the log directory is offline until its next recovery; or no file descriptor was left.
     #[error("can't {what} {}: {source}", path.display())]
     Io {
         /// The operation.
@@ -30,7 +31,7 @@ pub enum LogError {
         #[source]
         source: Arc<io::Error>,
     },
-    /// The journal failed; the log directory is offline until the next start.
+    /// The journal failed; the log directory is offline until its next recovery.
     #[error(transparent)]
     Journal(#[from] JournalError),
     /// Stored bytes are corrupt.
@@ -84,7 +85,20 @@ impl LogError {
     }
 
     /// Whether nothing more can be written in this log directory.
-    pub const fn takes_offline(&self) -> bool {
-        matches!(self, Self::Io { .. } | Self::Journal(_))
+    pub fn takes_offline(&self) -> bool {
+        match self {
+            Self::Io { source, .. } => !is_out_of_descriptors(source),
+            Self::Journal(error) => !error.is_out_of_descriptors(),
+            _ => false,
+        }
+    }
+
+    /// The file or directory on which the disk failed.
+    pub fn failed_path(&self) -> Option<&Path> {
+        match self {
+            Self::Io { path, .. } => Some(path),
+            Self::Journal(error) => error.path(),
+            _ => None,
+        }
     }
 }

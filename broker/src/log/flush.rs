@@ -254,12 +254,12 @@ impl Log {
         self.charge(unflushed);
     }
 
-    /// Takes the directory offline, unless the disk is only full.
-    fn note_failure(&self, error: &LogError) {
+    /// Takes the directory offline, unless only space or descriptors are lacking.
+    pub(super) fn note_failure(&self, error: &LogError) {
+        self.commit.note(error);
         if error.takes_offline() {
-            self.commit.fail(error);
             self.core.fail(error);
-        } else {
+        } else if self.has_lost() {
             self.commit.want_checkpoint();
         }
     }

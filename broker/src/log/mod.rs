@@ -66,9 +66,10 @@ use parking_lot::{Mutex, RwLock};
 
 pub use commit::{Backpressure, JournalMode};
 pub use compaction::{Cleaned, CleanerResources, CleaningBounds};
-pub use dir::{LogDir, LogDirOptions};
+pub use dir::{DiskSigns, LogDir, LogDirOptions};
 pub use epochs::Epochs;
 pub use error::LogError;
+pub use open_files::RunBlocking;
 pub use policy::{CompactionConfig, LogConfig};
 pub(crate) use producers::precedes;
 pub use producers::{
@@ -408,21 +409,12 @@ impl Log {
         let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
         let last_offset = header.last_offset();
         let facts = BatchFacts { len: batch.len() as u64, last_offset, timestamp: time, now };
-        let segment = self.segment_for(facts, header.base_offset, config)?;
+        let failed = |error: &LogError| self.note_failure(error);
+        let segment = self.segment_for(facts, header.base_offset, config).inspect_err(failed)?;
         let piece = Piece { batch, time, is_direct: writer.unflushed.is_direct };
-        let position = match segment.append(piece, now, config.index_interval_bytes) {
-            Ok(position) => position,
-            Err(error) => {
-                let error = LogError::io("append to", segment.path(), error);
-                if error.takes_offline() {
-                    self.commit.fail(&error);
-                    self.core.fail(&error);
-                } else if segment.lost_from().is_some() {
-                    self.commit.want_checkpoint();
-                }
-                return Err(error);
-            }
-        };
+        let appended = segment.append(piece, now, config.index_interval_bytes);
+        let position =
+            appended.map_err(|error| LogError::io("append to", segment.path(), error)).inspect_err(failed)?;
         writer.epochs.assign(header.leader_epoch, header.base_offset);
         self.producers.lock().appended(batch, now);
         writer.changes += 1;
@@ -450,10 +442,8 @@ impl Log {
         if let Some(active) = &active
             && active.len() > 0
         {
-            if active.lost_from().is_some() {
-                self.commit.want_checkpoint();
-            }
-            active.seal().map_err(|error| LogError::io("close", active.path(), error))?;
+            let sealed = self.files.blocking(|| active.seal());
+            sealed.map_err(|error| LogError::io("close", active.path(), error))?;
         }
         let made = Segment::create(&self.files, &self.dir, base);
         let segment = Arc::new(made.map_err(|error| LogError::io("make a segment in", &self.dir, error))?);

@@ -4,17 +4,21 @@
 //! The least recently used file is closed first, with a second chance for one used since the last sweep. A
 //! file with bytes that no sync has covered is synced before it is closed, for the kernel may forget a failed
 //! writeback of a file that nobody has open; if that sync fails, no later one is believed (rule 12 of
-//! docs/decisions/0006). Called by `segment`.
+//! docs/decisions/0006). So a closed file is synced, and is never opened again for a sync: retention may have removed it.
+//! Called by `segment`.
 
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
-use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_full};
+use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_full, is_out_of_descriptors};
 use loggos_storage::write_behind::WriteBehind;
 use parking_lot::Mutex;
+
+/// Runs work that waits for the disk, so that the other tasks of the calling thread don't wait with it.
+pub type RunBlocking = fn(&mut dyn FnMut());
 
 /// The files of a log directory that are open.
 pub(super) struct OpenFiles {
@@ -22,6 +26,9 @@ pub(super) struct OpenFiles {
     limit: AtomicUsize,
     /// In the order in which they are looked at next; some may have been closed or removed meanwhile.
     queue: Mutex<VecDeque<Weak<SegmentFile>>>,
+    /// Files that have left the queue, and stay open until their sync returns.
+    closing: AtomicUsize,
+    run_blocking: OnceLock<RunBlocking>,
 }
 
 /// One segment's file.
@@ -49,7 +56,26 @@ pub(super) struct SegmentFile {
 impl OpenFiles {
     /// Keeps at most `limit` files open, but for those in use.
     pub(super) fn new(disk: Arc<dyn Disk>, limit: usize) -> Arc<Self> {
-        Arc::new(Self { disk, limit: limit.max(1).into(), queue: Mutex::new(VecDeque::new()) })
+        Arc::new(Self {
+            disk,
+            limit: limit.max(1).into(),
+            queue: Mutex::default(),
+            closing: AtomicUsize::new(0),
+            run_blocking: OnceLock::new(),
+        })
+    }
+
+    /// Sets how [`OpenFiles::blocking`] runs its work; once.
+    pub(super) fn run_blocking_with(&self, run: RunBlocking) {
+        let _ = self.run_blocking.set(run);
+    }
+
+    /// Does work that waits for the disk, on behalf of a caller that may be a network thread.
+    pub(super) fn blocking<T>(&self, work: impl FnOnce() -> T) -> T {
+        let Some(run) = self.run_blocking.get() else { return work() };
+        let (mut work, mut done) = (Some(work), None);
+        run(&mut || done = work.take().map(|work| work()));
+        done.expect("the work is run once")
     }
 
     /// The disk that they are on.
@@ -64,21 +90,28 @@ impl OpenFiles {
     /// Changes the limit, and closes what is over it.
     pub(super) fn set_limit(&self, limit: usize) {
         if self.limit.swap(limit.max(1), Ordering::Relaxed) > limit {
-            self.close_excess();
+            self.close_down_to(self.limit());
         }
     }
 
-    fn opened(&self, file: &Arc<SegmentFile>) {
-        self.queue.lock().push_back(Arc::downgrade(file));
-        self.close_excess();
+    /// Opens a file. Where the process has no descriptor left, half of the others give theirs up.
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        match self.disk.open(path, mode) {
+            Err(error) if is_out_of_descriptors(&error) => {
+                let open = self.queue.lock().len();
+                self.close_down_to(open / 2);
+                self.disk.open(path, mode)
+            }
+            opened => opened,
+        }
     }
 
-    /// Closes files until there are few enough.
-    fn close_excess(&self) {
+    /// Closes files until at most `most` are open, but for those in use.
+    fn close_down_to(&self, most: usize) {
         let mut queue = self.queue.lock();
         // Each is looked at twice at most: once it loses its second chance, and then it goes unless it is in use.
         let mut looks = queue.len() * 2;
-        while queue.len() > self.limit() && looks > 0 {
+        while queue.len() + self.closing.load(Ordering::Relaxed) > most && looks > 0 {
             looks -= 1;
             let Some(oldest) = queue.pop_front() else { return };
             let Some(held) = oldest.upgrade() else { continue };
@@ -86,9 +119,11 @@ impl OpenFiles {
                 queue.push_back(oldest);
                 continue;
             }
+            self.closing.fetch_add(1, Ordering::Relaxed);
             drop(queue);
             let closed = held.close();
             queue = self.queue.lock();
+            self.closing.fetch_sub(1, Ordering::Relaxed);
             if !closed {
                 queue.push_back(oldest);
             }
@@ -138,27 +173,41 @@ impl SegmentFile {
 
     fn open_as(self: &Arc<Self>, mode: OpenMode) -> io::Result<Arc<WriteBehind>> {
         self.used.store(true, Ordering::Relaxed);
+        if let Some(file) = self.if_open() {
+            return Ok(file);
+        }
+        self.files.close_down_to(self.files.limit() - 1);
         let mut slot = self.slot.lock();
         if let Some(file) = &*slot {
             return Ok(Arc::clone(file));
         }
-        let opened = Arc::new(WriteBehind::new(self.files.disk.open(&self.path, mode)?));
+        let opened = Arc::new(WriteBehind::new(self.files.open(&self.path, mode)?));
         *slot = Some(Arc::clone(&opened));
-        drop(slot);
-        self.files.opened(self);
+        self.files.queue.lock().push_back(Arc::downgrade(self));
         Ok(opened)
+    }
+
+    fn if_open(&self) -> Option<Arc<WriteBehind>> {
+        self.slot.lock().clone()
     }
 
     /// Closes it unless it is in use; whether it is closed now.
     fn close(&self) -> bool {
-        let Some(mut slot) = self.slot.try_lock() else { return false };
-        let Some(file) = &*slot else { return true };
-        // Nobody else can get it while the slot is held: what was written with it has been told.
-        if Arc::strong_count(file) > 1 || self.sync_by(file.as_ref()).is_err() {
+        let Some(slot) = self.slot.try_lock().map(|slot| slot.clone()) else { return false };
+        let Some(file) = slot else { return true };
+        // The slot is free during the sync, so that no reader or writer waits for it.
+        let is_idle = || Arc::strong_count(&file) == 2;
+        if !is_idle() || (self.is_unsynced() && self.files.blocking(|| self.sync_by(&file)).is_err()) {
             return false;
         }
-        *slot = None;
-        true
+        let Some(mut slot) = self.slot.try_lock() else { return false };
+        // Nobody else can get it while the slot is held: what was written with it has been told.
+        slot.take_if(|_| is_idle() && !self.is_unsynced() && self.check().is_ok()).is_some()
+    }
+
+    /// Does a change of the open `file`, which has to wait for the disk if a direct write is under way.
+    pub(super) fn behind_writes<T>(&self, file: &WriteBehind, change: impl FnOnce() -> T) -> T {
+        if file.is_writing() { self.files.blocking(change) } else { change() }
     }
 
     /// Bytes up to `len` are in it.
@@ -195,8 +244,8 @@ impl SegmentFile {
 
     /// Moves queued appends into the page cache.
     pub(super) fn drain(&self) -> io::Result<()> {
-        let file = self.slot.lock().clone();
-        file.map_or(Ok(()), |file| file.drain_buffered()).inspect_err(|error| self.doubt(error))
+        let Some(file) = self.if_open() else { return Ok(()) };
+        self.behind_writes(&file, || file.drain_buffered()).inspect_err(|error| self.doubt(error))
     }
 
     /// Whether there is something that no finished sync has covered.
@@ -207,8 +256,15 @@ impl SegmentFile {
     }
 
     /// Makes all that is in it now durable.
-    pub(super) fn sync(self: &Arc<Self>) -> io::Result<()> {
-        if self.is_unsynced() { self.sync_by(self.open()?.as_ref()) } else { Ok(()) }
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.if_unsynced().map_or(Ok(()), |file| self.sync_by(&file))
+    }
+
+    fn if_unsynced(&self) -> Option<Arc<WriteBehind>> {
+        let slot = self.slot.lock();
+        let is_unsynced = self.is_unsynced();
+        assert!(slot.is_some() || !is_unsynced, "{} was closed without a sync", self.path.display());
+        slot.clone().filter(|_| is_unsynced)
     }
 
     fn sync_by(&self, file: &WriteBehind) -> io::Result<()> {
@@ -254,24 +310,20 @@ impl SegmentFile {
     }
 
     /// Has what no sync has covered written, and waits for it, so that the sync that follows takes a moment.
-    pub(super) fn write_out(self: &Arc<Self>) -> io::Result<()> {
-        if !self.is_unsynced() {
-            return Ok(());
-        }
-        let file = self.open()?;
+    pub(super) fn write_out(&self) -> io::Result<()> {
+        let Some(file) = self.if_unsynced() else { return Ok(()) };
         let _syncing = self.syncing.lock();
         self.check()?;
         file.write_out(self.len()).inspect_err(|error| self.doubt(error))
     }
 
     /// Has the system begin to write what has come since the last time.
-    pub(super) fn write_back(self: &Arc<Self>) {
+    pub(super) fn write_back(&self) {
         let (len, begun) = (self.len(), self.written_back.load(Ordering::Acquire));
         if len <= begun {
             return;
         }
-        // A file that can't be opened is the next append's error, or the next sync's.
-        let Ok(file) = self.open() else { return };
+        let Some(file) = self.if_open() else { return };
         file.start_writeback(begun, len - begun);
         self.written_back.fetch_max(len, Ordering::AcqRel);
     }
@@ -314,6 +366,33 @@ mod tests {
             assert_eq!(byte[0], number as u8);
         }
         assert!(descriptors_in(folder.path()) <= 4);
+    }
+
+    fn write_to(file: &Arc<SegmentFile>) {
+        file.make().expect("made");
+        let open = file.open().expect("open");
+        open.write_all_at(&[IoSlice::new(&[1])], 0).expect("written");
+        file.appended(1);
+    }
+
+    #[test]
+    fn eviction_syncs_as_blocking_work_and_a_checkpoint_meanwhile_does_not_reopen_the_file() {
+        static VICTIM: OnceLock<Arc<SegmentFile>> = OnceLock::new();
+        static SYNCS: AtomicUsize = AtomicUsize::new(0);
+        let folder = tempfile::tempdir().expect("a folder");
+        let files = files(folder.path(), 1, 2);
+        let victim = VICTIM.get_or_init(|| Arc::clone(&files[0]));
+        victim.files.run_blocking_with(|sync| {
+            let victim = VICTIM.get().expect("it is set");
+            assert!(!victim.slot.is_locked(), "users of the file would wait for the sync");
+            std::fs::remove_file(victim.path()).expect("retention removes it");
+            victim.write_out().expect("written out");
+            sync();
+            SYNCS.fetch_add(1, Ordering::Relaxed);
+        });
+        files.iter().for_each(write_to);
+        assert_eq!((SYNCS.load(Ordering::Relaxed), descriptors_in(folder.path())), (1, 1));
+        victim.write_out().and_then(|()| victim.sync()).expect("a closed file needs no sync");
     }
 
     #[test]

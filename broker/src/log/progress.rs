@@ -51,7 +51,7 @@ impl Core {
     pub(super) fn fail(&self, error: &LogError) {
         let first = self.failed.lock().replace(error.clone()).is_none();
         if first {
-            tracing::error!(%error, log = %self.id, "a log failed and refuses writes; check the disk and restart the broker");
+            tracing::error!(%error, log = %self.id, "a log failed and refuses writes until it is recovered; check the disk");
             if let Some(listener) = self.listener.get() {
                 listener.failed(error);
             }

@@ -1,7 +1,7 @@
 //! The threads that sync the segments of logs which bypass the journal, and the bound on the bytes that wait for them.
 //! Called by `flush` through `commit`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -29,6 +29,9 @@ pub(super) struct SyncPool {
 struct State {
     queue: VecDeque<Arc<Log>>,
     threads: Vec<JoinHandle<()>>,
+    /// How many syncs the threads have begun, and the numbers of those that have not returned.
+    begun: u64,
+    running: BTreeSet<u64>,
     /// Without threads: the sync whose second half is the next step.
     unfinished: Option<(Arc<Log>, Result<(), LogError>)>,
     /// Woken by being dropped.
@@ -65,11 +68,20 @@ impl SyncPool {
             let mut state = self.state.lock();
             self.requested.wait_while(&mut state, |state| state.queue.is_empty() && !state.is_closed);
             let Some(log) = state.queue.pop_front() else { return };
+            state.begun += 1;
+            let number = state.begun;
+            state.running.insert(number);
             drop(state);
             let began = std::time::Instant::now();
             log.finish_sync(log.sync_held());
             times.record(began.elapsed());
+            self.state.lock().running.remove(&number);
         }
+    }
+
+    /// The number of the oldest sync that is running. It stays the same for as long as the disk stalls.
+    pub(super) fn waits_at(&self) -> Option<u64> {
+        self.state.lock().running.first().copied()
     }
 
     /// Does half of a sync, so that a simulation can put anything in between; false when there is nothing to do.

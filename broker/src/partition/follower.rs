@@ -40,7 +40,7 @@ const UNREACHABLE_EVERY: Duration = Duration::from_secs(60);
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(20);
 /// Records of so many bytes are appended where they arrive, as a leader's are: handing them to another thread costs more.
 const INLINE_BYTES: usize = 256 << 10;
-/// And of so many partitions: each may have to open a file, and to sync another that it closes for that.
+/// And of so many partitions: each may have to open or create a file.
 const INLINE_PARTITIONS: usize = 256;
 /// The version that is spoken: topics by their ids, and which life of a follower asks.
 const VERSION: i16 = 17;

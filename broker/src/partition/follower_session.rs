@@ -128,7 +128,7 @@ impl FollowerSession {
             let told = self.members.remove(&key).and_then(|known| known.told);
             let (leader, epoch) = partition.leader();
             let can_not = || partition.log().failure().is_some() || partition.damage().is_some();
-            if leader != self.leader || can_not() || (table.is_retiring() && !partition.is_in_sync()) {
+            if leader != self.leader || can_not() || !table.follows(&partition) {
                 self.left.extend(told.map(|_| key));
                 continue;
             }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, PartitionId, Timestamp, TopicId, TopicName};
+use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_registry::NewState;
 use loggos_registry::clock;
 use loggos_registry::lease::Lease;
@@ -56,6 +57,7 @@ pub struct Table {
     /// Whether the last view was applied only in part, so that the next can't be applied as a difference.
     is_interrupted: AtomicBool,
     is_retiring: AtomicBool,
+    disk_health: watch::Sender<DiskHealth>,
     leaders: Mutex<BTreeSet<BrokerId>>,
     subscribers: Subscribers,
 }
@@ -79,6 +81,7 @@ impl Table {
             applied: watch::Sender::new(0),
             is_interrupted: AtomicBool::new(false),
             is_retiring: AtomicBool::new(false),
+            disk_health: watch::Sender::default(),
             leaders: Mutex::default(),
             subscribers: Subscribers::default(),
         }
@@ -159,8 +162,34 @@ impl Table {
         self.is_retiring.store(true, Ordering::Release);
     }
 
-    pub(super) fn is_retiring(&self) -> bool {
-        self.is_retiring.load(Ordering::Acquire)
+    /// Whether this broker is to replicate a partition that another leads. One that stops or has a sick disk doesn't
+    /// catch up, and so joins no ISR; but a hung disk may be better than too few replicas.
+    pub fn follows(&self, partition: &Partition) -> bool {
+        let disk = self.disk_health.borrow().state;
+        let is_fit = !disk.is_sick() || (disk == DiskState::Hung && !partition.has_enough_in_sync());
+        (is_fit && !self.is_retiring.load(Ordering::Acquire)) || partition.is_in_sync()
+    }
+
+    /// This broker.
+    pub const fn me(&self) -> BrokerId {
+        self.me
+    }
+
+    /// How the disk is.
+    pub fn disk_health(&self) -> watch::Receiver<DiskHealth> {
+        self.disk_health.subscribe()
+    }
+
+    /// Sets that; gives how it was. Never waits for the disk.
+    pub fn set_disk_health(&self, health: DiskHealth) -> DiskHealth {
+        let (before, state) = (self.disk_health.borrow().clone(), health.state);
+        if before != health {
+            self.disk_health.send_replace(health);
+        }
+        if before.state != state && (before.state.is_sick() || state.is_sick()) {
+            self.look_again();
+        }
+        before
     }
 
     /// This broker begins another life: it leads nothing in the epochs of the last one.
@@ -350,8 +379,8 @@ impl Table {
         for chunk in absent.chunks(CREATED_AT_ONCE) {
             match self.dir.create(chunk, &LogConfig::default()) {
                 Ok(made) => logs.extend(made),
-                // One folder's failure is logged already, and doesn't affect the others.
-                Err(LogError::Io { .. } | LogError::Full { .. }) if self.dir.failure().is_none() => {
+                // The failure of a folder or of the disk is logged already, and the other partitions need their roles.
+                Err(LogError::Io { .. } | LogError::Full { .. } | LogError::Journal(_)) => {
                     let (made, unmade) = self.find_logs(chunk.to_vec());
                     logs.extend(made);
                     failed.extend(unmade.into_iter().map(|(topic, ..)| topic));

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::gate::{Client, Gate};
 use super::limits::Slot;
+use super::open_connections::OpenConnections;
 use super::pipeline::{self, End};
 use crate::api::{Context, Reached, Sessions};
 use crate::authentication::{Authenticator, Grant};
@@ -34,6 +35,7 @@ pub(super) struct Port {
     pub index: usize,
     pub authenticator: Arc<Authenticator>,
     pub context: Arc<Context>,
+    pub open: Arc<OpenConnections>,
     pub stop: watch::Receiver<bool>,
 }
 
@@ -46,6 +48,8 @@ impl Port {
         let _ = socket2::SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
         let reached = Reached { address: tcp.local_addr().ok(), listener: self.index };
         let Some((stream, certificate)) = Box::pin(self.open(tcp, address, &slot)).await else { return };
+        let registered = self.open.register(stream);
+        let stream = registered.stream.as_ref();
         let (context, sessions) = (&self.context, &Arc::new(Sessions::of(address, reached)));
         let client = Client {
             context,
@@ -62,7 +66,7 @@ impl Port {
             stream.is_tls(),
         )]);
         let end = tokio::select! {
-            served = pipeline::run(&stream, &mut gate, context, sessions) => served.err(),
+            served = pipeline::run(stream, &mut gate, context, sessions) => served.err(),
             end = supervisor.next() => end,
         };
         match end {

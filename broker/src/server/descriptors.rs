@@ -1,5 +1,5 @@
 //! Divides the process's file descriptors between connections and segment files. Segment files give way as connections
-//! come, down to a minimum, and then connections are refused: a log that can't open a file would go offline.
+//! come, down to a minimum, and then connections are refused: a log that can't open a file refuses appends.
 
 use crate::options::BrokerOptions;
 

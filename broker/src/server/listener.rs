@@ -16,6 +16,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use super::connection::Port;
 use super::descriptors::Descriptors;
 use super::limits::{Allowance, Limits, Rate, resolve_overrides};
+use super::open_connections::OpenConnections;
 use crate::api::Context;
 use crate::authentication::Authentication;
 use crate::config::BrokerConfigs;
@@ -52,6 +53,7 @@ impl Listeners {
         context: Arc<Context>,
         authentication: &Authentication,
         descriptors: Descriptors,
+        open: &Arc<OpenConnections>,
         stop: &watch::Receiver<bool>,
     ) -> Result<JoinHandle<()>, BrokerError> {
         warn_of_gaps(&context, authentication);
@@ -66,6 +68,7 @@ impl Listeners {
                     index,
                     authenticator,
                     context: Arc::clone(&context),
+                    open: Arc::clone(open),
                     stop: stop.clone(),
                 }),
                 limits: Arc::clone(&limits),

@@ -10,6 +10,7 @@
 //! | `diagnosis` | what is wrong with bytes that aren't Kafka's, in words (pure) |
 //! | `request_metrics` | how many requests there were, how large, how long |
 //! | `receive`, `frame_pool` | frames off the socket; reused memory for the large ones |
+//! | `open_connections` | closing all of them from another thread |
 //! | `send` | an answer's pieces onto the socket, those in files by sendfile |
 //!
 //! Called by `broker`.
@@ -22,6 +23,7 @@ mod gate;
 mod limits;
 mod listener;
 mod login;
+mod open_connections;
 mod pipeline;
 mod receive;
 mod request_metrics;
@@ -29,3 +31,4 @@ mod send;
 
 pub(crate) use descriptors::Descriptors;
 pub(crate) use listener::Listeners;
+pub(crate) use open_connections::OpenConnections;

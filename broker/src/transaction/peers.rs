@@ -31,7 +31,7 @@ impl Peers {
     }
 
     /// Sends a request; `None` if that fails. Gives up as soon as the broker loses its registration.
-    pub(super) async fn call<T: KafkaRequest>(
+    pub(crate) async fn call<T: KafkaRequest>(
         &self,
         broker: BrokerId,
         request: &T,
@@ -48,7 +48,7 @@ impl Peers {
         tokio::select! {
             result = call => match result {
                 Ok(response) => return Some(response),
-                Err(error) => tracing::debug!(%broker, %error, "a transaction's request to another broker failed"),
+                Err(error) => tracing::debug!(%broker, %error, "a request to another broker failed"),
             },
             _ = self.metadata.wait_for(CALL_DEADLINE, |view| epoch_in(view) != Some(epoch)) => {}
         }

@@ -6,6 +6,7 @@
 //! | `codec` | frames to requests and back: headers and bodies |
 //! | [`consumer_protocol`] | subscriptions and assignments inside JoinGroup and SyncGroup |
 //! | [`compaction`] | a replica's compaction status inside DescribeLogDirs |
+//! | [`disk_health`] | a disk's health inside DescribeLogDirs |
 //! | `refusal` | answers to requests in versions that are not served |
 //! | `guard` | lengths that an attacker sends, told from lengths that are true, before memory is spent |
 //! | [`fetch_response`] | a fetch's answer around slices of files |
@@ -20,6 +21,7 @@ pub mod api;
 mod codec;
 pub mod compaction;
 pub mod consumer_protocol;
+pub mod disk_health;
 pub mod error_code;
 pub mod fetch_response;
 mod guard;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use loggos_client::metadata::Metadata;
 use loggos_protocol::facts::{BrokerFacts, Rates};
 use loggos_protocol::ids::{BrokerId, PartitionId, Timestamp, TopicPartition};
+use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_protocol::kafka::messages::describe_log_dirs_response::DescribeLogDirsResult;
 use serde::Serialize;
 
@@ -31,6 +32,7 @@ pub struct BrokerSummary {
     pub bytes: Option<i64>,
     pub disk: Option<Disk>,
     pub log_dir_offline: bool,
+    pub disk_health: DiskHealth,
     pub rates: Option<Rates>,
     pub process: Option<BrokerFacts>,
 }
@@ -92,6 +94,8 @@ pub struct LogDirs {
     /// The fullest of its disks.
     pub disk: Option<Disk>,
     pub is_offline: bool,
+    /// That of the first disk that isn't healthy.
+    pub health: DiskHealth,
     pub replicas: Vec<(TopicPartition, i64)>,
 }
 
@@ -107,6 +111,11 @@ impl LogDirs {
         Self {
             disk: disks.filter(|disk| disk.total > 0).max_by_key(Disk::percent),
             is_offline: dirs.iter().any(|dir| dir.error_code != 0),
+            health: dirs
+                .iter()
+                .map(DiskHealth::of)
+                .find(|health| health.state != DiskState::Healthy)
+                .unwrap_or_default(),
             replicas: replicas.collect(),
         }
     }

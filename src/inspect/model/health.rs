@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_client::metadata::{Metadata, PartitionMetadata};
 use loggos_protocol::facts::Rates;
 use loggos_protocol::ids::{Timestamp, TopicName, TopicPartition};
+use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use serde::Serialize;
 
 use super::broker::BrokerSummary;
@@ -129,6 +130,18 @@ pub fn replication_findings(metadata: &Metadata, min_isr: &BTreeMap<TopicName, u
     findings.collect()
 }
 
+/// The finding about a broker that has stepped aside.
+fn sick_disk(broker: &BrokerSummary) -> Finding {
+    let DiskHealth { state, cause } = &broker.disk_health;
+    let (reason, what, remedy) = match state {
+        DiskState::Full => ("disk_full", "is full", "Delete records or topics, or add space"),
+        DiskState::Hung => ("disk_hung", "hangs", "Check the disk and the kernel's log"),
+        _ => ("log_dir_offline", "has failed", "Check the disk and the kernel's log"),
+    };
+    let sentence = format!("The disk of broker {} {what}: {cause}.", broker.broker);
+    Finding::new(Critical, reason, sentence, &format!("{remedy}. A Loggos broker comes back by itself."))
+}
+
 /// A broker's worst problem.
 pub fn broker_finding(broker: &BrokerSummary, now: Timestamp) -> Option<Finding> {
     let id = broker.broker;
@@ -144,9 +157,8 @@ pub fn broker_finding(broker: &BrokerSummary, now: Timestamp) -> Option<Finding>
             sentence,
             "Check its process, and that its address can be reached.",
         )
-    } else if broker.log_dir_offline {
-        let sentence = format!("A log directory of broker {id} is offline.");
-        Finding::new(Critical, "log_dir_offline", sentence, "Check the disk, then restart the broker.")
+    } else if broker.disk_health.state.is_sick() {
+        sick_disk(broker)
     } else {
         let disk = broker.disk?;
         let soon = disk.full_at.filter(|at| elapsed_ms(now, *at) < DISK_WARNING_MS);

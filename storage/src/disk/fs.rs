@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
 use rustix::fs::{FallocateFlags, FlockOperation, IFlags, OFlags};
@@ -21,6 +21,13 @@ const PARTS_LIMIT: usize = 1024;
 
 /// The `statfs` magic number of btrfs.
 const BTRFS: i64 = 0x9123_683e;
+
+static DIRECT_WRITE_FALLBACKS: AtomicU64 = AtomicU64::new(0);
+
+/// How many of this process's direct writes went through the page cache instead.
+pub fn direct_write_fallbacks() -> u64 {
+    DIRECT_WRITE_FALLBACKS.load(Ordering::Relaxed)
+}
 
 /// The operating system's files.
 #[derive(Clone, Copy, Debug, Default)]
@@ -181,7 +188,12 @@ impl DiskFile for FsFile {
             Ok(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => Err(error),
             Ok(Ok(())) => Ok(()),
             // No direct I/O here, or not at this alignment, or no descriptor to spare.
-            _ => self.0.write_all_at(bytes, position),
+            Ok(Err(error)) | Err(error) => {
+                if DIRECT_WRITE_FALLBACKS.fetch_add(1, Ordering::Relaxed) == 0 {
+                    tracing::warn!(%error, "direct I/O is unavailable; large appends go through the page cache");
+                }
+                self.0.write_all_at(bytes, position)
+            }
         }
     }
 

@@ -241,6 +241,10 @@ impl Files {
         let dir = self.dir.clone();
         let failed = |source| JournalError::io("make", &dir, source);
         let path = self.path(number);
+        if self.live.last() == Some(&number) {
+            // The last attempt made it, and had no descriptor left to open it.
+            return self.reopen(number).map(Some);
+        }
         self.look_at_preparation();
         let named = matches!(self.preparation, Preparation::Naming(..));
         if named || (matches!(self.preparation, Preparation::UnderWay(_)) && self.is_full()) {

@@ -172,6 +172,16 @@ impl JournalError {
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if disk::is_full(source))
     }
+
+    /// Whether it passes when a file descriptor is free.
+    pub fn is_out_of_descriptors(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if disk::is_out_of_descriptors(source))
+    }
+
+    /// The file or directory on which the disk failed.
+    pub fn path(&self) -> Option<&Path> {
+        if let Self::Io { path, .. } = self { Some(path) } else { None }
+    }
 }
 
 /// Told when an append is durable, or never will be. Runs on the journal's thread, in the order of appends: it must
@@ -305,8 +315,10 @@ impl Journal {
             }
             let result = result.and_then(|end| end.ok_or(JournalError::Closed));
             drop(writer);
-            if let Ok(end) = result {
-                self.shared.queue.lock().durable_end = end;
+            match &result {
+                Ok(end) => self.shared.queue.lock().durable_end = *end,
+                Err(JournalError::Closed) => {}
+                Err(error) => self.shared.queue.lock().failed = Some(error.clone()),
             }
             (append.done)(result);
             return Ok(());
@@ -365,6 +377,17 @@ impl Journal {
     /// The end of what is durable.
     pub fn durable_end(&self) -> Lsn {
         self.shared.queue.lock().durable_end
+    }
+
+    /// The durable end, if appends wait behind it. It stays the same for as long as the disk stalls.
+    pub fn waits_at(&self) -> Option<Lsn> {
+        let queue = self.shared.queue.lock();
+        (queue.bytes > 0).then_some(queue.durable_end)
+    }
+
+    /// The failure after which it writes nothing more.
+    pub fn failure(&self) -> Option<JournalError> {
+        self.shared.queue.lock().failed.clone().filter(|error| !matches!(error, JournalError::Closed))
     }
 
     /// The beginning of what is not released.

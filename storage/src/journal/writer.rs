@@ -169,7 +169,7 @@ impl Writer {
             Ok(Some(file)) => file,
             Ok(None) => return Ok(false),
             // Names take space, too.
-            Err(error) if error.is_full() => return Ok(false),
+            Err(error) if error.is_full() || error.is_out_of_descriptors() => return Ok(false),
             Err(error) => return Err(error),
         };
         self.last.position = file.number * file_bytes;
@@ -186,7 +186,9 @@ impl Writer {
         let before = queue.released;
         queue.starving = true;
         if self.complained.is_none_or(|last| last.elapsed() > COMPLAIN_EVERY) {
-            tracing::warn!("no space left for the journal; appends wait until space is freed");
+            tracing::warn!(
+                "no space or no file descriptor left for the journal; appends wait until there is"
+            );
             self.complained = Some(Instant::now());
         }
         if queue.released == before {

@@ -11,6 +11,7 @@ mod metadata_consistency;
 mod paused_leader;
 mod reassignment;
 mod safe_defaults;
+mod sick_disks;
 mod stale_fetch;
 mod topic_deletion;
 mod without_a_quorum;

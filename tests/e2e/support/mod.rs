@@ -10,6 +10,7 @@ pub mod combined_cluster;
 pub mod coordinator;
 pub mod disk_image;
 pub mod epoch_check;
+pub mod faulty_disk;
 pub mod load;
 pub mod metadata_check;
 pub mod network;

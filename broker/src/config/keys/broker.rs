@@ -281,6 +281,12 @@ pub const BROKER_KEYS: &[Key] = &[
         "true",
         "Whether new connections are asked to push their metrics.",
     ),
+    Key::new(
+        "loggos.disk.timeout.ms",
+        Kind::Int(at_least(500)),
+        "2000",
+        "How long a write or sync may take before the disk counts as hung, and the broker steps aside.",
+    ),
     Key::new("loggos.expose", EXPOSE, "flushed", "Default loggos.expose of topics."),
     Key::new(
         "loggos.facts.clients.enable",

@@ -27,7 +27,8 @@ impl Inner {
             let _structure = self.structure.lock();
             (self.commit.journal().durable_end(), self.look())
         };
-        self.settle(lsn, logs)
+        // Logs that aren't recorded yet are retried, unless the disk has failed.
+        self.settle(lsn, logs).inspect_err(|error| self.commit.note(error))
     }
 
     /// Every log as it is now.
@@ -93,17 +94,10 @@ impl Inner {
         // all files, and those that follow cost a moment each. Written and synced one by one, a thousand logs held up
         // the journals of everybody on the disk ten times as long (0006).
         self.refill(changed.iter().map(|(log, ..)| log))?;
-        let written =
-            changed.iter().try_for_each(|(log, ..)| settle_each(log, Segment::write_out).map(|_| ()));
-        let synced = written
-            .and_then(|()| changed.iter().try_for_each(|(log, _, is_new)| self.sync_log(log, *is_new)));
-        // Only a full disk is transient. Logs that aren't recorded yet are retried.
-        if let Err(error) = &synced
-            && error.takes_offline()
-        {
-            self.commit.fail(error);
+        for (log, ..) in changed {
+            settle_each(log, Segment::write_out)?;
         }
-        synced
+        changed.iter().try_for_each(|(log, _, is_new)| self.sync_log(log, *is_new))
     }
 
     /// Whether all logs are durable in their segments.

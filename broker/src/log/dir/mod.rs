@@ -10,6 +10,7 @@
 //! Called by `partition::table`.
 
 mod checkpointing;
+mod probing;
 mod rewrite;
 mod strays;
 mod upkeep;
@@ -31,10 +32,11 @@ use super::checkpoint::{self, Checkpoint};
 use super::commit::{Backpressure, Commit, JournalMode};
 use super::entry::{self, Change, Replica};
 use super::folders;
-use super::open_files::OpenFiles;
+use super::open_files::{OpenFiles, RunBlocking};
 use super::recovery::{Found, Recovered, Recovery};
 use super::segment::is_damage;
 use super::{Log, LogConfig, LogError, LogId, Recorded, replay_fence};
+pub use probing::DiskSigns;
 
 /// The journal's folder.
 const JOURNAL: &str = "journal";
@@ -98,6 +100,7 @@ struct Inner {
     settling: Mutex<()>,
     /// Folders that were to be removed and could not be yet.
     leftovers: Mutex<Vec<PathBuf>>,
+    probing: probing::Probing,
     stop: Mutex<bool>,
     wake: Condvar,
     clock: fn() -> Timestamp,
@@ -158,6 +161,7 @@ impl LogDir {
             untouched,
             settling: Mutex::new(()),
             leftovers: Mutex::new(Vec::new()),
+            probing: probing::Probing::default(),
             stop: Mutex::new(false),
             wake: Condvar::new(),
             clock,
@@ -199,6 +203,12 @@ impl LogDir {
     /// Changes that. Waits for the disk if it closes a file that isn't synced.
     pub(crate) fn limit_open_files(&self, limit: usize) {
         self.inner.files.set_limit(limit);
+    }
+
+    /// Sets how appends and reads wait for the disk where they have to: to sync a file that they close, to roll a
+    /// segment, or behind a direct write.
+    pub(crate) fn run_blocking_with(&self, run: RunBlocking) {
+        self.inner.files.run_blocking_with(run);
     }
 
     /// Where it is.
@@ -269,7 +279,9 @@ impl LogDir {
 
     /// Flushes everything, makes a checkpoint, and ends: the next start has nothing to replay.
     pub fn close(&self) {
-        *self.inner.stop.lock() = true;
+        if std::mem::replace(&mut *self.inner.stop.lock(), true) {
+            return;
+        }
         self.inner.wake.notify_all();
         if let Some(thread) = self.upkeep.lock().take() {
             let _ = thread.join();
@@ -368,7 +380,12 @@ impl Inner {
         let folder = folders::folder(&self.path, id.topic.as_str(), id.partition);
         let (topic, partition) = (&id.topic, id.partition);
         tracing::error!(%topic, %partition, folder = %folder.display(), %error, "can't create a replica's folder; retrying");
-        LogError::io("make", &folder, error)
+        let error = LogError::io("make", &folder, error);
+        // Other errors may concern this name alone.
+        if matches!(error, LogError::Full { .. }) {
+            self.commit.note(&error);
+        }
+        error
     }
 
     fn delete(&self, log: &Log) -> Result<(), LogError> {

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use bytes::Bytes;
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{Offset, Timestamp};
-use loggos_storage::disk::{DirEntry, Disk, DiskFile, is_full};
+use loggos_storage::disk::{DirEntry, Disk, DiskFile, is_full, is_out_of_descriptors};
 use parking_lot::Mutex;
 
 use super::index::Index;
@@ -169,12 +169,14 @@ impl Segment {
         let file = self.file.open()?;
         let (position, len) = (self.len(), piece.batch.len() as u64);
         let (header, payload) = (piece.batch.header.encode(), &piece.batch.payload);
-        self.reserve(file.as_ref(), position + len)?;
+        if position + len > self.reserved.load(Ordering::Relaxed) {
+            self.file.behind_writes(&file, || self.reserve(file.as_ref(), position + len))?;
+        }
         if piece.is_direct {
             file.enqueue([Bytes::copy_from_slice(&header), payload.clone()], position);
-        } else if let Err(error) =
+        } else if let Err(error) = self.file.behind_writes(&file, || {
             file.write_all_at(&[IoSlice::new(&header), IoSlice::new(payload)], position)
-        {
+        }) {
             if self.file.is_unsynced() {
                 // Some file systems tell with a write that an earlier one came to nothing, and tell it once.
                 self.file.doubt(&error);
@@ -253,7 +255,7 @@ impl Segment {
         }
         let sealed = self.index.lock().index.seal(self.disk(), self.len());
         match sealed {
-            Err(error) if !is_full(&error) => {
+            Err(error) if !is_full(&error) && !is_out_of_descriptors(&error) => {
                 let path = self.index_path.display();
                 tracing::warn!(%error, %path, "can't seal an index; rebuilding it from its segment");
                 self.rebuild_index(INDEX_EVERY)?;
@@ -308,7 +310,9 @@ impl Segment {
     /// Writes a replayed batch. Also where it seems to stand already: the page cache may hold what never reached the disk,
     /// and the next sync would say that all is well.
     pub(super) fn restore(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
-        self.file()?.write_all_at(&[IoSlice::new(bytes)], position)?;
+        // It stays open until it counts as unsynced.
+        let file = self.file()?;
+        file.write_all_at(&[IoSlice::new(bytes)], position)?;
         self.file.written_again(position, position + bytes.len() as u64);
         Ok(())
     }

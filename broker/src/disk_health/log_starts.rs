@@ -1,0 +1,72 @@
+//! A follower learns from its fetches which records its leader has deleted. One with a full disk doesn't fetch, and needs
+//! the room most, so it asks for the leaders' log starts. Run as a task by `broker`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_protocol::ids::{BrokerId, Offset, PartitionId, TopicName};
+use loggos_protocol::kafka::disk_health::DiskState;
+use loggos_protocol::kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use loggos_protocol::kafka::messages::{self, ListOffsetsRequest};
+use loggos_protocol::kafka::{ErrorCode, StrBytes};
+
+use crate::partition::{Partition, Table};
+use crate::transaction::Peers;
+
+const PAUSE: Duration = Duration::from_secs(1);
+/// The first version of ListOffsets that checks the leader epoch.
+const VERSION: i16 = 4;
+/// The timestamp that stands for the log start.
+const EARLIEST: i64 = -2;
+
+type Followed = BTreeMap<TopicName, BTreeMap<PartitionId, Arc<Partition>>>;
+
+/// Deletes what the leaders have deleted, whenever the disk is full.
+pub(crate) async fn follow_log_starts(table: Arc<Table>, peers: Arc<Peers>) {
+    let mut health = table.disk_health();
+    while health.wait_for(|health| health.state == DiskState::Full).await.is_ok() {
+        let mut by_leader: BTreeMap<BrokerId, Followed> = BTreeMap::new();
+        for partition in table.all().into_iter().filter(|partition| !partition.is_in_sync()) {
+            let topic = by_leader.entry(partition.leader().0).or_default().entry(partition.topic().clone());
+            topic.or_default().insert(partition.id(), partition);
+        }
+        for (leader, followed) in by_leader {
+            let starts = log_starts(&peers, leader, &followed).await;
+            let _ = tokio::task::spawn_blocking(move || starts.into_iter().for_each(delete_before)).await;
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+async fn log_starts(peers: &Peers, leader: BrokerId, followed: &Followed) -> Vec<(Arc<Partition>, Offset)> {
+    let earliest = |partition: &Arc<Partition>| {
+        ListOffsetsPartition::default()
+            .with_partition_index(partition.id().raw())
+            .with_current_leader_epoch(partition.leader().1.raw())
+            .with_timestamp(EARLIEST)
+    };
+    let topics = followed.iter().map(|(name, partitions)| {
+        ListOffsetsTopic::default()
+            .with_name(messages::TopicName(StrBytes::from_string(name.to_string())))
+            .with_partitions(partitions.values().map(earliest).collect())
+    });
+    let request =
+        ListOffsetsRequest::default().with_replica_id(messages::BrokerId(-1)).with_topics(topics.collect());
+    let mut starts = Vec::new();
+    for topic in peers.call(leader, &request, VERSION).await.unwrap_or_default().topics {
+        let Some(partitions) = followed.get(&TopicName::new(topic.name.as_str())) else { continue };
+        for listed in topic.partitions.iter().filter(|listed| ErrorCode::new(listed.error_code).is_none()) {
+            let partition = partitions.get(&PartitionId::new(listed.partition_index));
+            starts.extend(partition.map(|partition| (Arc::clone(partition), Offset::new(listed.offset))));
+        }
+    }
+    starts
+}
+
+fn delete_before((partition, start): (Arc<Partition>, Offset)) {
+    let log = partition.log();
+    if let Err(error) = log.delete_records_before(start.min(log.log_end())) {
+        tracing::debug!(log = %log.id(), %error, "can't delete what the leader has deleted; retrying");
+    }
+}

@@ -1,0 +1,104 @@
+//! A broker whose disk has failed, is full or hangs gives up its leaderships and leaves the ISRs, and comes back when the
+//! disk works again (docs/decisions/0029).
+//!
+//! | file | what it knows |
+//! |---|---|
+//! | `mod` | which partitions the broker leaves |
+//! | `monitor` | which state the disk is in, and for how long (pure) |
+//! | `watchdog` | the threads that sample and probe the disk |
+//! | `stepping_aside` | the task that asks the other brokers about their disks, and writes to the registry |
+//! | `log_starts` | making room on a full disk while no longer replicating |
+//!
+//! None of the deciding takes a lock that is held during I/O. Started by `broker`.
+
+mod log_starts;
+mod monitor;
+mod stepping_aside;
+mod watchdog;
+
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::kafka::disk_health::DiskState;
+
+use crate::config::{BrokerConfigs, TopicConfig};
+use crate::controller::Named;
+use crate::controller::election::{self, Elected};
+use crate::metadata::{PartitionView, View};
+pub(crate) use log_starts::follow_log_starts;
+pub use monitor::{Backoff, Diagnosis, Monitor};
+pub(crate) use stepping_aside::SteppingAside;
+pub(crate) use watchdog::Watchdog;
+
+/// The config that says after how long a write counts as hung.
+pub const TIMEOUT_CONFIG: &str = "loggos.disk.timeout.ms";
+
+/// The new states of the partitions that broker `me` leaves while its disk has the `fault` of [`Diagnosis::fault`].
+///
+/// A failed or full replica leaves wherever another live one is in sync. A hung one may still be of use, so it leaves
+/// only where `min.insync.replicas` replicas remain whose brokers' disks are healthy.
+pub fn departures(
+    (me, fault): (BrokerId, DiskState),
+    view: &View,
+    configs: &BrokerConfigs,
+    has_healthy_disk: impl Fn(BrokerId) -> bool,
+) -> Vec<(Named, Elected)> {
+    let is_hung = fault == DiskState::Hung;
+    let can_take_over = |broker: BrokerId| {
+        broker != me && view.brokers.contains_key(&broker) && (!is_hung || has_healthy_disk(broker))
+    };
+    let mut due = Vec::new();
+    for topic in view.topics.values().filter(|topic| !view.deletions.contains(&topic.name)) {
+        let mut min_isr = None;
+        let mut needed = |partition: &PartitionView| {
+            let read = || TopicConfig::new(&topic.configs, configs).min_insync_replicas;
+            if is_hung { (*min_isr.get_or_insert_with(read)).min(partition.replicas.len()) } else { 1 }
+        };
+        for (id, partition) in topic.partitions.iter().filter(|(_, partition)| partition.isr.contains(&me)) {
+            if partition.isr.iter().filter(|broker| can_take_over(**broker)).count() >= needed(partition) {
+                let elected = election::leave(partition, me, can_take_over);
+                due.extend(elected.map(|elected| ((topic.name.clone(), *id), elected)));
+            }
+        }
+    }
+    due
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Configs;
+    use crate::health::tests::view;
+
+    /// The leader and the size of the ISR after broker 1 has left; `None` if it stays.
+    fn after(
+        fault: DiskState,
+        live: &[i32],
+        healthy: &[i32],
+        (leader, isr): (i32, &[i32]),
+    ) -> Option<(i32, usize)> {
+        let start = Configs::from([("min.insync.replicas".to_owned(), "2".to_owned())]);
+        let configs = BrokerConfigs::from_start(start).expect("valid configs");
+        let view = view(live, &[(leader, &[1, 2, 3], isr)]);
+        let due = departures((BrokerId::new(1), fault), &view, &configs, |id| healthy.contains(&id.raw()));
+        due.first().map(|(_, elected)| (elected.leader.raw(), elected.isr.len()))
+    }
+
+    #[test]
+    fn a_failed_or_full_replica_leaves_unless_it_is_the_last_live_one_in_sync() {
+        for fault in [DiskState::Failed, DiskState::Full] {
+            assert_eq!(after(fault, &[1, 2, 3], &[], (1, &[1, 2, 3])), Some((2, 2)));
+            assert_eq!(after(fault, &[1, 2, 3], &[], (3, &[1, 3])), Some((3, 1)));
+            assert_eq!(after(fault, &[1, 2, 3], &[], (1, &[1])), None);
+            assert_eq!(after(fault, &[1, 2], &[], (3, &[1, 3])), None, "the leader is dead");
+            assert_eq!(after(fault, &[1, 2, 3], &[], (2, &[2, 3])), None, "it has left");
+        }
+    }
+
+    #[test]
+    fn a_hung_replica_leaves_only_to_enough_healthy_ones() {
+        let hung = |healthy, state| after(DiskState::Hung, &[1, 2, 3], healthy, state);
+        assert_eq!(hung(&[2, 3], (1, &[1, 2, 3])), Some((2, 2)));
+        assert_eq!(hung(&[2, 3], (3, &[1, 2, 3])), Some((3, 2)));
+        assert_eq!(hung(&[2, 3], (1, &[1, 2])), None, "min.insync.replicas");
+        assert_eq!(hung(&[3], (1, &[1, 2, 3])), None, "broker 2 is as slow");
+    }
+}

@@ -1,0 +1,270 @@
+//! Turns samples of a log directory into the state of its disk. Pure.
+//!
+//! With `timeout` for `loggos.disk.timeout.ms`, an operation that has waited for
+//!
+//! | so long | means |
+//! |---|---|
+//! | a quarter of it | the disk is slow |
+//! | half of it | a sick disk has not recovered yet |
+//! | all of it | the disk hangs, unless the other brokers' disks are slow too |
+//! | five times as long | the disk hangs in any case |
+
+use std::time::Duration;
+
+use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
+use loggos_registry::lease::Moment;
+use loggos_storage::journal::Lsn;
+
+use crate::log::DiskSigns;
+
+/// An idle or sick disk is probed so often.
+const PROBE_EVERY_MS: i64 = 1000;
+/// Sooner if the journal waits for space, because only a probe tells a full disk from a full ring.
+const PROBE_STARVING_MS: i64 = 200;
+/// No write may take this many timeouts, however slow the other disks are.
+const TIMEOUTS_MAX: u32 = 5;
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// A fault after so long is not a relapse.
+const RELAPSE_WITHIN: Duration = Duration::from_secs(600);
+
+/// How long a disk must work before it is used again: twice as long after each relapse.
+#[derive(Debug, Default)]
+pub struct Backoff(Option<(Moment, Duration)>);
+
+impl Backoff {
+    /// The pause after a fault that begins `now`.
+    pub fn after_fault(&mut self, now: Moment) -> Duration {
+        let last = self.0.filter(|(at, _)| now < at.plus(RELAPSE_WITHIN));
+        let pause = last.map_or(BACKOFF_MIN, |(_, pause)| (pause * 2).min(BACKOFF_MAX));
+        self.0 = Some((now, pause));
+        pause
+    }
+}
+
+/// What a sample means.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Diagnosis {
+    /// For [`Table::set_disk_health`](crate::partition::Table::set_disk_health). It stays sick for a while after a fault.
+    pub health: DiskHealth,
+    /// The fault that the disk has right now: the broker is to leave its partitions.
+    pub fault: Option<DiskState>,
+    /// Whether [`LogDir::probe`](crate::log::LogDir::probe) is due.
+    pub wants_probe: bool,
+}
+
+/// The state of one disk. Sample it several times a second.
+#[derive(Debug)]
+pub struct Monitor {
+    health: DiskHealth,
+    sampled: Moment,
+    /// Each of [`DiskSigns::waits`], and for how long it has been the same.
+    waits: [(Option<u64>, Duration); 3],
+    slow_until: Moment,
+    /// When a sick disk last showed it, and how long it must not.
+    symptom_at: Moment,
+    probation: Duration,
+    backoff: Backoff,
+    /// When the disk was last written to, by the journal or a probe.
+    written_at: Moment,
+    journal_end: Lsn,
+}
+
+impl Monitor {
+    /// Of a disk that has just been through recovery.
+    pub fn new(now: Moment) -> Self {
+        Self {
+            health: DiskHealth::default(),
+            sampled: now,
+            waits: Default::default(),
+            slow_until: now,
+            symptom_at: now,
+            probation: Duration::ZERO,
+            backoff: Backoff::default(),
+            written_at: now,
+            journal_end: Lsn::default(),
+        }
+    }
+
+    /// Takes a sample. `others_are_slow` says that other brokers have told of their disks, and none is healthy.
+    pub fn observe(
+        &mut self,
+        signs: &DiskSigns,
+        others_are_slow: bool,
+        timeout: Duration,
+        now: Moment,
+    ) -> Diagnosis {
+        let stall = self.longest_wait(signs, timeout, now);
+        if stall >= timeout / 4 {
+            // It outlasts the slow operations that other disks began at the same time.
+            self.slow_until = self.slow_until.max(now.plus(stall.clamp(timeout, timeout * TIMEOUTS_MAX)));
+        }
+        let own_stall =
+            if others_are_slow && stall < timeout * TIMEOUTS_MAX { Duration::ZERO } else { stall };
+        let fault = match &signs.failure {
+            Some(error) => Some((DiskState::Failed, error.to_string())),
+            None if signs.is_full => Some((DiskState::Full, "no space is left".to_owned())),
+            None => (own_stall >= timeout).then(|| (DiskState::Hung, took_over(timeout))),
+        };
+        let was_sick = self.health.state.is_sick();
+        if fault.is_some() || own_stall >= timeout / 2 {
+            self.symptom_at = now;
+        }
+        let fault_now = fault.as_ref().map(|(state, _)| *state);
+        match fault {
+            Some((state, cause)) => {
+                if !was_sick {
+                    self.probation = self.backoff.after_fault(now).max(timeout);
+                }
+                self.health = DiskHealth { state, cause };
+            }
+            None if was_sick && now < self.symptom_at.plus(self.probation) => {}
+            None if now < self.slow_until => {
+                self.health = DiskHealth { state: DiskState::Slow, cause: took_over(timeout / 4) };
+            }
+            None => self.health = DiskHealth::default(),
+        }
+        Diagnosis {
+            health: self.health.clone(),
+            fault: fault_now,
+            wants_probe: self.is_probe_due(signs, now),
+        }
+    }
+
+    fn longest_wait(&mut self, signs: &DiskSigns, timeout: Duration, now: Moment) -> Duration {
+        // The time for which this process stood still says nothing about the disk.
+        let elapsed_ms = now.since(std::mem::replace(&mut self.sampled, now)).max(0).unsigned_abs();
+        let elapsed = Duration::from_millis(elapsed_ms).min(timeout / 5);
+        for ((known, waited), seen) in self.waits.iter_mut().zip(signs.waits) {
+            *waited = if seen.is_some() && seen == *known { *waited + elapsed } else { Duration::ZERO };
+            *known = seen;
+        }
+        self.waits.iter().map(|(_, waited)| *waited).max().unwrap_or_default()
+    }
+
+    fn is_probe_due(&mut self, signs: &DiskSigns, now: Moment) -> bool {
+        let has_written = std::mem::replace(&mut self.journal_end, signs.journal_end) != signs.journal_end;
+        // The journal overwrites its files, so its writes say nothing about free space.
+        if has_written && !signs.is_full {
+            self.written_at = now;
+        }
+        let pause = if signs.is_starving { PROBE_STARVING_MS } else { PROBE_EVERY_MS };
+        let is_due = now.since(self.written_at) >= pause;
+        if is_due {
+            self.written_at = now;
+        }
+        is_due && signs.failure.is_none()
+    }
+}
+
+fn took_over(limit: Duration) -> String {
+    format!("a write or sync has taken more than {} ms", limit.as_millis())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::LogError;
+
+    const TIMEOUT: Duration = Duration::from_secs(2);
+
+    struct Run {
+        monitor: Monitor,
+        now: i64,
+        others_are_slow: bool,
+        probes: usize,
+        /// Each change of the state, with its time.
+        states: Vec<(i64, DiskState)>,
+    }
+
+    impl Run {
+        fn new() -> Self {
+            let states = vec![(0, DiskState::Healthy)];
+            Self { monitor: Monitor::new(Moment::new(0)), now: 0, others_are_slow: false, probes: 0, states }
+        }
+
+        /// Samples the same signs ten times a second; gives the last fault.
+        fn pass(&mut self, ms: i64, signs: &DiskSigns) -> Option<DiskState> {
+            let mut fault = None;
+            for _ in 0..ms / 100 {
+                self.now += 100;
+                let seen = self.monitor.observe(signs, self.others_are_slow, TIMEOUT, Moment::new(self.now));
+                if self.states.last().is_some_and(|(_, state)| *state != seen.health.state) {
+                    self.states.push((self.now, seen.health.state));
+                }
+                self.probes += usize::from(seen.wants_probe);
+                fault = seen.fault;
+            }
+            fault
+        }
+
+        fn write(&mut self, ms: i64) -> Option<DiskState> {
+            let waits = [Some(self.now.unsigned_abs()), None, None];
+            self.pass(ms, &DiskSigns { waits, ..DiskSigns::default() })
+        }
+
+        fn idle(&mut self, ms: i64) -> Option<DiskState> {
+            self.pass(ms, &DiskSigns::default())
+        }
+
+        fn states(&self) -> Vec<DiskState> {
+            self.states[1..].iter().map(|(_, state)| *state).collect()
+        }
+    }
+
+    #[test]
+    fn a_write_that_does_not_return_is_slow_and_then_hung_until_the_disk_has_worked_for_a_while() {
+        let mut run = Run::new();
+        assert_eq!(run.write(3000), Some(DiskState::Hung));
+        assert_eq!(run.idle(100), None, "nothing more is left once it has returned");
+        run.idle(10_000);
+        use DiskState::{Healthy, Hung, Slow};
+        assert_eq!(run.states[1..], [(600, Slow), (2100, Hung), (5000, Slow), (5900, Healthy)]);
+    }
+
+    #[test]
+    fn a_disk_that_stays_slow_stays_aside_and_one_among_slow_ones_stays_in() {
+        for (others_are_slow, last) in [(false, DiskState::Hung), (true, DiskState::Slow)] {
+            let mut run = Run { others_are_slow, ..Run::new() };
+            for _ in 0..50 {
+                run.write(3000);
+                run.idle(900);
+            }
+            assert_eq!(run.states().last(), Some(&last));
+            assert!(run.states().len() <= 2, "it flaps: {:?}", run.states);
+            assert_eq!(run.write(10_100), Some(DiskState::Hung));
+        }
+    }
+
+    #[test]
+    fn each_relapse_doubles_the_time_aside_up_to_a_minute_until_it_is_forgotten() {
+        let mut run = Run::new();
+        let mut aside_after = |quiet_ms| {
+            run.idle(quiet_ms);
+            run.pass(100, &DiskSigns { is_full: true, ..DiskSigns::default() });
+            run.idle(61_000);
+            let [.., (from, _), (to, _)] = run.states[..] else { panic!("it never left") };
+            (to - from) / 1000
+        };
+        assert_eq!([0, 0, 0, 0, 0, 0, 0, 0, 600_000].map(&mut aside_after), [2, 2, 4, 8, 16, 32, 60, 60, 2]);
+    }
+
+    #[test]
+    fn a_paused_process_does_not_blame_its_disk() {
+        let (mut run, signs) =
+            (Run::new(), DiskSigns { waits: [Some(1), None, None], ..DiskSigns::default() });
+        run.pass(100, &signs);
+        run.now += 60_000;
+        run.pass(100, &signs);
+        assert_eq!(run.states(), []);
+    }
+
+    #[test]
+    fn an_idle_disk_is_probed_and_a_failed_one_is_left_to_recovery() {
+        let mut run = Run::new();
+        run.idle(5000);
+        let failed = DiskSigns { failure: Some(LogError::Closed), ..DiskSigns::default() };
+        assert_eq!(run.pass(5000, &failed), Some(DiskState::Failed));
+        assert_eq!(run.probes, 5);
+    }
+}

@@ -1,0 +1,105 @@
+//! The task that acts on the watchdog's samples: it asks the other brokers about their disks while this one's stalls, and
+//! writes this broker's departures to the registry. Run by `broker`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::join_all;
+use loggos_protocol::ids::BrokerId;
+use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
+
+use super::departures;
+use super::watchdog::Shared;
+use crate::controller::Admin;
+use crate::metadata::Metadata;
+use crate::partition::Table;
+use crate::transaction::Peers;
+
+/// A broker that takes longer to respond is not one to hand over to.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The first version of DescribeLogDirs with tagged fields.
+const VERSION: i16 = 2;
+
+pub(crate) struct SteppingAside {
+    pub table: Arc<Table>,
+    pub metadata: Metadata,
+    pub admin: Admin,
+    pub peers: Arc<Peers>,
+    pub shared: Arc<Shared>,
+}
+
+impl SteppingAside {
+    pub async fn run(self) {
+        let mut samples = self.shared.fault.subscribe();
+        // The fault and the view with which there was nothing left to do.
+        let (mut settled, mut has_disconnected) = (None, false);
+        while samples.changed().await.is_ok() {
+            let state = self.table.disk_health().borrow().state;
+            let healthy = if matches!(state, DiskState::Slow | DiskState::Hung) {
+                self.healthy_peers().await
+            } else {
+                self.shared.others_are_slow.store(false, Ordering::Relaxed);
+                BTreeSet::new()
+            };
+            has_disconnected &= state.is_sick();
+            let Some(fault) = *samples.borrow() else { continue };
+            let situation = Some((fault, self.metadata.view().version, healthy.clone()));
+            if settled == situation || !self.leave(fault, &healthy).await {
+                continue;
+            }
+            settled = situation;
+            // Requests can be stuck in a write, or behind the journal's backpressure.
+            let is_stuck = (fault == DiskState::Hung && !healthy.is_empty())
+                || (self.table.dir().signs().is_starving && self.metadata.view().brokers.len() > 1);
+            if is_stuck && !std::mem::replace(&mut has_disconnected, true) {
+                (self.shared.disconnect)();
+            }
+        }
+    }
+
+    /// Leaves what can be left; whether the view showed nothing of the kind.
+    async fn leave(&self, fault: DiskState, healthy: &BTreeSet<BrokerId>) -> bool {
+        let (view, configs) = (self.metadata.view(), self.table.configs());
+        let due = departures((self.table.me(), fault), &view, &configs, |broker| healthy.contains(&broker));
+        if due.is_empty() {
+            return true;
+        }
+        match self.admin.write_elections(&view, due).await {
+            Ok(written) if written.is_empty() => {}
+            Ok(written) => {
+                let (table, partitions) = (Arc::clone(&self.table), written.len());
+                // Waiting producers hear of it even if the disk holds up the next view. It can hold this up too.
+                tokio::task::spawn_blocking(move || table.learn(&written));
+                tracing::warn!(
+                    partitions,
+                    disk = fault.name(),
+                    "left leaderships and ISRs to the other replicas"
+                );
+            }
+            Err(error) => tracing::debug!(%error, "can't leave the ISRs yet; retrying"),
+        }
+        false
+    }
+
+    /// The other brokers that say that their disks are healthy.
+    async fn healthy_peers(&self) -> BTreeSet<BrokerId> {
+        let (view, request) = (self.metadata.view(), &DiskHealth::request().with_topics(Some(Vec::new())));
+        let others = view.brokers.keys().copied().filter(|broker| *broker != self.table.me());
+        let calls = others.map(|broker| async move {
+            let response = tokio::time::timeout(PEER_TIMEOUT, self.peers.call(broker, request, VERSION))
+                .await
+                .ok()??;
+            Some((broker, DiskHealth::of(response.results.first()?).state))
+        });
+        let states: Vec<_> = join_all(calls).await.into_iter().flatten().collect();
+        let healthy: BTreeSet<_> = states
+            .iter()
+            .filter(|(_, state)| *state == DiskState::Healthy)
+            .map(|(broker, _)| *broker)
+            .collect();
+        self.shared.others_are_slow.store(healthy.is_empty() && !states.is_empty(), Ordering::Relaxed);
+        healthy
+    }
+}

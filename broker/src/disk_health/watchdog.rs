@@ -1,0 +1,129 @@
+//! The threads that watch the disk: one samples it and never waits for it, the other probes it. They are not the
+//! runtime's, because a frozen file system blocks each network thread that appends. Started by `broker`.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
+use loggos_registry::clock;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::{Monitor, TIMEOUT_CONFIG};
+use crate::partition::Table;
+
+const SAMPLE_EVERY: Duration = Duration::from_millis(100);
+/// The network threads are blocked when no task has run for so many samples.
+const BLOCKED_SAMPLES: u32 = 15;
+
+/// What the watchdog shares with the task that steps aside.
+pub(crate) struct Shared {
+    /// The fault of each sample of a disk that isn't healthy.
+    pub(super) fault: watch::Sender<Option<DiskState>>,
+    pub(super) others_are_slow: AtomicBool,
+    /// Closes all Kafka connections, so that clients whose requests are stuck here look for the new leaders.
+    pub(super) disconnect: Box<dyn Fn() + Send + Sync>,
+}
+
+/// The handle of the threads; they end with it.
+pub(crate) struct Watchdog {
+    pub shared: Arc<Shared>,
+    stop: mpsc::Sender<()>,
+    threads: [JoinHandle<()>; 2],
+}
+
+impl Watchdog {
+    pub fn start(table: &Arc<Table>, disconnect: Box<dyn Fn() + Send + Sync>) -> io::Result<Self> {
+        let fault = watch::Sender::new(None);
+        let shared = Arc::new(Shared { fault, others_are_slow: AtomicBool::new(false), disconnect });
+        let ((stop, stopped), (probe, probes)) = (mpsc::channel(), mpsc::sync_channel(1));
+        let probed = Arc::clone(table);
+        let prober = thread::Builder::new()
+            .name("disk-probe".to_owned())
+            .spawn(move || probes.iter().for_each(|()| probed.dir().probe()))?;
+        let sampler =
+            Sampler { table: Arc::clone(table), shared: Arc::clone(&shared), runtime: Handle::current() };
+        let sampler = thread::Builder::new()
+            .name("disk-watchdog".to_owned())
+            .spawn(move || sampler.run(&stopped, &probe))?;
+        Ok(Self { shared, stop, threads: [sampler, prober] })
+    }
+
+    /// Ends the threads. Waits for the disk.
+    pub fn stop(self) {
+        drop(self.stop);
+        for thread in self.threads {
+            let _ = thread.join();
+        }
+    }
+}
+
+struct Sampler {
+    table: Arc<Table>,
+    shared: Arc<Shared>,
+    runtime: Handle,
+}
+
+impl Sampler {
+    fn run(self, stopped: &mpsc::Receiver<()>, probe: &mpsc::SyncSender<()>) {
+        let mut monitor = Monitor::new(clock::moment());
+        let mut canary: Option<(tokio::task::JoinHandle<()>, u32)> = None;
+        set_gauges(DiskState::Healthy);
+        while stopped.recv_timeout(SAMPLE_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {
+            let timeout = self.table.configs().duration(TIMEOUT_CONFIG);
+            let others_are_slow = self.shared.others_are_slow.load(Ordering::Relaxed);
+            let seen = monitor.observe(&self.table.dir().signs(), others_are_slow, timeout, clock::moment());
+            if seen.wants_probe {
+                let _ = probe.try_send(());
+            }
+            let before = self.table.set_disk_health(seen.health.clone()).state;
+            if (before, seen.health.state) != (DiskState::Healthy, DiskState::Healthy) {
+                self.shared.fault.send_replace(seen.fault);
+            }
+            canary.take_if(|(task, _)| task.is_finished());
+            if seen.health.state != DiskState::Healthy {
+                // The task also wakes an idle network thread, which takes over the sockets from a blocked one.
+                let (_, samples) = canary.get_or_insert_with(|| (self.runtime.spawn(async {}), 0));
+                *samples = samples.saturating_add(u32::from(seen.fault.is_some()));
+                if *samples == BLOCKED_SAMPLES {
+                    *samples += 1;
+                    (self.shared.disconnect)();
+                }
+            }
+            // Last, because the log may be on the same disk.
+            if before != seen.health.state {
+                set_gauges(seen.health.state);
+                self.log(before, &seen.health);
+            }
+        }
+    }
+
+    fn log(&self, before: DiskState, DiskHealth { state, cause }: &DiskHealth) {
+        let (broker, path) = (self.table.me(), self.table.dir().path().display());
+        match state {
+            DiskState::Failed => tracing::error!(
+                %broker, %path, cause,
+                "the disk has failed and the log directory is offline; this broker steps aside, and recovers when the disk works"
+            ),
+            _ if state.is_sick() => tracing::error!(
+                %broker, %path, cause, "the disk is {}; this broker steps aside until it works again", state.name()
+            ),
+            _ if before.is_sick() => {
+                tracing::info!(%broker, %path, "the disk works again; this broker catches up")
+            }
+            DiskState::Slow => tracing::info!(%broker, %path, cause, "the disk is slow"),
+            _ => tracing::debug!(%broker, %path, "the disk is no longer slow"),
+        }
+    }
+}
+
+fn set_gauges(now: DiskState) {
+    for state in [DiskState::Slow, DiskState::Hung, DiskState::Full, DiskState::Failed] {
+        metrics::gauge!("loggos_disk_fault", "role" => "broker", "cause" => state.name())
+            .set(u8::from(state == now));
+    }
+    metrics::gauge!("loggos_broker_log_dir_offline").set(u8::from(now == DiskState::Failed));
+}

@@ -1,0 +1,40 @@
+//! The open connections of all listeners, so that a thread outside the runtime can close them. Their own tasks may be
+//! blocked in the disk. Called by `connection` and, through `broker`, by `disk_health`.
+
+use std::collections::HashMap;
+use std::net::Shutdown;
+use std::sync::Arc;
+
+use loggos_trust::stream::Stream;
+use parking_lot::Mutex;
+
+/// The streams by their addresses in memory.
+#[derive(Default)]
+pub(crate) struct OpenConnections(Mutex<HashMap<usize, Arc<Stream>>>);
+
+/// Keeps a stream in the set until it is dropped.
+pub(super) struct Registered<'a> {
+    pub stream: Arc<Stream>,
+    all: &'a OpenConnections,
+}
+
+impl OpenConnections {
+    pub(super) fn register(&self, stream: Stream) -> Registered<'_> {
+        let stream = Arc::new(stream);
+        self.0.lock().insert(Arc::as_ptr(&stream).addr(), Arc::clone(&stream));
+        Registered { stream, all: self }
+    }
+
+    /// Has each client see its connection end.
+    pub fn close_all(&self) {
+        for stream in self.0.lock().values() {
+            let _ = socket2::SockRef::from(stream.tcp()).shutdown(Shutdown::Both);
+        }
+    }
+}
+
+impl Drop for Registered<'_> {
+    fn drop(&mut self) {
+        self.all.0.lock().remove(&Arc::as_ptr(&self.stream).addr());
+    }
+}

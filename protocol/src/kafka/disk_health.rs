@@ -1,0 +1,81 @@
+//! The health of a broker's disk. It travels as JSON in a tagged field of DescribeLogDirs, and only to clients that put
+//! the same tag into their request. Apache Kafka ignores the tag.
+
+use serde::{Deserialize, Serialize};
+
+use super::ErrorCode;
+use super::messages::DescribeLogDirsRequest;
+use super::messages::describe_log_dirs_response::DescribeLogDirsResult;
+
+/// The tag, in the request and in each result of the response.
+pub const HEALTH_TAG: i32 = 10_029;
+
+/// How a disk is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum DiskState {
+    /// It works.
+    #[default]
+    Healthy,
+    /// A write has taken long lately. The broker keeps its roles, and takes none from a hung one.
+    Slow,
+    /// A write does not return.
+    Hung,
+    /// It has no space.
+    Full,
+    /// A write or sync has failed.
+    Failed,
+}
+
+impl DiskState {
+    /// Whether its broker steps aside.
+    pub const fn is_sick(self) -> bool {
+        matches!(self, Self::Hung | Self::Full | Self::Failed)
+    }
+
+    /// Its name in metrics and messages.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Slow => "slow",
+            Self::Hung => "hung",
+            Self::Full => "full",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+/// A disk's state, and why.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiskHealth {
+    /// The state.
+    pub state: DiskState,
+    /// What went wrong; empty on a healthy disk. It may name a topic's file.
+    pub cause: String,
+}
+
+impl DiskHealth {
+    /// A request for all partitions that also asks for the health.
+    pub fn request() -> DescribeLogDirsRequest {
+        let request = DescribeLogDirsRequest::default().with_topics(None);
+        request.with_unknown_tagged_field(HEALTH_TAG, bytes::Bytes::new())
+    }
+
+    /// The tagged field's value.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    /// That of a log directory. A broker that doesn't know the tag only tells whether it is offline.
+    pub fn of(dir: &DescribeLogDirsResult) -> Self {
+        let tagged = dir.unknown_tagged_fields.get(&HEALTH_TAG);
+        tagged.and_then(|bytes| serde_json::from_slice(bytes).ok()).unwrap_or_else(|| {
+            if ErrorCode::new(dir.error_code).is_none() {
+                return Self::default();
+            }
+            Self { state: DiskState::Failed, cause: "a log directory is offline".to_owned() }
+        })
+    }
+}

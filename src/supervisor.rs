@@ -1,0 +1,315 @@
+//! The running parts of a server. A part whose disk has failed trusts nothing that it holds, so it is stopped and goes
+//! through a normal start once the disk works again (docs/decisions/0029). Called by `roles`.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use loggos_broker::disk_health::Backoff;
+use loggos_broker::{Broker, BrokerHandle, BrokerOptions};
+use loggos_coordinator::{CoordinatorHandle, DriverError, LedgerError};
+use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
+use loggos_registry::clock;
+use loggos_registry::lease::Moment;
+use loggos_storage::disk::FsDisk;
+use loggos_storage::probe;
+use loggos_trust::Trust;
+use tokio::task::JoinHandle;
+
+use crate::banner::Addresses;
+use crate::config::CellOptions;
+use crate::console::embedded::{Cell, Embedded};
+use crate::console::options::Policy;
+use crate::http::{NotReady, Port, coordinator_routes};
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// How often a failed disk is tried.
+const PROBE_EVERY: Duration = Duration::from_secs(1);
+/// An election takes less than this, and is no reason to be unready.
+const QUORUM_GRACE: Duration = Duration::from_secs(2);
+
+/// Starts the coordination server with these options.
+pub type StartCoordinator =
+    Box<dyn Fn(CellOptions) -> LocalBoxFuture<'static, Result<CoordinatorHandle, String>>>;
+
+/// When a part that has failed is started again.
+#[derive(Default)]
+struct Restart {
+    backoff: Backoff,
+    /// `None` while the part works.
+    not_before: Option<Moment>,
+    /// The file on which the disk failed last.
+    failed_path: Option<PathBuf>,
+}
+
+impl Restart {
+    fn failed(&mut self, path: Option<&Path>) {
+        let now = clock::moment();
+        self.not_before = Some(now.plus(self.backoff.after_fault(now)));
+        self.failed_path = path.map(Path::to_owned);
+    }
+
+    /// Whether the back-off is over, and the disk under `dir` works.
+    async fn is_due(&mut self, dir: &Path) -> bool {
+        if self.not_before.is_none_or(|at| clock::moment() < at) {
+            return false;
+        }
+        self.not_before = Some(clock::moment().plus(PROBE_EVERY));
+        let (dir, path) = (dir.to_owned(), self.failed_path.clone());
+        let probed =
+            tokio::task::spawn_blocking(move || probe::check_recovered(&FsDisk, &dir, path.as_deref()));
+        matches!(probed.await, Ok(Ok(())))
+    }
+
+    /// Notes how a start went; gives what has started.
+    fn started<T>(&mut self, part: &str, started: Result<T, String>) -> Option<T> {
+        self.not_before = None;
+        if let Err(error) = &started {
+            tracing::error!(error, "the {part} can't start again yet; retrying");
+            self.failed(self.failed_path.clone().as_deref());
+        }
+        started.ok()
+    }
+}
+
+/// A server's coordination server.
+pub struct CoordinatorPart {
+    /// `None` from a failure of its disk until its next start.
+    pub handle: Option<CoordinatorHandle>,
+    cell: CellOptions,
+    start: StartCoordinator,
+    restart: Restart,
+}
+
+impl CoordinatorPart {
+    /// One that runs. It keeps its ports when it starts again.
+    pub fn new(handle: CoordinatorHandle, mut cell: CellOptions, start: StartCoordinator) -> Self {
+        cell.peer_listen = handle.peer_addr();
+        if handle.takes_clients() {
+            cell.coordinator_listen = handle.client_addr();
+        }
+        show_coordinator_failure(false);
+        Self { handle: Some(handle), cell, start, restart: Restart::default() }
+    }
+}
+
+/// A server's broker.
+pub struct BrokerPart {
+    /// `None` while it starts again.
+    pub handle: Option<BrokerHandle>,
+    pub options: BrokerOptions,
+    policy: Policy,
+    console: Option<Embedded>,
+    reloading: Option<JoinHandle<()>>,
+    restart: Restart,
+}
+
+impl BrokerPart {
+    /// One that runs. It keeps its port when it starts again.
+    pub fn new(handle: BrokerHandle, mut options: BrokerOptions, policy: Policy) -> Self {
+        if !options.configs.contains_key("listeners") {
+            options.listen = handle.kafka_addr();
+        }
+        Self {
+            handle: Some(handle),
+            options,
+            policy,
+            console: None,
+            reloading: None,
+            restart: Restart::default(),
+        }
+    }
+
+    /// Drops everything else that holds the broker's session.
+    async fn detach(&mut self) {
+        if let Some(console) = self.console.take() {
+            console.stop().await;
+        }
+        if let Some(reloading) = self.reloading.take() {
+            reloading.abort();
+            let _ = reloading.await;
+        }
+    }
+
+    async fn stop(&mut self) {
+        self.detach().await;
+        if let Some(handle) = self.handle.take() {
+            handle.shutdown().await;
+        }
+    }
+}
+
+/// The parts of a server.
+pub struct Parts {
+    pub data_dir: PathBuf,
+    pub trust: Trust,
+    pub port: Port,
+    pub coordinator: Option<CoordinatorPart>,
+    pub broker: Option<BrokerPart>,
+}
+
+impl Parts {
+    /// Puts the parts behind the HTTP port, and records where they listen.
+    ///
+    /// # Errors
+    /// A sentence.
+    pub async fn publish(&mut self) -> Result<Addresses, String> {
+        let coordinator = self.coordinator.as_ref().and_then(|part| part.handle.as_ref());
+        if let Some(part) = &mut self.broker {
+            part.detach().await;
+            if let Some(broker) = &part.handle {
+                let cell = Cell {
+                    operator: coordinator.map(CoordinatorHandle::operator),
+                    ensemble: Some(part.options.coordinator.clone()),
+                    trust: self.trust.clone(),
+                };
+                part.console = Some(Embedded::start(broker, &self.port, part.policy, &self.data_dir, cell));
+                if part.options.configs.keys().any(|name| name.ends_with(".location")) {
+                    let authentication = broker.authentication();
+                    let reloading = crate::signals::on_hangup(move || authentication.reload_certificates());
+                    part.reloading = Some(reloading.map_err(|error| error.to_string())?);
+                }
+            }
+        }
+        let broker = self.broker.as_ref().and_then(|part| part.handle.as_ref());
+        if broker.is_some() == self.broker.is_some() {
+            self.port.guard().started(broker);
+        }
+        if let Some(broker) = broker {
+            let (id, health) = (broker.broker_id(), broker.disk_health());
+            self.port.readiness().depend_on(Box::new(move || {
+                let DiskHealth { state, cause } = health.borrow().clone();
+                let verb = if state == DiskState::Failed { "has" } else { "is" };
+                let reason = format!("the disk of broker {id} {verb} {}", state.name());
+                state.is_sick().then_some(NotReady { reason, details: cause })
+            }));
+        }
+        // Before the addresses are published: a script that waits for them may ask at once.
+        self.port.start(
+            coordinator.map(|own| coordinator_routes::router(own.operator())),
+            loggos_broker::troubles,
+        );
+        let listeners =
+            broker.iter().flat_map(|broker| broker.listeners()).filter(|one| one.protocol.is_some());
+        let addresses = Addresses {
+            kafka: broker.map(BrokerHandle::kafka_addr),
+            listeners: listeners.map(|one| (one.name.clone(), one.listen)).collect(),
+            coordinator: coordinator.filter(|own| own.takes_clients()).map(CoordinatorHandle::client_addr),
+            peer: coordinator.map(CoordinatorHandle::peer_addr),
+            http: self.port.address(),
+            pid: std::process::id(),
+        };
+        addresses.keep(&self.data_dir)?;
+        Ok(addresses)
+    }
+
+    /// Keeps the parts running and `/readyz` current. Returns only a failure that no restart would cure.
+    pub async fn supervise(&mut self) -> DriverError {
+        let mut quorum_at = clock::moment();
+        loop {
+            if let Err(error) = self.wait().await {
+                return error;
+            }
+            let (has_quorum, has_lease) = (self.has_quorum().await, self.has_lease());
+            if has_quorum && has_lease {
+                quorum_at = clock::moment();
+            }
+            self.port.readiness().wait(match (&self.coordinator, &self.broker) {
+                (Some(CoordinatorPart { handle: None, .. }), _) => {
+                    "the disk of the coordination server has failed"
+                }
+                (_, Some(BrokerPart { handle: None, .. })) => "the broker recovers its logs",
+                _ if clock::moment() < quorum_at.plus(QUORUM_GRACE) => "",
+                _ if !has_quorum => "the coordination servers have no quorum",
+                _ => "the broker has no session: the coordinator has no quorum, or can't be reached",
+            });
+            // Without a quorum the broker could not join again, and until then it may serve reads.
+            if (self.restart_coordinator().await || (has_quorum && self.restart_broker().await))
+                && let Err(error) = self.publish().await
+            {
+                tracing::warn!(error, "the server runs again, but can't record its addresses");
+            }
+        }
+    }
+
+    /// Waits until the next look, or a failure of the coordination server.
+    async fn wait(&mut self) -> Result<(), DriverError> {
+        let pause = tokio::time::sleep(LOOK_EVERY);
+        let Some(CoordinatorPart { handle: running @ Some(_), restart, .. }) = &mut self.coordinator else {
+            pause.await;
+            return Ok(());
+        };
+        let error = tokio::select! {
+            () = pause => return Ok(()),
+            error = running.as_mut().expect("the pattern says so").failed() => error,
+        };
+        match &error {
+            DriverError::Ledger(LedgerError::Journal(error)) => restart.failed(error.path()),
+            DriverError::Ledger(LedgerError::Io { path, .. }) => restart.failed(Some(path)),
+            _ => return Err(error),
+        }
+        *running = None;
+        show_coordinator_failure(true);
+        tracing::error!(%error, "the disk of the coordination server has failed; it recovers when the disk works");
+        Ok(())
+    }
+
+    /// Whether this server's coordination server, if it is to have one, is part of a cell that has a leader.
+    async fn has_quorum(&self) -> bool {
+        let Some(part) = &self.coordinator else { return true };
+        let Some(handle) = &part.handle else { return false };
+        handle.operator().status().await.is_some_and(|status| !matches!(status.mode, "looking" | "read-only"))
+    }
+
+    fn has_lease(&self) -> bool {
+        self.broker.as_ref().and_then(|part| part.handle.as_ref()).is_none_or(BrokerHandle::has_lease)
+    }
+
+    /// Whether the coordination server has started again.
+    async fn restart_coordinator(&mut self) -> bool {
+        let Some(part) = &mut self.coordinator else { return false };
+        if !part.restart.is_due(&self.data_dir.join("coordinator")).await {
+            return false;
+        }
+        tracing::info!("the disk works again; the coordination server recovers its ledger");
+        part.handle = part.restart.started("coordination server", (part.start)(part.cell.clone()).await);
+        show_coordinator_failure(part.handle.is_none());
+        part.handle.is_some()
+    }
+
+    /// Whether the broker has started again.
+    async fn restart_broker(&mut self) -> bool {
+        let Some(part) = &mut self.broker else { return false };
+        if part.restart.not_before.is_none()
+            && let Some(failure) = part.handle.as_ref().and_then(BrokerHandle::disk_failure)
+        {
+            part.restart.failed(failure.failed_path());
+        }
+        if !part.restart.is_due(&part.options.data_dir).await {
+            return false;
+        }
+        tracing::info!("the disk works again; the broker restarts to recover its logs");
+        self.port.guard().stopping();
+        part.stop().await;
+        let started = Broker::start_with(part.options.clone(), self.trust.clone()).await;
+        part.handle = part.restart.started("broker", started.map_err(|error| error.to_string()));
+        part.handle.is_some()
+    }
+
+    /// Stops the parts, in the reverse order of their start.
+    pub async fn stop(&mut self) {
+        self.port.readiness().wait("stopping");
+        self.port.guard().stopping();
+        if let Some(broker) = &mut self.broker {
+            broker.stop().await;
+        }
+        if let Some(coordinator) = self.coordinator.take().and_then(|part| part.handle) {
+            coordinator.shutdown().await;
+        }
+    }
+}
+
+fn show_coordinator_failure(has_failed: bool) {
+    metrics::gauge!("loggos_disk_fault", "role" => "coordinator", "cause" => DiskState::Failed.name())
+        .set(u8::from(has_failed));
+}

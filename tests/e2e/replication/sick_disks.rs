@@ -1,0 +1,255 @@
+//! One of three servers has a failed, full, slow or hung disk: it steps aside, says why, and comes back by itself.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::metadata_response::MetadataResponsePartition;
+use loggos_protocol::kafka::messages::*;
+use tempfile::TempDir;
+
+use crate::support::disk_image::Image;
+use crate::support::faulty_disk::{Fault, FaultyDisk};
+use crate::support::process::{Server, eventually, free_port, http_get, is_root, loggos, loggos_ok};
+use crate::support::produce_load::{Plan, ProduceLoad, check};
+use crate::support::requests::written;
+use crate::support::wire::{Client, name};
+
+const PARTITIONS: i32 = 3;
+/// Neither lag nor a busy machine changes an ISR, so only stepping aside does.
+const STEADY: [&str; 10] = [
+    "--session-timeout-ms",
+    "8000",
+    "--set",
+    "replica.lag.time.max.ms=600000",
+    "--set",
+    "loggos.journal.bytes=33554432",
+    "--set",
+    "leader.imbalance.check.interval.seconds=1",
+    "--threads",
+    "2",
+];
+
+/// Three combined servers under load, with a topic `busy` and a topic `idle`. Server `at` is broker `at + 1`.
+struct Cluster {
+    servers: Vec<Server>,
+    disks: Vec<FaultyDisk>,
+    _dir: TempDir,
+}
+
+impl Cluster {
+    /// The first server keeps its data in `first`, if that is given.
+    fn start(first: Option<&Path>) -> Self {
+        let dir = TempDir::with_prefix("loggos-sick-").expect("a temporary directory");
+        let peers: Vec<String> = (0..3).map(|_| format!("127.0.0.1:{}", free_port())).collect();
+        let disks: Vec<FaultyDisk> = peers.iter().map(|_| FaultyDisk::new()).collect();
+        let server = |at: usize| {
+            let (id, all) = ((at + 1).to_string(), peers.join(","));
+            let data: PathBuf = first.filter(|_| at == 0).unwrap_or(dir.path()).join(&id);
+            let own = ["--broker-id", &id, "--servers", &all, "--peer-listen", &peers[at]];
+            disks[at].server(&data, &[], &[&own[..], &["--bulk-listen", "127.0.0.1:0"], &STEADY].concat())
+        };
+        let mut servers: Vec<Server> = (0..3).map(server).collect();
+        let logs: Vec<_> = servers.iter_mut().map(Server::spawn).collect();
+        servers.iter_mut().zip(logs).for_each(|(server, log)| server.wait_up(log));
+        let cluster = Self { servers, disks, _dir: dir };
+        Client::connect(&cluster.servers[0]).create("idle", &[1, 2, 3], &[("min.insync.replicas", "2")]);
+        let create = "topic create busy --partitions 3 --replication-factor 3 --config min.insync.replicas=2";
+        loggos_ok(&[Vec::from_iter(create.split(' ')), vec!["--bootstrap", &cluster.bootstrap()]].concat());
+        cluster.is_back(0);
+        cluster
+    }
+
+    fn bootstrap(&self) -> String {
+        self.servers.iter().map(Server::bootstrap).collect::<Vec<_>>().join(",")
+    }
+
+    fn plan(&self) -> Plan {
+        let (bootstrap, topic) = (self.bootstrap(), "busy".to_owned());
+        Plan { bootstrap, topic, partitions: PARTITIONS, idempotent: true, record_bytes: 100 }
+    }
+
+    /// The metadata that the server after `at` has.
+    fn metadata(&self, at: usize) -> MetadataResponse {
+        Client::connect(&self.servers[(at + 1) % 3]).call(12, &MetadataRequest::default().with_topics(None))
+    }
+
+    fn partitions(&self, at: usize) -> Vec<MetadataResponsePartition> {
+        let ours = self.metadata(at).topics.into_iter().filter(|topic| !topic.is_internal);
+        ours.flat_map(|topic| topic.partitions).collect()
+    }
+
+    fn controller(&self) -> usize {
+        usize::try_from(self.metadata(0).controller_id.0 - 1).expect("there is one")
+    }
+
+    fn cell_leader(&self) -> usize {
+        let leads = |server: &Server| {
+            let (_, status) = http_get(server.addresses().http, "/commands/status");
+            serde_json::from_str::<serde_json::Value>(&status).is_ok_and(|status| status["mode"] == "leader")
+        };
+        let mut found = None;
+        eventually("the cell has a leader", || {
+            found = self.servers.iter().position(leads);
+            found.is_some()
+        });
+        found.expect("it has")
+    }
+
+    fn has_left(&self, at: usize, load: &ProduceLoad, words: &str) {
+        let id = BrokerId(at as i32 + 1);
+        eventually("it is in no ISR", || {
+            self.partitions(at).iter().all(|one| one.isr_nodes.len() == 2 && !one.isr_nodes.contains(&id))
+        });
+        progresses(load);
+        let http = self.servers[at].addresses().http;
+        eventually(&format!("/readyz says that its disk {words}"), || {
+            let (status, why) = http_get(http, "/readyz");
+            status == 503 && why.contains(&format!("the disk of broker {} {words}", id.0))
+        });
+        assert_eq!(http_get(http, "/healthz").0, 200);
+        let cause = words.rsplit(' ').next().expect("a word");
+        let gauge = format!("loggos_disk_fault{{role=\"broker\",cause=\"{cause}\"}} 1");
+        eventually(&gauge, || http_get(http, "/metrics").1.contains(&gauge));
+    }
+
+    fn is_back(&self, at: usize) {
+        eventually("it is ready", || http_get(self.servers[at].addresses().http, "/readyz").0 == 200);
+        eventually("it is in sync, and leads", || {
+            let partitions = self.partitions(at);
+            partitions.len() > PARTITIONS as usize
+                && partitions.iter().all(|one| one.isr_nodes.len() == 3)
+                && partitions.iter().any(|one| one.leader_id.0 == at as i32 + 1)
+        });
+    }
+
+    fn doctor_says(&self, sentence: &str) {
+        eventually(sentence, || {
+            String::from_utf8_lossy(&loggos(&["doctor", "--bootstrap", &self.bootstrap()]).stdout)
+                .contains(sentence)
+        });
+    }
+}
+
+/// Thaws its file system also if the test fails, because a process that waits for it can't be killed.
+struct Frozen<'a>(&'a Image);
+
+impl<'a> Frozen<'a> {
+    fn new(image: &'a Image) -> Self {
+        image.freeze();
+        Self(image)
+    }
+}
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        self.0.thaw();
+    }
+}
+
+/// Waits until each partition has acknowledged another record.
+fn progresses(load: &ProduceLoad) {
+    let count = |partition| load.snapshot().get(&partition).map_or(0, Vec::len);
+    for partition in 0..PARTITIONS {
+        let before = count(partition);
+        eventually("a partition takes records", || count(partition) > before);
+    }
+}
+
+/// Has a server that `victim` picks suffer each fault in turn.
+fn survives(faults: &[(Fault, &str, &str)], victim: impl Fn(&Cluster) -> usize) {
+    let cluster = Cluster::start(None);
+    let load = ProduceLoad::start(cluster.plan());
+    for &(fault, part, words) in faults {
+        progresses(&load);
+        let at = victim(&cluster);
+        cluster.disks[at].inject(fault, part);
+        cluster.has_left(at, &load, words);
+        cluster.servers[at].logs(&["ERROR", &format!("the disk {words}")]);
+        cluster.doctor_says(&format!("The disk of broker {} {}", at + 1, words.replace("is hung", "hangs")));
+        cluster.disks[at].heal();
+        cluster.is_back(at);
+    }
+    check(&cluster.plan(), &load.end());
+}
+
+#[test]
+fn the_controller_steps_aside_while_its_logs_or_only_its_journal_fail() {
+    let faults =
+        [(Fault::FailedSyncs, "/broker/", "has failed"), (Fault::Failed, "/broker/journal/", "has failed")];
+    survives(&faults, Cluster::controller);
+}
+
+#[test]
+fn a_server_that_can_reserve_no_space_steps_aside() {
+    survives(&[(Fault::Full, "/", "is full")], |_| 2);
+}
+
+#[test]
+fn the_cell_s_leader_steps_aside_while_its_whole_volume_fails_or_hangs() {
+    survives(&[(Fault::Failed, "/", "has failed"), (Fault::Hung, "/", "is hung")], Cluster::cell_leader);
+}
+
+#[test]
+fn one_slow_disk_steps_aside_and_three_do_not() {
+    let cluster = Cluster::start(None);
+    let load = ProduceLoad::start(cluster.plan());
+    progresses(&load);
+    let (slow, before) = (Fault::Slow(Duration::from_secs(3)), cluster.partitions(0));
+    cluster.disks.iter().for_each(|disk| disk.inject(slow, "/broker/"));
+    for server in &cluster.servers {
+        eventually("it says that it is slow", || {
+            http_get(server.addresses().http, "/readyz").1.contains("is slow")
+        });
+    }
+    progresses(&load);
+    progresses(&load);
+    assert_eq!(cluster.partitions(0), before, "no leader epoch and no ISR has changed");
+    cluster.disks[1..].iter().for_each(FaultyDisk::heal);
+    cluster.has_left(0, &load, "is hung");
+    cluster.disks[0].heal();
+    cluster.is_back(0);
+    check(&cluster.plan(), &load.end());
+}
+
+#[test]
+fn a_server_steps_aside_while_its_file_system_is_frozen_or_full_and_deletes_what_its_leader_deletes() {
+    let Some(image) = is_root().then(|| Image::new(200)).flatten() else { return };
+    let cluster = Cluster::start(Some(image.path()));
+    let load = ProduceLoad::start(cluster.plan());
+    progresses(&load);
+    let frozen = Frozen::new(&image);
+    cluster.has_left(0, &load, "is hung");
+    drop(frozen);
+    cluster.is_back(0);
+
+    let mut leader = Client::connect(&cluster.servers[1]);
+    leader.create("old", &[2, 1, 3], &[("segment.bytes", "100")]);
+    (0..5).for_each(|_| written(&mut leader, "old", -1));
+    let oldest = cluster.servers[0].data_dir().join("broker/old-0/00000000000000000000.log");
+    assert!(oldest.exists());
+    image.fill();
+    cluster.has_left(0, &load, "is full");
+    let all = delete_records_request::DeleteRecordsPartition::default().with_offset(5);
+    let topic = delete_records_request::DeleteRecordsTopic::default()
+        .with_name(name("old"))
+        .with_partitions(vec![all]);
+    let request = DeleteRecordsRequest::default().with_timeout_ms(30_000).with_topics(vec![topic]);
+    assert_eq!(ErrorCode::new(leader.call(2, &request).topics[0].partitions[0].error_code), ErrorCode::NONE);
+    eventually("the full broker deletes them too", || !oldest.exists());
+    image.free();
+    cluster.is_back(0);
+    check(&cluster.plan(), &load.end());
+}
+
+#[test]
+fn a_server_without_a_quorum_is_alive_and_not_ready() {
+    let mut cluster = Cluster::start(None);
+    cluster.servers[1..].iter_mut().for_each(Server::kill);
+    let http = cluster.servers[0].addresses().http;
+    let unready = (503, "not ready: the coordination servers have no quorum\n".to_owned());
+    eventually("it says why", || http_get(http, "/readyz") == unready);
+    assert_eq!(http_get(http, "/healthz").0, 200);
+    cluster.servers[1].restart();
+    eventually("it is ready", || http_get(http, "/readyz").0 == 200);
+}
