@@ -81,6 +81,7 @@ impl World {
     pub fn operate(&mut self) {
         let delay = if self.is_peace { 600 } else { self.rng.random_range(300..1_200) };
         self.after(delay, Event::Operate);
+        self.brokers().into_iter().for_each(|broker| self.recover(broker));
         let mut states = self.registry.states.values();
         let Some(state) = states.find(|state| state.isr.is_empty() && state.elr.is_empty()) else { return };
         if state.awaited.iter().any(|(broker, life)| self.directories[broker].holds(life)) {

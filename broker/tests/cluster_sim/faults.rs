@@ -210,12 +210,8 @@ impl World {
         self.faults.cuts.clear();
         self.faults.isolated.clear();
         self.faults.idle_until = 0;
-        for (broker, disease) in std::mem::take(&mut self.faults.diseases) {
+        for broker in std::mem::take(&mut self.faults.diseases).into_keys() {
             self.apply_disease(broker);
-            // The directory is offline until the next start.
-            if matches!(disease, Disease::Failed | Disease::Full) {
-                self.crash(broker, false, 1);
-            }
         }
     }
 
@@ -264,12 +260,15 @@ impl World {
         }
     }
 
-    /// A clean stop: hands over the leaderships, ends the session, and closes the logs.
     fn stop(&mut self, broker: BrokerId, downtime: i64) {
-        let Some(process) = self.running.get(&broker).filter(|_| !self.faults.diseases.contains_key(&broker))
-        else {
-            return;
-        };
+        if !self.faults.diseases.contains_key(&broker) {
+            self.shut_down(broker, downtime);
+        }
+    }
+
+    /// A clean stop: hands over the leaderships, ends the session, and closes the logs.
+    pub fn shut_down(&mut self, broker: BrokerId, downtime: i64) {
+        let Some(process) = self.running.get(&broker) else { return };
         let (session, led) = (process.session, process.partitions());
         if self.reaches_coordinator(broker) && self.registry.is_live(session) {
             for partition in led.into_iter().filter(|partition| partition.leads()) {

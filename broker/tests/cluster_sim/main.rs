@@ -7,6 +7,7 @@
 //! | `world` | time, events, the network, and the course of a run |
 //! | `registry` | the coordinator: sessions, registrations and versioned states |
 //! | `process` | a broker's start, registration and background tasks |
+//! | `disk_health` | its watch over its disk |
 //! | `replication` | fetch sessions between brokers |
 //! | `clients` | producers and consumers |
 //! | `faults`, `directories`, `corruption` | what goes wrong |
@@ -21,6 +22,7 @@
 mod clients;
 mod corruption;
 mod directories;
+mod disk_health;
 mod faults;
 mod oracle;
 mod process;
@@ -53,6 +55,7 @@ pub(crate) enum Bug {
     IgnoresMinInSync,
     ForgetsEligibleReplicas,
     IgnoresFollowersWithoutLease,
+    StaysWithSickDisk,
 }
 
 const BUGS: &[(Bug, Scenario)] = &[
@@ -67,10 +70,11 @@ const BUGS: &[(Bug, Scenario)] = &[
     (Bug::IgnoresMinInSync, Scenario::Storm),
     (Bug::ForgetsEligibleReplicas, Scenario::Network),
     (Bug::IgnoresFollowersWithoutLease, Scenario::Network),
+    (Bug::StaysWithSickDisk, Scenario::SickDisk),
 ];
 
 /// The scenarios that run only when they are named.
-const SWITCHED_OFF: &[Scenario] = &[Scenario::SickDisk, Scenario::Corruption];
+const SWITCHED_OFF: &[Scenario] = &[Scenario::Corruption];
 
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()

@@ -17,6 +17,7 @@ use loggos_registry::{Fate, clock};
 use rand::RngExt;
 
 use crate::Bug;
+use crate::disk_health::Watchdog;
 use crate::faults::Disease;
 use crate::registry::{SESSION_MS, TOPIC_ID, Write, topic};
 use crate::replication::{FetchSession, Fetcher};
@@ -35,6 +36,7 @@ pub struct Process {
     pub fetchers: BTreeMap<(BrokerId, BrokerEpoch), Fetcher>,
     /// Its followers' connections.
     pub fetch_sessions: BTreeMap<u64, FetchSession>,
+    pub watchdog: Watchdog,
     /// Whether it has a registration in `session`.
     is_registered: bool,
     /// The version of its lives node after it has fenced its earlier lives, and after it has left the ISRs.
@@ -95,6 +97,7 @@ impl World {
             paused_until: 0,
             fetchers: BTreeMap::new(),
             fetch_sessions: BTreeMap::new(),
+            watchdog: Watchdog::new(),
             is_registered: false,
             fenced: None,
             disowned: None,
@@ -173,6 +176,7 @@ impl World {
         }
         let Some(view) = self.process(broker).view.clone() else { return };
         self.request(broker, None);
+        self.watch_disk(broker, &view);
         self.fetch(broker);
         self.change_isr(broker, &view);
         // Every broker acts as a controller here, each with a view of its own age.

@@ -35,9 +35,13 @@ pub const EXPECTED: &[&str] = &[
     "directory replaced",
     "directory returned",
     "elected from the ELR",
+    "failed",
+    "full",
+    "hung",
     "power cut",
     "read",
     "reassigned",
+    "recovered",
     "truncated",
 ];
 

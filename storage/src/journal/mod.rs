@@ -387,7 +387,8 @@ impl Journal {
 
     /// The failure after which it writes nothing more.
     pub fn failure(&self) -> Option<JournalError> {
-        self.shared.queue.lock().failed.clone().filter(|error| !matches!(error, JournalError::Closed))
+        let queue = self.shared.queue.lock();
+        queue.failed.clone().filter(|error| !(queue.closed && matches!(error, JournalError::Closed)))
     }
 
     /// The beginning of what is not released.
