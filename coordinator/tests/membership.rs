@@ -271,6 +271,26 @@ fn a_leader_with_a_stalled_disk_hands_over() {
 }
 
 #[test]
+fn with_all_disks_slow_the_leader_stays_and_a_lost_one_is_replaced() {
+    for write_ms in [300, 800, 2_000] {
+        let mut cell = Cell::of(3);
+        let old = cell.elect();
+        cell.run(LONG);
+        let ballot = cell.nodes[&old].view.ballot;
+        cell.write_time = Duration::from_millis(write_ms);
+        for _ in 0..10 {
+            cell.propose(old, "a");
+            cell.run(cell.write_time * 2 / 3);
+        }
+        cell.run(cell.write_time * 3);
+        assert_eq!((cell.nodes[&old].view.ballot, cell.entries(old).len()), (ballot, 10));
+        cell.crash(old);
+        cell.until("another leader", |cell| cell.leader().is_some());
+        cell.check();
+    }
+}
+
+#[test]
 fn a_server_below_everybodys_log_gets_a_snapshot_and_then_the_tail() {
     let options = Options { snapshot_entries: 100, keep_slots: 20, ..Options::default() };
     let mut cell = Cell::with(full(3), options, Mutations::NONE);

@@ -120,6 +120,13 @@ impl Outbox {
         self.known_upto
     }
 
+    /// The slot of the oldest vote that is not durable yet.
+    pub fn oldest_vote(&self) -> Option<Slot> {
+        self.held
+            .iter()
+            .find_map(|(_, held)| if let Held::Vote { slot, .. } = held { Some(*slot) } else { None })
+    }
+
     /// Since when the oldest write has been under way.
     pub fn oldest(&self) -> Option<Moment> {
         self.under_way.front().map(|(_, since, _)| *since)

@@ -95,6 +95,8 @@ pub struct Cell {
     sequence: u64,
     /// How long a message takes.
     pub delay: Duration,
+    /// How long a write takes.
+    pub write_time: Duration,
     /// Whether a server may find that the rules are broken: it ends then.
     pub may_stop: bool,
     /// Messages reach only those with whom their sender says that it wants to be connected.
@@ -147,6 +149,7 @@ impl Cell {
             queue: BTreeMap::new(),
             sequence: 0,
             delay: DELAY,
+            write_time: WRITE,
             may_stop: false,
             peers_only: false,
             cut: BTreeSet::new(),
@@ -256,7 +259,7 @@ impl Cell {
         match action {
             Action::Persist(write) => {
                 node.writes.push(write);
-                self.later(WRITE, Due::Written(server, life));
+                self.later(self.write_time, Due::Written(server, life));
             }
             Action::Send(envelope) if self.peers_only && !node.peers.contains(&envelope.to) => {}
             Action::Send(envelope) => self.later(self.delay, Due::Deliver(envelope)),

@@ -10,7 +10,7 @@ use super::leader::Leadership;
 use super::{Engine, State, Step};
 use crate::paxos::acceptor::Prepared;
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
-use crate::paxos::event::LeaderView;
+use crate::paxos::event::{LeaderView, Ticket};
 use crate::paxos::message::{Message, Promise};
 use crate::paxos::moment::Moment;
 use crate::paxos::outbox::Held;
@@ -23,6 +23,9 @@ const BACK_OFF: Duration = Duration::from_millis(50);
 const BACK_OFF_LIMIT: Duration = Duration::from_secs(2);
 /// Doublings after which the limit is surely reached.
 const DOUBLINGS_LIMIT: u32 = 6;
+
+/// An election waits for writes that take up to this long.
+const WRITE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A phase 1 under way.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -87,8 +90,25 @@ impl Engine {
         }
     }
 
+    /// Writes up to `ticket` are durable. After a slow one in an election, the other servers' promises get as much time.
+    pub(super) fn persisted(&mut self, step: &Step<'_>, ticket: Ticket) {
+        let took = self.outbox.oldest().map_or(Duration::ZERO, |since| step.at().since(since));
+        self.outbox.persisted(ticket);
+        let is_slow = self.view.leader.is_none() && (self.options.resend..WRITE_TIME_MAX).contains(&took);
+        self.promises_due = if is_slow { step.at().after(took * 3) } else { Moment::ZERO };
+    }
+
+    /// Whether an election is waiting for slow disks. Another one would only put more writes in its way.
+    fn awaits_promises(&self, now: Moment) -> bool {
+        let is_writing = self.outbox.oldest().is_some_and(|since| now < since.after(WRITE_TIME_MAX));
+        self.view.leader.is_none() && (is_writing || now < self.promises_due)
+    }
+
     /// No leader was heard for too long.
     pub(super) fn election_due(&mut self, step: &mut Step<'_>) {
+        if self.awaits_promises(step.at()) {
+            return self.await_leader(step);
+        }
         self.state = State::Follower;
         self.forget_leader(step);
         self.await_leader(step);
@@ -200,10 +220,13 @@ impl Engine {
 
     /// Time has passed in phase 1: ask again, or give up for now.
     pub(super) fn tick_candidate(&mut self, step: &mut Step<'_>) {
-        let others = self.other_voters();
+        let (others, awaits_promises) = (self.other_voters(), self.awaits_promises(step.at()));
         let State::Candidate(candidacy) = &mut self.state else { return };
         if candidacy.until <= step.at() {
-            return self.fail(step);
+            if !awaits_promises {
+                return self.fail(step);
+            }
+            candidacy.until = step.at().after(self.options.resend);
         }
         if candidacy.resend_at > step.at() {
             return;

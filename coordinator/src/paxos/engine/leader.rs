@@ -47,6 +47,8 @@ pub(super) struct Leadership {
     pub keep_alives: KeepAlives,
     pub barriers: Barriers,
     pub transfer: Option<Transfer>,
+    /// A slot that was chosen before the own vote was durable, and when that was noticed.
+    pub chosen_without: Option<(Slot, Moment)>,
     pub change: Option<ChangeUnderWay>,
     /// When this leadership began.
     pub since: Moment,
@@ -68,6 +70,7 @@ impl Leadership {
             keep_alives: KeepAlives::default(),
             barriers: Barriers::default(),
             transfer: None,
+            chosen_without: None,
             change: None,
             since: now,
             by_transfer,

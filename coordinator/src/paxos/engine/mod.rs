@@ -137,6 +137,8 @@ pub struct Engine {
     announced: (Ballot, Slot),
     /// Without a leader's word until then, stand for election.
     election_at: Moment,
+    /// Until when an election waits for other servers' disks, if they are as slow as this one's.
+    promises_due: Moment,
     /// That moment was put off since this server stood still.
     graced: bool,
     /// Another server was given time to stand since this one stood last or heard a leader.
@@ -210,6 +212,7 @@ impl Engine {
             answers: 0,
             peers_told: Config::default(),
             started: false,
+            promises_due: Moment::ZERO,
             stopped: false,
             configs: recovered.configs,
             entry: recovered.entry,
@@ -314,7 +317,7 @@ impl Engine {
             Event::Start => return self.start(step),
             Event::Tick => return self.on_tick(step),
             Event::Received(envelope) => return self.receive(step, envelope),
-            Event::Persisted(ticket) => self.outbox.persisted(ticket),
+            Event::Persisted(ticket) => self.persisted(step, ticket),
             Event::Propose(entries) => self.propose(step, entries),
             Event::Read(id) => self.read(step, id),
             Event::Touches { batch, payload } => self.touch(step, batch, payload),

@@ -85,11 +85,20 @@ impl Engine {
         }
     }
 
-    /// A leader whose own disk stalls while the others go on hands over (grey failure).
+    /// A leader whose own disk stalls while the others go on hands over (grey failure). If theirs are as slow, it stays.
     pub(super) fn watch_disk(&mut self, step: &mut Step<'_>) {
-        let stalled =
-            self.outbox.oldest().is_some_and(|since| since.after(self.options.disk_stall) <= step.at());
-        if stalled {
+        let (State::Leader(leading), Some(since)) = (&mut self.state, self.outbox.oldest()) else { return };
+        let mut due = since.after(self.options.disk_stall);
+        if let Some(slot) = self.outbox.oldest_vote() {
+            if slot > self.learner.chosen_upto() {
+                return;
+            }
+            leading.chosen_without.take_if(|(known, _)| *known != slot);
+            let (_, chosen_at) = *leading.chosen_without.get_or_insert((slot, step.at()));
+            // An equally slow write takes twice as long if it waits behind another.
+            due = due.max(chosen_at.after(chosen_at.since(since) * 2));
+        }
+        if due <= step.at() {
             self.transfer(step, None);
         }
     }
