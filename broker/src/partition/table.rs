@@ -458,7 +458,7 @@ impl Table {
     /// go, between two views of one session; the others are set aside.
     fn drop_unwanted(&self, last: &View, view: &View) -> Result<(), LogError> {
         let assigns = |view: &View, log: &Log| self.is_assigned(view, log.id().topic_id, log.id().partition);
-        let mut strays = self.strays.lock();
+        let (mut strays, mut deleted) = (self.strays.lock(), Ok(()));
         for log in self.dir.logs().into_iter().filter(|log| !log.is_closed() && !assigns(view, log)) {
             let (topic, topic_id, partition) = (&log.id().topic, log.id().topic_id, log.id().partition);
             if let Some(partition) = self.take(topic_id, partition) {
@@ -467,12 +467,13 @@ impl Table {
             }
             if (is_continuous(last, view) && assigns(last, &log)) || log.size() == 0 {
                 tracing::info!(%topic, %topic_id, %partition, "a replica is deleted");
-                self.dir.delete(&log)?;
+                // On a failed disk each of them is only closed, and the next attempt gives the others their roles.
+                deleted = deleted.and(self.dir.delete(&log));
             } else {
                 strays.push(log);
             }
         }
-        Ok(())
+        deleted
     }
 
     /// Takes a partition out of the table.

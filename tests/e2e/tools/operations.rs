@@ -14,7 +14,8 @@ fn health_readiness_and_metrics_are_served() {
     let server = Server::start(&[]);
     let address = server.addresses().http;
     assert_eq!(http_get(address, "/healthz").0, 200);
-    assert_eq!(http_get(address, "/readyz"), (200, "ready\n".to_owned()));
+    // A busy machine's disk may be slow for a moment.
+    eventually("it is ready", || http_get(address, "/readyz") == (200, "ready\n".to_owned()));
     let (status, index) = http_get(address, "/");
     assert!(status == 200 && index.contains("/metrics") && index.contains("/commands/status"), "{index}");
     loggos_ok(&["topic", "create", "t", "--bootstrap", &server.bootstrap()]);
