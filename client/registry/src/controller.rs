@@ -4,10 +4,12 @@ use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::{ControllerRecord, ProducerIdBlock, Record};
 
-use super::{Op, Registry, RegistryError};
+use super::{Op, Registry, RegistryError, clock};
 
 /// Attempts at a compare-and-set before somebody else's luck is reported.
 const ATTEMPTS: usize = 10;
+/// Producer ids per millisecond of the clock. With this many, they fit a JSON number until the year 2255.
+const PRODUCER_IDS_PER_MS: i64 = 1000;
 
 /// A controller's sequencer: its writes happen only while nobody has been elected after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,14 +107,16 @@ impl Registry {
         Ok(found.map(|(record, _)| record.brokerid))
     }
 
-    /// Takes the next `count` producer ids; gives the first.
+    /// Takes `count` unused producer ids, and returns the first. They are never behind the clock, because a registry that was
+    /// restored from a backup has forgotten the latest ids, whose producers may still be running.
     ///
     /// # Errors
     /// `Conflict` after many attempts; those of the session.
     pub async fn take_producer_ids(&self, me: BrokerId, count: i64) -> Result<i64, RegistryError> {
         for _ in 0..ATTEMPTS {
             let known: Option<(ProducerIdBlock, _)> = self.record(path::PRODUCER_IDS).await?;
-            let start = known.as_ref().and_then(|(block, _)| block.range()).map_or(0, |(_, end)| end + 1);
+            let next = known.as_ref().and_then(|(block, _)| block.range()).map_or(0, |(_, end)| end + 1);
+            let start = next.max(clock::now().raw() * PRODUCER_IDS_PER_MS);
             let block = ProducerIdBlock::new(me, start, start + count - 1).to_bytes();
             let taken = match known {
                 Some((_, node)) => {
