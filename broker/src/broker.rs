@@ -176,20 +176,23 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     };
     let lease = Arc::clone(table.lease());
     let holds = Box::new(move || lease.holds(clock::moment()));
-    let groups = Arc::new(Groups::new(id, registry.clone(), metadata.clone(), configs, holds));
+    let groups = Arc::new(Groups::new(id, registry.groups(), metadata.clone(), configs, holds));
     tasks.push(tokio::spawn(Arc::clone(&groups).run()));
     let (transactions, queue) = Transactions::new(
         id,
+        registry.clone(),
         admin.clone(),
         Arc::clone(&groups),
         Peers::new(dialer.clone(), metadata.clone()),
     );
-    let facts = Arc::new(Collector::new(metadata.clone(), Arc::clone(&table), Arc::clone(&groups)));
+    let facts =
+        Arc::new(Collector::new(registry.clone(), metadata.clone(), Arc::clone(&table), Arc::clone(&groups)));
     transactions.try_enable().await;
     let context = Arc::new(Context {
         me: id,
         trust: trust.clone(),
         metadata: metadata.clone(),
+        departed: Arc::default(),
         registry: registry.clone(),
         admin: admin.clone(),
         security: Arc::clone(&security),
@@ -201,6 +204,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         listeners: listeners.clone(),
         dialer: dialer.clone(),
     });
+    tasks.push(tokio::spawn(Arc::clone(&context.departed).follow(metadata.clone())));
     tasks.push(tokio::spawn(crate::orphans::run(Arc::clone(&table), Arc::clone(&transactions))));
     tasks.push(tokio::spawn(transactions.run(queue, crate::api::local_markers(Arc::clone(&context)))));
     let (stop, stopping) = watch::channel(false);

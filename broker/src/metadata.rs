@@ -244,6 +244,13 @@ pub struct Metadata {
     views: watch::Receiver<Arc<View>>,
 }
 
+impl From<watch::Receiver<Arc<View>>> for Metadata {
+    /// Views that somebody else publishes, such as a simulation.
+    fn from(views: watch::Receiver<Arc<View>>) -> Self {
+        Self { views }
+    }
+}
+
 impl Metadata {
     /// Reads everything, and keeps it current until the last handle has gone.
     ///

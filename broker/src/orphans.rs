@@ -9,7 +9,7 @@ use loggos_registry::clock;
 
 use crate::log::ProducerState;
 use crate::partition::{Partition, Table};
-use crate::transaction::{Outcome, Participant, Producer, Transactions};
+use crate::transaction::{OpenTransaction, Outcome, Participant, Producer, Transactions};
 
 /// The bounds of the pause between checks, which is otherwise `transaction.max.timeout.ms`.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -61,9 +61,13 @@ fn opened_before(table: &Table, time: Timestamp) -> Vec<Overdue> {
 }
 
 impl Overdue {
-    fn question(&self) -> (Producer, Participant) {
-        let producer = Producer { id: self.producer_id, epoch: self.state.epoch };
-        (producer, Participant::Partition(self.partition.topic().clone(), self.partition.id()))
+    fn question(&self) -> OpenTransaction {
+        OpenTransaction {
+            producer: Producer { id: self.producer_id, epoch: self.state.epoch },
+            participant: Participant::Partition(self.partition.topic().clone(), self.partition.id()),
+            last_marker: self.state.last_marker.map(|marker| marker.coordinator_epoch),
+            written: self.state.batches.back().map_or(Timestamp::NONE, |batch| batch.timestamp),
+        }
     }
 
     fn end(&self, outcome: Outcome) {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 
 use super::Reached;
 use super::early_batches::EarlyBatches;
@@ -244,14 +244,18 @@ pub struct Sessions {
     open: Mutex<Vec<Arc<Mutex<Session>>>>,
     peer: SocketAddr,
     reached: Reached,
-    gone: watch::Sender<bool>,
+    presence: Presence,
     identity: parking_lot::Mutex<Arc<Identity>>,
     pub(super) throttle: parking_lot::Mutex<Throttle>,
     pub(super) client: Arc<Client>,
     pub(super) order: RequestOrder,
     pub(super) early_batches: parking_lot::Mutex<EarlyBatches>,
-    /// When the connection was accepted.
-    pub(super) accepted: Instant,
+}
+
+impl Drop for Sessions {
+    fn drop(&mut self) {
+        self.hang_up();
+    }
 }
 
 impl Sessions {
@@ -261,8 +265,7 @@ impl Sessions {
             open: Mutex::default(),
             peer,
             reached,
-            gone: watch::Sender::default(),
-            accepted: Instant::now(),
+            presence: Presence::default(),
             identity: parking_lot::Mutex::default(),
             throttle: parking_lot::Mutex::default(),
             client: Arc::default(),
@@ -294,12 +297,12 @@ impl Sessions {
 
     /// The client has closed the connection.
     pub fn hang_up(&self) {
-        self.gone.send_replace(true);
+        self.presence.hang_up();
     }
 
     /// Whether it still waits for answers.
     pub(super) fn presence(&self) -> Presence {
-        Presence::until(&self.gone)
+        self.presence.clone()
     }
 
     /// Begins a session, whose id is the caller's draw; the oldest gives way.

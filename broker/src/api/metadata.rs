@@ -1,7 +1,7 @@
 //! Metadata: brokers, topics, leaders; makes an unknown topic when that is allowed.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use loggos_protocol::acl::Operation;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
@@ -11,10 +11,10 @@ use loggos_protocol::kafka::messages::metadata_response::{
 };
 use loggos_protocol::kafka::messages::{MetadataRequest, MetadataResponse};
 
-use super::{Context, Origin, Reached, names, operations};
+use super::{Context, Origin, Reached, departed, names, operations};
 use crate::config::Configs;
 use crate::controller::{Placement, TopicSpec};
-use crate::metadata::{PartitionView, TopicView, View};
+use crate::metadata::{BrokerView, PartitionView, TopicView, View};
 use crate::security::audit::{self, Event, EventKind};
 
 /// How long a request waits for a topic that it has made.
@@ -22,7 +22,7 @@ const CREATION_DEADLINE: Duration = Duration::from_secs(5);
 
 pub(super) async fn handle(
     context: Arc<Context>,
-    (client, origin): (Reached, Origin),
+    (client, origin, software): (Reached, Origin, String),
     version: i16,
     request: MetadataRequest,
 ) -> MetadataResponse {
@@ -65,17 +65,22 @@ pub(super) async fn handle(
         topic.topic_authorized_operations =
             operations::if_asked(request.include_topic_authorized_operations, operations::TOPIC);
     }
-    let brokers =
-        view.brokers.iter().filter_map(|(id, broker)| context.tell(client, *id, broker)).map(|told| {
+    let listed = |id: BrokerId, broker: &BrokerView| {
+        context.tell(client, id, broker).map(|told| {
             MetadataResponseBroker::default()
                 .with_node_id(told.id)
                 .with_host(told.host)
                 .with_port(told.port)
                 .with_rack(told.rack)
-        });
-    let brokers: Vec<_> = brokers.collect();
+        })
+    };
+    let mut brokers: Vec<_> = view.brokers.iter().filter_map(|(id, broker)| listed(*id, broker)).collect();
     if brokers.len() < view.brokers.len() {
         hide_unreachable_leaders(&mut topics, &brokers, &origin);
+    }
+    if departed::are_listed_for(&software, &request) {
+        let departed = context.departed.missing_from(&view, Instant::now());
+        brokers.extend(departed.iter().filter_map(|(id, broker)| listed(*id, broker)));
     }
     MetadataResponse::default()
         .with_brokers(brokers)

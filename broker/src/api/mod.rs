@@ -23,6 +23,7 @@ mod create_topics;
 mod delete_groups;
 mod delete_records;
 mod delete_topics;
+mod departed;
 mod describe_cluster;
 mod describe_configs;
 mod describe_groups;
@@ -95,10 +96,10 @@ use crate::metadata::Metadata;
 use crate::partition::{Partition, Table};
 use crate::security::{Access, Security, Throttle};
 use crate::transaction::Transactions;
-use crate::transaction::machine::ConnectionId;
 
 pub use addresses::Reached;
 use call::{Call, Stopped};
+pub use departed::DepartedBrokers;
 pub use fetch_session::Sessions;
 use guard::Guarded;
 use origin::Origin;
@@ -182,6 +183,8 @@ pub struct Context {
     pub trust: loggos_trust::Trust,
     /// Its view of the cluster.
     pub metadata: Metadata,
+    /// The brokers that have recently left that view.
+    pub departed: Arc<DepartedBrokers>,
     /// Its session with the ensemble.
     pub registry: Registry,
     /// Requests on the registry.
@@ -378,7 +381,8 @@ fn dispatch(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Call<'_>)
             at_once(&request, |body| api_versions::handle(&sessions.client, &context, version, body))
         }
         ApiKey::Metadata => {
-            in_time(request, move |body| metadata::handle(context, (client, origin), version, body))
+            let software = sessions.client.software().0;
+            in_time(request, move |body| metadata::handle(context, (client, origin, software), version, body))
         }
         ApiKey::ListOffsets => in_time(request, move |body| list_offsets::handle(context, version, body)),
         ApiKey::FindCoordinator => {
@@ -488,12 +492,7 @@ fn begin_transaction(
     origin: Origin,
     request: Call<'_>,
 ) -> Result<Answer, Stopped> {
-    let call = ProducerCall {
-        origin,
-        connection: ConnectionId(sessions.accepted),
-        presence: sessions.presence(),
-        version: request.header.version,
-    };
+    let call = ProducerCall { origin, presence: sessions.presence(), version: request.header.version };
     match request.header.key() {
         ApiKey::InitProducerId => in_time(request, move |body| init_producer_id::handle(context, call, body)),
         ApiKey::AddPartitionsToTxn => {

@@ -1,6 +1,6 @@
-//! OffsetFetch: what groups have committed. With `require_stable`, a partition with a pending offset gets an error (KIP-447).
+//! OffsetFetch: what groups have committed. With `require_stable`, a partition whose offset stays pending gets an error (KIP-447).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use loggos_protocol::ids::{Generation, GroupId, MemberId, PartitionId, TopicName};
@@ -11,9 +11,10 @@ use loggos_protocol::kafka::messages::offset_fetch_response::{
 use loggos_protocol::kafka::messages::{OffsetFetchRequest, OffsetFetchResponse};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use loggos_protocol::registry::group::OffsetRecord;
+use loggos_registry::Place;
 
 use super::{Context, names};
-use crate::group::Offsets;
+use crate::transaction::FetchedOffsets;
 
 /// The first version that has an error of its own.
 const ERRORS: i16 = 2;
@@ -30,7 +31,6 @@ pub(super) async fn handle(
     version: i16,
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
-    let fetched = |offsets| Fetched { offsets, require_stable: request.require_stable };
     if version >= MANY {
         let mut groups = Vec::with_capacity(request.groups.len());
         for asked in request.groups {
@@ -42,26 +42,41 @@ pub(super) async fn handle(
             let caller = asked.member_id.filter(|_| asked.member_epoch >= 0);
             let caller = caller.map(|id| (MemberId::new(id.as_str()), Generation::new(asked.member_epoch)));
             let answer = OffsetFetchResponseGroup::default().with_group_id(asked.group_id);
-            groups.push(match context.transactions.fetch_offsets(&group, caller).await {
-                Ok(offsets) => answer.with_topics(of_many(&fetched(offsets), topics)),
+            let stable = must_be_stable(request.require_stable, topics.as_ref());
+            groups.push(match context.transactions.fetch_offsets(&group, caller, stable).await {
+                Ok(offsets) => answer.with_topics(of_many(&offsets, topics)),
                 Err(code) => answer.with_error_code(code.raw()),
             });
         }
         return OffsetFetchResponse::default().with_groups(groups);
     }
     let group = GroupId::new(request.group_id.0.as_str());
-    let found = context.transactions.fetch_offsets(&group, None).await;
     let topics = request.topics.map(|topics| {
         let each = topics.into_iter();
         each.map(|topic| (names::topic(&topic.name), topic.partition_indexes)).collect()
     });
-    of_one(found.map(fetched), topics, version)
+    let stable = must_be_stable(request.require_stable, topics.as_ref());
+    of_one(context.transactions.fetch_offsets(&group, None, stable).await, topics, version)
 }
 
-fn of_one(found: Result<Fetched, ErrorCode>, asked: Option<Asked>, version: i16) -> OffsetFetchResponse {
+fn must_be_stable(require_stable: bool, asked: Option<&Asked>) -> impl Fn(&Place) -> bool + use<> {
+    let named: Option<BTreeSet<Place>> = asked.filter(|_| require_stable).map(|topics| {
+        topics
+            .iter()
+            .flat_map(|(topic, ids)| ids.iter().map(|id| (topic.clone(), PartitionId::new(*id))))
+            .collect()
+    });
+    move |place| require_stable && named.as_ref().is_none_or(|named| named.contains(place))
+}
+
+fn of_one(
+    found: Result<FetchedOffsets, ErrorCode>,
+    asked: Option<Asked>,
+    version: i16,
+) -> OffsetFetchResponse {
     let (offsets, code) = match found {
         Ok(offsets) => (offsets, ErrorCode::NONE),
-        Err(code) => (Fetched::default(), code),
+        Err(code) => (FetchedOffsets::default(), code),
     };
     let topics = asked.unwrap_or_else(|| offsets.all()).into_iter().map(|(name, partitions)| {
         let partitions = partitions.into_iter().map(|id| {
@@ -82,7 +97,7 @@ fn of_one(found: Result<Fetched, ErrorCode>, asked: Option<Asked>, version: i16)
     if version >= ERRORS { answer.with_error_code(code.raw()) } else { answer }
 }
 
-fn of_many(offsets: &Fetched, asked: Option<Asked>) -> Vec<OffsetFetchResponseTopics> {
+fn of_many(offsets: &FetchedOffsets, asked: Option<Asked>) -> Vec<OffsetFetchResponseTopics> {
     let topics = asked.unwrap_or_else(|| offsets.all()).into_iter().map(|(name, partitions)| {
         let partitions = partitions.into_iter().map(|id| {
             let found = offsets.get(&name, id);
@@ -101,27 +116,21 @@ fn of_many(offsets: &Fetched, asked: Option<Asked>) -> Vec<OffsetFetchResponseTo
     topics.collect()
 }
 
-/// A group's offsets, as one request sees them.
-#[derive(Default)]
-struct Fetched {
-    offsets: Offsets,
-    require_stable: bool,
-}
-
-impl Fetched {
+impl FetchedOffsets {
     fn get(&self, topic: &TopicName, partition: i32) -> Result<Option<&OffsetRecord>, ErrorCode> {
-        match self.offsets.get(&(topic.clone(), PartitionId::new(partition))) {
-            Some(record) if self.require_stable && !record.pending().is_empty() => {
-                Err(ErrorCode::UNSTABLE_OFFSET_COMMIT)
-            }
-            found => Ok(found),
+        let place = (topic.clone(), PartitionId::new(partition));
+        if self.unstable.contains(&place) {
+            return Err(ErrorCode::UNSTABLE_OFFSET_COMMIT);
         }
+        Ok(self.offsets.get(&place))
     }
 
     fn all(&self) -> Asked {
         let mut topics: BTreeMap<TopicName, Vec<i32>> = BTreeMap::new();
-        for ((topic, partition), _) in
-            self.offsets.iter().filter(|(_, record)| self.require_stable || record.is_committed())
+        for ((topic, partition), _) in self
+            .offsets
+            .iter()
+            .filter(|(place, record)| record.is_committed() || self.unstable.contains(place))
         {
             topics.entry(topic.clone()).or_default().push(partition.raw());
         }

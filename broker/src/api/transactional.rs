@@ -5,13 +5,12 @@ use loggos_protocol::kafka::{ErrorCode, messages};
 
 use super::{Context, Origin};
 use crate::group::Presence;
-use crate::transaction::machine::{ConnectionId, Operation, Request};
+use crate::transaction::machine::{Operation, Request};
 use crate::transaction::{CLIENT_WAIT, Producer};
 
 /// The circumstances of a producer's request.
 pub(super) struct ProducerCall {
     pub origin: Origin,
-    pub connection: ConnectionId,
     pub presence: Presence,
     pub version: i16,
 }
@@ -28,7 +27,7 @@ impl ProducerCall {
         let request = Request {
             id: TransactionalId::new(id.as_str()),
             operation,
-            connection: Some(self.connection),
+            connection: Some(self.presence.clone()),
             max_wait: CLIENT_WAIT,
         };
         match context.transactions.request(request).await.map_err(|code| self.refuse(id, code)) {

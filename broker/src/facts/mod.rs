@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use loggos_protocol::facts::{ClientFacts, Points, Rates, Series};
 use loggos_protocol::ids::{BrokerId, GroupId, Timestamp, TopicName, TopicPartition};
-use loggos_registry::clock;
+use loggos_registry::{Registry, clock};
 use parking_lot::Mutex;
 
 use self::clients::Clients;
@@ -70,10 +70,15 @@ pub struct Collector {
 }
 
 impl Collector {
-    pub(crate) fn new(metadata: Metadata, table: Arc<Table>, groups: Arc<Groups>) -> Self {
+    pub(crate) fn new(
+        registry: Registry,
+        metadata: Metadata,
+        table: Arc<Table>,
+        groups: Arc<Groups>,
+    ) -> Self {
         Self {
             clients: Clients::default(),
-            pushed: ClientMetrics::new(groups.registry.clone()),
+            pushed: ClientMetrics::new(registry),
             metadata,
             table,
             groups,

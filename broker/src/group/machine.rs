@@ -214,10 +214,10 @@ impl Machine {
         found.is_some_and(|(member, topic)| member.has_held(&(topic, *partition), caller.generation.raw()))
     }
 
-    /// Whether a fetch of offsets that names a member is by a current one.
+    /// Whether a fetch of offsets that names a member is by a current one. As in Kafka, a classic group does not check.
     pub fn may_fetch(&self, member: &MemberId, epoch: Generation) -> ErrorCode {
         match self {
-            Self::Classic(state) => state.may_fetch(member),
+            Self::Classic(_) => ErrorCode::NONE,
             Self::Consumer(state) => state.may_fetch(member, epoch.raw()),
         }
     }

@@ -1,4 +1,4 @@
-//! A group that its members run themselves, as the broker's tools show it: read from the registry, and never written.
+//! A group that its members run themselves, as the broker's tools show it, read from the registry.
 //! Called by `table` and `offsets`.
 
 use std::time::Instant;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
-use loggos_protocol::ids::{BrokerEpoch, ProducerId, TransactionalId};
+use loggos_protocol::ids::{BrokerEpoch, ProducerId, Timestamp, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::transaction::{
     Outcome, Participant, Producer, TransactionRecord, TransactionState,
@@ -36,6 +36,34 @@ const MIN_IDLE: &str = "loggos.transaction.ids.min.idle.ms";
 enum Buckets {
     Own,
     All,
+}
+
+/// A transaction that is open in a partition.
+pub struct OpenTransaction {
+    /// Its producer.
+    pub producer: Producer,
+    /// The partition.
+    pub participant: Participant,
+    /// The number in that producer's last marker there.
+    pub last_marker: Option<i32>,
+    /// The timestamp of its last batch.
+    pub written: Timestamp,
+}
+
+impl OpenTransaction {
+    /// The decision whose marker an unclean election has lost, if `record` proves it.
+    fn lost_outcome(&self, record: &TransactionRecord) -> Option<Outcome> {
+        // In protocol version 2 the epoch identifies the transaction.
+        if record.previous == Some(self.producer) && record.state.outcome().is_some() {
+            return record.state.outcome();
+        }
+        // Otherwise it is one of those after the last marker. A restored registry may have forgotten it, but is then older than it.
+        let earliest = self.last_marker.unwrap_or(0).checked_add(1)?;
+        let decided = record.number - i32::from(record.state == TransactionState::Ongoing);
+        let is_committed =
+            (record.commits_since?..=decided).contains(&earliest) && self.written <= record.updated;
+        is_committed.then_some(Outcome::Commit)
+    }
 }
 
 fn broker_epochs(view: &View) -> Vec<BrokerEpoch> {
@@ -139,12 +167,9 @@ impl Transactions {
     ///
     /// # Errors
     /// `COORDINATOR_NOT_AVAILABLE`.
-    pub async fn find_orphans(
-        &self,
-        open: &[(Producer, Participant)],
-    ) -> Result<Vec<Option<Outcome>>, ErrorCode> {
+    pub async fn find_orphans(&self, open: &[OpenTransaction]) -> Result<Vec<Option<Outcome>>, ErrorCode> {
         let mut owners: BTreeMap<ProducerId, Vec<TransactionRecord>> =
-            open.iter().map(|(producer, _)| (producer.id, Vec::new())).collect();
+            open.iter().map(|open| (open.producer.id, Vec::new())).collect();
         let mut visit = |_, StoredTransaction { record, .. }| {
             let writer = match record.state {
                 TransactionState::Prepare(marker) => marker.producer,
@@ -153,12 +178,11 @@ impl Transactions {
             owners.entry(writer.id).and_modify(|records| records.push(record));
         };
         self.scan(Buckets::All, &mut visit).await?;
-        let verdicts = open.iter().map(|(producer, participant)| {
-            let records = &owners[&producer.id];
-            // In protocol version 2 the epoch identifies the transaction, whose marker an unclean election may have lost.
-            let decided = records.iter().find(|record| record.previous == Some(*producer));
-            let outcome = decided.and_then(|record| record.state.outcome()).unwrap_or(Outcome::Abort);
-            records.iter().all(|record| !record.participants.contains(participant)).then_some(outcome)
+        let verdicts = open.iter().map(|open| {
+            let records = &owners[&open.producer.id];
+            let outcome =
+                records.iter().find_map(|record| open.lost_outcome(record)).unwrap_or(Outcome::Abort);
+            records.iter().all(|record| !record.participants.contains(&open.participant)).then_some(outcome)
         });
         Ok(verdicts.collect())
     }
@@ -190,5 +214,31 @@ impl Transactions {
         } else {
             Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_orphan_of_protocol_version_1_is_committed_only_if_every_candidate_was() {
+        let producer = Producer::new(7, 0);
+        let mut record = TransactionRecord::new(producer, 1000, Timestamp::new(50));
+        (record.number, record.commits_since, record.state) =
+            (5, Some(3), TransactionState::Complete(Outcome::Commit));
+        let is_committed = |record: &TransactionRecord, last_marker, written| {
+            let participant = Participant::Group("g".into());
+            let open =
+                OpenTransaction { producer, participant, last_marker, written: Timestamp::new(written) };
+            open.lost_outcome(record) == Some(Outcome::Commit)
+        };
+        let by_last_marker = |record: &TransactionRecord| {
+            [None, Some(1), Some(2), Some(4), Some(5)].map(|last| is_committed(record, last, 40))
+        };
+        assert_eq!(by_last_marker(&record), [false, false, true, true, false]);
+        assert!(!is_committed(&record, Some(2), 60), "the registry is older than the transaction");
+        record.state = TransactionState::Ongoing;
+        assert_eq!(by_last_marker(&record), [false, false, true, false, false]);
     }
 }

@@ -25,8 +25,9 @@ mod service;
 
 pub(crate) use delivery::{LocalMarkers, is_for_groups};
 pub use forwarder::Enlist;
+pub use inventory::OpenTransaction;
 pub use loggos_protocol::registry::transaction::{Outcome, Participant, Producer};
-pub(crate) use offsets::TransactionalCommit;
+pub(crate) use offsets::{FetchedOffsets, TransactionalCommit};
 pub(crate) use peers::Peers;
 pub use service::Transactions;
 pub(crate) use service::{CLIENT_WAIT, is_valid_name};

@@ -1,18 +1,32 @@
 //! Offsets in transactions, at the group's coordinator (KIP-447). It reads the transaction's record from the registry itself, so
 //! consumers never wait for a transaction coordinator once the decision is durable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use loggos_protocol::ids::{Generation, GroupId, MemberId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::TransactionKey;
 use loggos_protocol::registry::transaction::{Participant, Producer};
+use loggos_registry::{Place, clock};
 
 use super::forwarder::Enlist;
 use super::machine::verify;
 use super::service::{Transactions, is_valid_name, unavailable};
 use crate::group::event::Caller;
 use crate::group::{Offsets, PendingCommit, Presence};
+
+/// A `require_stable` fetch waits for pending offsets up to this age. Older ones belong to long transactions, and the wait would delay
+/// the heartbeats behind it on the connection.
+const STABLE_WAIT_MS: i64 = 500;
+
+/// A group's offsets, as one OffsetFetch request sees them.
+#[derive(Default)]
+pub(crate) struct FetchedOffsets {
+    pub offsets: Offsets,
+    /// The partitions that had to be stable, and are not.
+    pub unstable: BTreeSet<Place>,
+}
 
 /// A TxnOffsetCommit request.
 pub(crate) struct TransactionalCommit {
@@ -50,29 +64,66 @@ impl Transactions {
             read.into_iter().flatten().flatten().next().ok_or(ErrorCode::INVALID_PRODUCER_ID_MAPPING)?;
         verify(&stored.record, producer, &participant)?;
         let key = TransactionKey { producer: producer.id, number: stored.record.number };
-        let presence = (mode == Enlist::Verify).then_some(presence);
+        let epoch_per_transaction = mode == Enlist::Add;
         self.groups
             .commit_pending(
                 &group,
-                PendingCommit { guard, caller, transactional_id: id, key, offsets, presence },
+                PendingCommit {
+                    guard,
+                    caller,
+                    transactional_id: id,
+                    key,
+                    offsets,
+                    presence,
+                    epoch_per_transaction,
+                },
             )
             .await
     }
 
     /// A group's offsets. Those of transactions that were decided before this call are no longer pending.
+    ///
+    /// For the partitions that `must_be_stable`, it waits briefly for the offsets that are pending on arrival. Later ones count as
+    /// having come after this fetch: a busy group is hardly ever without any.
     pub(crate) async fn fetch_offsets(
         &self,
         group: &GroupId,
         caller: Option<(MemberId, Generation)>,
-    ) -> Result<Offsets, ErrorCode> {
-        let offsets = self.groups.stored_offsets(group, caller.clone()).await?;
+        must_be_stable: impl Fn(&Place) -> bool,
+    ) -> Result<FetchedOffsets, ErrorCode> {
+        let mut offsets = self.groups.stored_offsets(group, caller.clone()).await?;
+        let (mut awaited, now, mut age_ms) = (Vec::new(), clock::now().raw(), 0);
+        for (place, record) in
+            offsets.iter().filter(|(place, record)| !record.pending().is_empty() && must_be_stable(place))
+        {
+            for pending in record.pending() {
+                awaited.push((place.clone(), pending.key));
+                age_ms = age_ms.max(now.saturating_sub(pending.offset.timestamp.raw()));
+            }
+        }
+        let has_changed = self.end_decided(group, &offsets).await?;
+        if !awaited.is_empty() {
+            let max_wait = Duration::from_millis(u64::try_from(STABLE_WAIT_MS - age_ms).unwrap_or(0));
+            self.groups.await_ended(group, &awaited, max_wait).await?;
+        }
+        if has_changed || !awaited.is_empty() {
+            offsets = self.groups.stored_offsets(group, caller).await?;
+        }
+        awaited.retain(|(place, key)| {
+            offsets.get(place).is_some_and(|record| record.pending().iter().any(|one| one.key == *key))
+        });
+        Ok(FetchedOffsets { offsets, unstable: awaited.into_iter().map(|(place, _)| place).collect() })
+    }
+
+    /// Applies the decisions whose markers have not arrived yet, and returns whether there were any.
+    async fn end_decided(&self, group: &GroupId, offsets: &Offsets) -> Result<bool, ErrorCode> {
         let pending: BTreeMap<TransactionKey, TransactionalId> = offsets
             .values()
             .flat_map(|record| record.pending())
             .map(|one| (one.key, one.transactional_id.clone()))
             .collect();
         if pending.is_empty() {
-            return Ok(offsets);
+            return Ok(false);
         }
         let (keys, ids): (Vec<_>, Vec<_>) = pending.into_iter().unzip();
         let records = self.registry.transactions(&ids).await.map_err(|error| unavailable(&error))?;
@@ -80,9 +131,6 @@ impl Transactions {
             let outcome = key.resolve(read.ok()?.as_ref().map(|stored| &stored.record))?;
             Some(self.groups.end_transaction(group, key, outcome))
         });
-        if futures::future::try_join_all(endings).await?.is_empty() {
-            return Ok(offsets);
-        }
-        self.groups.stored_offsets(group, caller).await
+        Ok(!futures::future::try_join_all(endings).await?.is_empty())
     }
 }

@@ -71,9 +71,10 @@ pub(super) fn unavailable(error: &RegistryError) -> ErrorCode {
 }
 
 impl Transactions {
-    /// A coordinator on the same registry, view and configs as `groups`, and the queue that `run` takes.
+    /// A coordinator on the same view and configs as `groups`, and the queue that `run` takes.
     pub(crate) fn new(
         me: BrokerId,
+        registry: Registry,
         admin: Admin,
         groups: Arc<Groups>,
         peers: Peers,
@@ -82,7 +83,7 @@ impl Transactions {
         let peers = Arc::new(peers);
         let transactions = Self {
             me,
-            registry: groups.registry.clone(),
+            registry,
             metadata: groups.metadata.clone(),
             admin,
             groups,

@@ -11,6 +11,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::transaction::{Participant, Producer};
 use loggos_registry::{StoredTransaction, TransactionWrite};
 
+use crate::connection::{Connection, ROUND_TRIP};
 use crate::history::Invariant;
 use crate::world::{BROKERS, Sim};
 use crate::{Bug, group, partition};
@@ -42,17 +43,22 @@ pub async fn ask(
     sim: &Sim,
     id: &TransactionalId,
     operation: Operation,
-    connection: Option<ConnectionId>,
+    connection: Option<Connection>,
 ) -> Result<Producer, ErrorCode> {
     let broker = if sim.is_faulty() { sim.index(BROKERS) } else { sim.coordinator.get() };
     let connection = connection.filter(|_| !sim.has(Bug::LateEndTxnAccepted));
-    let mut request = Request { id: id.clone(), operation, connection, max_wait: Duration::from_millis(100) };
+    let mut request =
+        Request { id: id.clone(), operation, connection: None, max_wait: Duration::from_millis(100) };
     if let Operation::Init(init) = &mut request.operation
         && sim.has(Bug::OneBumpAtInit)
     {
         init.expected = init.expected.or(sim.registry.borrow().get(id).map(|stored| stored.record.producer));
     }
     sim.call(|sim| async move {
+        let is_close_missed =
+            sim.has(Bug::CloseOfConnectionIgnored) && matches!(request.operation, Operation::End(..));
+        request.connection = connection
+            .map(|connection| connection.arrive(&sim, if is_close_missed { 5000 } else { ROUND_TRIP }));
         let (ticket, (reply, answer)) = (Ticket(sim.serial()), oneshot::channel());
         sim.brokers[broker].borrow_mut().replies.insert(ticket, reply);
         step(&sim, process(&sim, broker), Some(Event::Request(ticket, request))).await;

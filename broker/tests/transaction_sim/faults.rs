@@ -72,8 +72,15 @@ async fn copy(sim: &Sim, id: TransactionalId) -> Result<(), ErrorCode> {
     Ok(())
 }
 
-/// A producer commits, idles through a failover, commits again, and dies in its next transaction.
+/// A producer commits through one failover. Its successor commits, idles through another, commits again, and dies in its next transaction.
 async fn idle_and_abandon(sim: &Sim) -> Result<Outcome, ErrorCode> {
+    let mut instance = Instance::start(sim.clone(), JOBS[0].into()).await?;
+    let attempt = instance.begin();
+    instance.write(attempt).await?;
+    broker::crash(sim, sim.coordinator.get());
+    let committed = instance.commit_once(attempt).await;
+    sim.check(committed.is_ok(), Invariant::CommitAfterTakeover, &committed);
+
     let mut instance = Instance::start(sim.clone(), JOBS[0].into()).await?;
     for _ in 0..30 {
         let outcome = instance.transact(Outcome::Commit).await?;

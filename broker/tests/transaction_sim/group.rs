@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use loggos_broker::group::CommitGuards;
+use loggos_broker::group::{CommitGuards, Presence};
 use loggos_broker::transaction::machine::{Operation, Protocol, verify};
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, TopicId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::{OffsetRecord, PendingOffset, TransactionKey};
 use loggos_protocol::registry::transaction::{Marker, Outcome, Participant, TransactionRecord};
 
-use crate::history::Invariant;
+use crate::connection::{Connection, ROUND_TRIP};
+use crate::history::{Attempt, Invariant};
 use crate::job::Sender;
 use crate::world::Sim;
 use crate::{Bug, broker};
@@ -37,7 +38,7 @@ impl Group {
 
     fn end_transaction(&mut self, sim: &Sim, key: TransactionKey, outcome: Outcome) {
         if !sim.has(Bug::GroupGuardNotCancelled) {
-            self.guards.cancel(key.producer);
+            self.guards.cancel(key.producer, outcome);
         }
         let last = self.last_markers.entry(key.producer).or_default();
         *last = key.number.max(*last);
@@ -60,7 +61,14 @@ async fn read(sim: &Sim, id: &TransactionalId) -> Option<TransactionRecord> {
     record
 }
 
-pub async fn commit(sim: Sim, sender: Sender, offset: i64) -> Result<(), ErrorCode> {
+pub async fn commit(
+    sim: Sim,
+    sender: Sender,
+    attempt: usize,
+    connection: Connection,
+) -> Result<(), ErrorCode> {
+    let Attempt { next_offset: offset, transaction, .. } = sim.history.borrow().attempts[attempt];
+    let presence = connection.arrive(&sim, ROUND_TRIP);
     let Sender { id, producer, protocol } = sender.clone();
     if protocol == Protocol::V2 {
         broker::ask(&sim, &id, Operation::Add(producer, vec![participant()]), None).await?;
@@ -68,14 +76,24 @@ pub async fn commit(sim: Sim, sender: Sender, offset: i64) -> Result<(), ErrorCo
     let guard = sim.group.borrow_mut().guards.take(producer.id);
     let record = read(&sim, &id).await.ok_or(ErrorCode::INVALID_PRODUCER_ID_MAPPING)?;
     verify(&record, producer, &participant())?;
+    let goes_back =
+        sim.group.borrow().offsets.get(&id).is_some_and(|latest| latest.last_accepted().raw() > offset);
+    let may_be_late = sim.group.borrow().guards.may_be_late(producer.id, &presence, protocol == Protocol::V2);
+    if goes_back || (may_be_late && !sim.has(Bug::OnlyLowerOffsetsHeld)) {
+        sim.sleep(Presence::HOLD.as_millis() as u64).await;
+        if !presence.is_open() {
+            sim.saw("late offset");
+            return Err(ErrorCode::REQUEST_TIMED_OUT);
+        }
+    }
     let mut group = sim.group.borrow_mut();
-    // No job rewinds, so a request that would has been abandoned.
-    let goes_back = group.offsets.get(&id).is_some_and(|latest| latest.last_accepted().raw() > offset);
-    if !group.guards.is_valid(&guard) || (protocol == Protocol::V1 && goes_back) {
+    if !group.guards.is_valid(&guard) {
         return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
     }
+    group.guards.accepted(producer.id, presence);
     sim.check_write(&sender, &participant(), group.last_markers.get(&producer.id).copied());
     let key = TransactionKey { producer: producer.id, number: record.number };
+    sim.check(transaction == Some(key), Invariant::NoOffsetOfAnotherTransaction, &(&sender, key));
     let offset = OffsetRecord::new(
         TopicId::NONE,
         (Offset::new(offset), LeaderEpoch::NONE),

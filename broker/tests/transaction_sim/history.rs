@@ -22,6 +22,10 @@ pub enum Invariant {
     VisibleOnlyAfterCommit,
     MarkerHasDurableDecision,
     NoWriteBehindItsMarker,
+    /// A late offset commit does not join a later transaction.
+    NoOffsetOfAnotherTransaction,
+    /// A new coordinator accepts the first EndTxn, which some clients do not retry.
+    CommitAfterTakeover,
     /// A participant is in the durable record when it accepts a write.
     EnlistedBeforeWrite,
     FencedEpochStaysFenced,

@@ -1,21 +1,20 @@
-//! A client that copies its input exactly once: each transaction writes two records and commits the offset behind them.
+//! A client that copies its input exactly once: each transaction writes a few records and commits the offset behind them.
 
 use std::cell::Cell;
 use std::pin::pin;
-use std::time::Duration;
 
 use futures::future::{Either, select};
-use loggos_broker::transaction::machine::{ConnectionId, Init, Operation, Protocol};
+use loggos_broker::transaction::machine::{Init, Operation, Protocol};
 use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::transaction::{Outcome, Producer};
 
+use crate::connection::Connection;
 use crate::history::{Attempt, Record};
 use crate::world::{PARTITIONS, Sim};
 use crate::{broker, group, partition};
 
 pub const TIMEOUT_MS: i32 = 2000;
-const RECORDS: i64 = 2;
 /// Attempts at a request to the coordinator. Writes get fewer, so that some are abandoned.
 const RETRIES: u64 = 50;
 
@@ -32,7 +31,10 @@ pub struct Instance {
     sim: Sim,
     serial: u64,
     sender: Sender,
-    connection: Cell<Option<ConnectionId>>,
+    /// To the coordinators of the transaction and of the group.
+    connections: [Cell<Option<Connection>>; 2],
+    /// Whether a record may still be on its way.
+    is_producing: bool,
     sequences: [i32; PARTITIONS],
     position: i64,
 }
@@ -45,7 +47,8 @@ impl Instance {
             serial: sim.serial(),
             sim,
             sender,
-            connection: Cell::new(None),
+            connections: Default::default(),
+            is_producing: false,
             sequences: [0; PARTITIONS],
             position: 0,
         };
@@ -66,18 +69,21 @@ impl Instance {
             select(pin!(self.write(attempt)), pin!(sim.sleep(limit))).await,
             Either::Left((Ok(()), _))
         );
+        self.break_connection().await;
         let outcome = if is_written { wanted } else { Outcome::Abort };
         self.sim.history.borrow_mut().attempts[attempt].requested = Some(outcome);
         let Sender { producer, protocol, .. } = self.sender;
         self.adopt(self.ask(Operation::End(producer, outcome, protocol)).await?);
         if is_written {
             self.sim.history.borrow_mut().acknowledged(attempt, outcome);
-        } else if protocol == Protocol::V1 {
-            // An abandoned write may still arrive, so the epoch has to change (KIP-360).
+        } else if protocol == Protocol::V1 && self.is_producing {
+            // An abandoned record may still arrive, so the epoch has to change (KIP-360).
             self.sim.sleep(self.sim.pick(0..300)).await;
             self.init(Some(producer)).await?;
         }
-        self.position += if outcome == Outcome::Commit { RECORDS } else { 0 };
+        if outcome == Outcome::Commit {
+            self.position = self.sim.history.borrow().attempts[attempt].next_offset;
+        }
         Ok(outcome)
     }
 
@@ -85,7 +91,7 @@ impl Instance {
         let attempts = &mut self.sim.history.borrow_mut().attempts;
         attempts.push(Attempt {
             id: self.sender.id.clone(),
-            next_offset: self.position + RECORDS,
+            next_offset: self.position + self.sim.pick(1..4) as i64,
             transaction: None,
             requested: None,
         });
@@ -93,7 +99,9 @@ impl Instance {
     }
 
     pub async fn write(&mut self, attempt: usize) -> Result<(), ErrorCode> {
-        let (sim, sender, next_offset) = (&self.sim, &self.sender, self.position + RECORDS);
+        let (sim, sender, next_offset) =
+            (&self.sim, &self.sender, self.sim.history.borrow().attempts[attempt].next_offset);
+        self.is_producing = true;
         for input in self.position..next_offset {
             let (index, record) = (sim.index(PARTITIONS), Record { attempt, input });
             if sender.protocol == Protocol::V1 {
@@ -106,11 +114,27 @@ impl Instance {
             .await?;
             self.sequences[index] += 1;
         }
+        self.is_producing = false;
         if sender.protocol == Protocol::V1 {
             self.ask(Operation::Add(sender.producer, vec![group::participant()])).await?;
         }
-        retry(sim, sim.pick(1..4), || sim.call(move |sim| group::commit(sim, sender.clone(), next_offset)))
-            .await
+        let commit =
+            |connection| sim.call(move |sim| group::commit(sim, sender.clone(), attempt, connection));
+        retry(sim, sim.pick(1..4), || on(&self.connections[1], commit)).await
+    }
+
+    /// Sometimes the producer is without a connection to its coordinator for a while.
+    async fn break_connection(&self) {
+        if self.sim.fault_rate.get() > 0 && self.sim.index(4) == 0 {
+            self.connections[0].take();
+            self.sim.sleep(self.sim.pick(0..200)).await;
+        }
+    }
+
+    /// Sends one EndTxn, as a client does that never retries it.
+    pub async fn commit_once(&self, attempt: usize) -> Result<Producer, ErrorCode> {
+        self.sim.history.borrow_mut().attempts[attempt].requested = Some(Outcome::Commit);
+        self.ask_once(Operation::End(self.sender.producer, Outcome::Commit, self.sender.protocol)).await
     }
 
     async fn init(&mut self, expected: Option<Producer>) -> Result<(), ErrorCode> {
@@ -127,18 +151,27 @@ impl Instance {
         }
     }
 
-    /// A request that times out takes its connection with it.
     async fn ask(&self, operation: Operation) -> Result<Producer, ErrorCode> {
-        let sim = &self.sim;
-        let once = || async {
-            let connect = || ConnectionId(sim.now().instant - Duration::from_nanos(sim.serial()));
-            let connection = self.connection.get().unwrap_or_else(connect);
-            let result = broker::ask(sim, &self.sender.id, operation.clone(), Some(connection)).await;
-            self.connection.set((result != Err(ErrorCode::REQUEST_TIMED_OUT)).then_some(connection));
-            result
-        };
-        retry(sim, RETRIES, once).await
+        retry(&self.sim, RETRIES, || self.ask_once(operation.clone())).await
     }
+
+    async fn ask_once(&self, operation: Operation) -> Result<Producer, ErrorCode> {
+        on(&self.connections[0], |connection| {
+            broker::ask(&self.sim, &self.sender.id, operation, Some(connection))
+        })
+        .await
+    }
+}
+
+/// Sends a request on a kept connection or a new one. A request that times out or is cancelled takes its connection with it.
+async fn on<T, F: Future<Output = Result<T, ErrorCode>>>(
+    kept: &Cell<Option<Connection>>,
+    send: impl FnOnce(Connection) -> F,
+) -> Result<T, ErrorCode> {
+    let connection = kept.take().unwrap_or_default();
+    let result = send(connection.clone()).await;
+    kept.set((!matches!(result, Err(ErrorCode::REQUEST_TIMED_OUT))).then_some(connection));
+    result
 }
 
 async fn retry<T, F: Future<Output = Result<T, ErrorCode>>>(

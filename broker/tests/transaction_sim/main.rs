@@ -6,13 +6,14 @@
 //! | `world` | time, tasks, and a network that loses and delays messages |
 //! | `broker` | a coordinator's shell, and a registry that loses answers |
 //! | `partition`, `group` | the participants |
-//! | `job` | the clients |
+//! | `job`, `connection` | the clients |
 //! | `faults` | crashes, pauses, moves and zombies |
 //! | `history` | the invariants |
 //!
 //! `LOGGOS_TRANSACTION_SEEDS` sets the number of seeds, and `LOGGOS_TRANSACTION_SEED` replays one.
 
 mod broker;
+mod connection;
 mod faults;
 mod group;
 mod history;
@@ -33,6 +34,8 @@ enum Bug {
     AnswerFromCache,
     OneBumpAtInit,
     LateEndTxnAccepted,
+    CloseOfConnectionIgnored,
+    OnlyLowerOffsetsHeld,
     MarkerWithoutNumber,
     MarkerAcknowledgedBeforeReplicated,
     NextTransactionBeforeAllMarkers,
@@ -69,6 +72,7 @@ fn every_record_is_copied_exactly_once() {
         "repeated marker",
         "truncation",
         "unstable",
+        "late offset",
     ] {
         assert!(only.is_some() || seen.contains(rare), "no run had this: {rare}");
     }
@@ -82,6 +86,8 @@ fn every_planted_bug_breaks_its_invariant() {
         (Bug::AnswerFromCache, Invariant::NoWriteBehindItsMarker),
         (Bug::OneBumpAtInit, Invariant::OneProducerPerEpoch),
         (Bug::LateEndTxnAccepted, Invariant::VisibleOnlyAfterCommit),
+        (Bug::CloseOfConnectionIgnored, Invariant::VisibleOnlyAfterCommit),
+        (Bug::OnlyLowerOffsetsHeld, Invariant::NoOffsetOfAnotherTransaction),
         (Bug::MarkerWithoutNumber, Invariant::VisibleOnlyAfterCommit),
         (Bug::MarkerAcknowledgedBeforeReplicated, Invariant::ExactlyOnce),
         (Bug::NextTransactionBeforeAllMarkers, Invariant::ExactlyOnce),

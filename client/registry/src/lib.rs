@@ -48,7 +48,8 @@ pub use consumers::Membership;
 pub use controller::Fence;
 pub use ensemble::{Ensemble, EnsembleServer};
 pub use groups::{
-    Claim, CommitPart, GroupChange, GroupFence, GroupNodes, Place, RoundFailure, SeenGroup, StoredOffsets,
+    Claim, CommitPart, GroupChange, GroupFence, GroupNodes, GroupSession, GroupStore, Place, RoundFailure,
+    SeenGroup, SessionCall, StoredOffsets,
 };
 pub use session::{Done, Op, RegistrySecurity, Session, SessionOptions, TreeWatch, Znode};
 pub use states::{Fate, NewState};

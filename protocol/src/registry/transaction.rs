@@ -210,6 +210,9 @@ pub struct TransactionRecord {
     pub timeout_ms: i32,
     /// The number of the latest transaction. It tells transactions of one epoch apart.
     pub number: i32,
+    /// The number from which on all decisions were commits; `None` if the last one was an abort, or is not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commits_since: Option<i32>,
     /// The state of that transaction.
     pub state: TransactionState,
     /// Its participants, until it is complete.
@@ -231,6 +234,7 @@ impl TransactionRecord {
             timed_out: false,
             timeout_ms,
             number: 0,
+            commits_since: None,
             state: TransactionState::Empty,
             participants: Participants::default(),
             started: Timestamp::NONE,

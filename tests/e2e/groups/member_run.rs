@@ -21,6 +21,7 @@ use tokio::time::timeout;
 
 use crate::support::process::{DEADLINE, Server, binary, child_log, eventually, loggos, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad};
+use crate::support::wire::{Client, batch};
 use crate::support::zookeeper::ZooKeeper;
 
 const TOPIC: &str = "shared";
@@ -345,4 +346,39 @@ fn the_same_kinds_keep_apart_on_a_real_zookeeper() {
     let coordinator = format!("{}/kinds", zookeeper.address());
     let server = Server::start(&["--coordinator", &coordinator]);
     kinds_keep_apart(&Cluster { bootstrap: server.bootstrap(), coordinator });
+}
+
+#[test]
+fn the_tools_rewind_and_delete_a_group_once_its_members_have_stopped() {
+    let server = Server::start(&[]);
+    let cluster = Cluster::of(&server);
+    cluster.create_topic(1);
+    let mut client = Client::connect(&server);
+    (0..3).for_each(|_| {
+        eventually("a record is written", || client.produce(TOPIC, batch().to_bytes()).is_none())
+    });
+    let tool = |words: &[&str]| loggos(&[&["group"], words, &["--bootstrap", &cluster.bootstrap]].concat());
+    let (rewind, delete) = (
+        ["reset-offsets", "replay", "--topic", TOPIC, "--to-offset", "1", "--execute"],
+        ["delete", "replay"],
+    );
+    let read = |offsets: &[i64]| {
+        let mut member = Member::start(&cluster, "replay");
+        eventually("it reads to the end", || member.seen().last() == Some(&(0, 2)));
+        assert_eq!(Vec::from_iter(member.seen().into_iter().map(|(_, offset)| offset)), offsets);
+        for words in [&rewind[..], &delete] {
+            let refused = tool(words);
+            assert!(
+                !refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("has members"),
+                "{refused:?}"
+            );
+        }
+        member.stop();
+    };
+    read(&[0, 1, 2]);
+    assert!(tool(&rewind).status.success());
+    read(&[1, 2]);
+    assert!(tool(&delete).status.success());
+    assert!(!String::from_utf8_lossy(&tool(&["list"]).stdout).contains("replay"));
+    read(&[0, 1, 2]);
 }

@@ -3,7 +3,9 @@
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::transaction::Producer;
 
-use super::raw::{ABORT, COMMIT, OK, RawProducer, TOPIC, aborted_below, edit_record, init_request, server};
+use super::raw::{
+    ABORT, COMMIT, OK, RawProducer, TOPIC, abandon, aborted_below, edit_record, init_request, server,
+};
 use crate::support::process::{eventually, loggos_ok};
 use crate::support::wire::Client;
 
@@ -129,6 +131,18 @@ fn a_late_end_txn_does_not_end_the_next_transaction() {
             (raw.end_request(COMMIT), std::mem::replace(&mut raw.client, Client::connect(&server)));
         assert_eq!([raw.end(version, COMMIT), raw.add(3)], [OK; 2]);
         assert_eq!(abandoned.call(version, &late).error_code, code.raw());
+        assert_eq!(
+            Client::connect(&server).call(version, &late).error_code,
+            code.raw(),
+            "on a new connection"
+        );
+        drop(abandoned);
+        raw.client = Client::connect(&server);
+        assert_eq!(
+            abandon(&server, version, &late).error_code,
+            code.raw(),
+            "while the producer has no other"
+        );
         assert_eq!(raw.end(version, ABORT), OK);
     }
 }

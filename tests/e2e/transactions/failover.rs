@@ -1,7 +1,8 @@
 //! Another broker finishes the transactions of a lost coordinator.
 
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::{ApiVersionsRequest, FindCoordinatorRequest};
+use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
+use loggos_protocol::kafka::messages::{ApiVersionsRequest, FindCoordinatorRequest, MetadataRequest};
 use loggos_protocol::registry::record::{BrokerRecord, Record};
 use loggos_protocol::registry::transaction::Producer;
 use loggos_registry::Registry;
@@ -10,7 +11,7 @@ use super::raw::{COMMIT, OK, RawProducer, TOPIC, aborted_below, edit_record, ini
 use crate::support::broker_cluster::brokers;
 use crate::support::coordinator::Coordinator;
 use crate::support::process::{DEADLINE, Server, eventually};
-use crate::support::wire::{Client, text};
+use crate::support::wire::{Client, name, text};
 use crate::support::zookeeper::ZooKeeper;
 
 const GROUP: i8 = 0;
@@ -75,6 +76,73 @@ fn transactions_survive_their_coordinator_on_zookeeper() {
     let mut brokers = brokers(&zookeeper.address(), 2, &SESSION);
     let victim = brokers.remove(1);
     lose_the_coordinator(&brokers[0], victim);
+}
+
+#[test]
+fn a_new_coordinator_accepts_the_first_commit_on_an_old_connection() {
+    let (survivor, mut victim) = pair();
+    let mut old = Client::connect(&survivor);
+    old.create(TOPIC, &[11], &[]);
+    let mut raw = RawProducer::start(&victim, &key_at(&victim, TRANSACTION, "t"));
+    assert_eq!([raw.add(3), raw.end(3, COMMIT), raw.add(3)], [OK; 3]);
+    victim.stop();
+    let mut observer = RawProducer::resume(&survivor, &raw.id, raw.producer);
+    observer.wait_for_state("Ongoing");
+    assert_eq!(old.call(1, &raw.end_request(COMMIT)).error_code, 0);
+    observer.wait_for_state("CompleteCommit");
+}
+
+#[test]
+fn a_stopped_broker_stays_in_the_metadata_of_librdkafka_producers_only() {
+    let (survivor, mut victim) = pair();
+    Client::connect(&survivor).create(TOPIC, &[11, 12], &[]);
+    victim.stop();
+    let listed = |software: &str, topic: Option<&str>| {
+        let mut client = Client::connect(&survivor);
+        let versions = ApiVersionsRequest::default()
+            .with_client_software_name(text(software))
+            .with_client_software_version(text("2"));
+        client.call(3, &versions);
+        let topics = topic.map(|topic| vec![MetadataRequestTopic::default().with_name(Some(name(topic)))]);
+        client.call(9, &MetadataRequest::default().with_topics(topics)).brokers.len()
+    };
+    eventually("the broker has left", || listed("apache-kafka-java", Some(TOPIC)) == 1);
+    assert_eq!(
+        [
+            listed("librdkafka", Some(TOPIC)),
+            listed("confluent-kafka-python", Some(TOPIC)),
+            listed("librdkafka", None)
+        ],
+        [2, 2, 1]
+    );
+}
+
+#[test]
+fn a_restored_server_repeats_no_producer_id() {
+    let (mut server, backup) = (super::raw::server(&[]), tempfile::tempdir().unwrap());
+    server.stop();
+    let copied = std::process::Command::new("cp")
+        .arg("-a")
+        .arg(server.data_dir().join("."))
+        .arg(backup.path())
+        .status();
+    assert!(copied.unwrap().success());
+    server.restart();
+    let forgotten = RawProducer::start(&server, "a").producer.id;
+    server.stop();
+    server.move_to(backup.path());
+    server.restart();
+    assert!(RawProducer::start(&server, "b").producer.id > forgotten);
+}
+
+#[test]
+fn an_epoch_that_a_restored_registry_repeats_gets_an_error_for_its_first_batch() {
+    let server = super::raw::server(&[]);
+    let mut raw = RawProducer::start(&server, "a");
+    raw.produce(&server);
+    assert_eq!(raw.end(3, COMMIT), OK);
+    raw.wait_for_state("CompleteCommit");
+    assert_eq!(raw.try_produce(&server), ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, "it is no duplicate");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
-use super::raw::{ABORT, COMMIT, OK, RawProducer, TOPIC, offset, server};
+use super::raw::{ABORT, COMMIT, OK, RawProducer, TOPIC, abandon, offset, server};
 use crate::support::process::{eventually, loggos_ok};
 use crate::support::wire::{Client, name, text};
 
@@ -52,15 +52,65 @@ fn an_abandoned_request_does_not_take_the_next_transaction_back() {
     let server = server(&[]);
     let mut raw = RawProducer::start(&server, "a");
     assert_eq!([raw.add_group(3, "g"), raw.commit_offset(3, "g", 20)], [OK; 2]);
-    let mut abandoned = Client::connect(&server);
-    server.pause();
-    abandoned.send(3, &raw.offset_request("g", 10)).unwrap();
-    abandoned.hang_up();
-    server.resume();
-    drop(abandoned.receive::<TxnOffsetCommitRequest>(3));
+    abandon(&server, 3, &raw.offset_request("g", 10));
     assert_eq!((raw.end(3, COMMIT), offset(&server, "g", true)), (OK, Ok(20)));
     assert_eq!([raw.add_group(3, "g"), raw.commit_offset(3, "g", 10), raw.end(3, COMMIT)], [OK; 3]);
     assert_eq!(offset(&server, "g", true), Ok(10), "a client that waits may rewind");
+}
+
+#[test]
+fn an_abandoned_request_of_an_aborted_transaction_does_not_join_the_next() {
+    let server = server(&[]);
+    let mut raw = RawProducer::start(&server, "a");
+    // It arrives after the next transaction's own offset, or that has none.
+    for own in [Some(40), None] {
+        assert_eq!(
+            [raw.add_group(3, "g"), raw.commit_offset(3, "g", 100), raw.end(3, ABORT), raw.add_group(3, "g")],
+            [OK; 4]
+        );
+        assert_eq!(own.map_or(OK, |own| raw.commit_offset(3, "g", own)), OK);
+        let response = abandon(&server, 3, &raw.offset_request("g", 100));
+        assert_eq!(response.topics[0].partitions[0].error_code, ErrorCode::REQUEST_TIMED_OUT.raw());
+        assert_eq!((raw.end(3, COMMIT), offset(&server, "g", true)), (OK, Ok(40)));
+    }
+}
+
+#[test]
+fn an_abandoned_request_does_not_replace_a_later_offset_of_its_own_transaction() {
+    let server = server(&[]);
+    let mut raw = RawProducer::start(&server, "a");
+    assert_eq!([raw.commit_offset(5, "g", 10), raw.commit_offset(5, "g", 20)], [OK; 2]);
+    [10, 30].into_iter().for_each(|late| drop(abandon(&server, 5, &raw.offset_request("g", late))));
+    assert_eq!((raw.end(5, COMMIT), offset(&server, "g", true)), (OK, Ok(20)));
+}
+
+#[test]
+fn a_stable_fetch_waits_for_the_transaction_that_was_pending_and_not_for_later_ones() {
+    let server = server(&[]);
+    let [mut a, mut b] = ["a", "b"].map(|id| RawProducer::start(&server, id));
+    assert_eq!(a.commit_offset(5, "g", 1), OK);
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| eventually("a stable offset", || offset(&server, "g", true).is_ok()));
+        // The two overlap, so that the partition is never without a pending offset.
+        for next in (2..).take_while(|_| !reader.is_finished()) {
+            assert_eq!([b.commit_offset(5, "g", next), a.end(5, COMMIT)], [OK; 2]);
+            std::mem::swap(&mut a, &mut b);
+        }
+    });
+}
+
+#[test]
+fn a_fetch_may_name_an_unknown_member_of_a_classic_group() {
+    let server = server(&[]);
+    let mut client = Client::connect(&server);
+    eventually("the offset is committed", || client.commit("g", &[0]) == [0]);
+    let group = offset_fetch_request::OffsetFetchRequestGroup::default()
+        .with_group_id(text("g").into())
+        .with_member_id(Some(text("nobody")))
+        .with_member_epoch(3)
+        .with_topics(None);
+    let found = client.call(9, &OffsetFetchRequest::default().with_groups(vec![group])).groups.remove(0);
+    assert_eq!((found.error_code, found.topics[0].partitions[0].committed_offset), (0, 5));
 }
 
 #[test]

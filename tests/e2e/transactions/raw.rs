@@ -2,8 +2,8 @@
 
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, RecordView};
 use loggos_protocol::ids::Sequence;
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
+use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
 use loggos_protocol::registry::transaction::Producer;
 
 use crate::support::process::{STEADY, Server, eventually, loggos_ok};
@@ -112,6 +112,10 @@ impl RawProducer {
 
     /// Writes an epoch's first record to partition 0, which that adds to the transaction.
     pub fn produce(&self, leader: &Server) {
+        assert_eq!(self.try_produce(leader), OK);
+    }
+
+    pub fn try_produce(&self, leader: &Server) -> ErrorCode {
         let producer = BatchProducer {
             id: self.producer.id,
             epoch: self.producer.epoch,
@@ -126,7 +130,7 @@ impl RawProducer {
         let mut request = requests::write(TOPIC, -1).with_transactional_id(Some(text(&self.id).into()));
         request.topic_data[0].partition_data[0].records = Some(builder.build().to_bytes());
         let mut client = Client::connect(leader);
-        assert_eq!(settled(|| requests::code(&client.call(12, &request)).raw()), OK);
+        settled(|| requests::code(&client.call(12, &request)).raw())
     }
 
     pub fn end_request(&self, committed: bool) -> EndTxnRequest {
@@ -181,6 +185,16 @@ impl RawProducer {
     pub fn wait_for_state(&mut self, state: &str) {
         eventually(state, || self.describe().transaction_state.as_str() == state);
     }
+}
+
+/// Delivers a request together with the close of its connection, and returns the response that its client would have missed.
+pub fn abandon<T: KafkaRequest>(server: &Server, version: i16, request: &T) -> T::Response {
+    server.pause();
+    let mut client = Client::connect(server);
+    client.send(version, request).expect("room in the socket");
+    client.hang_up();
+    server.resume();
+    client.receive::<T>(version).expect("a response")
 }
 
 /// Repeats a call as long as a client would.

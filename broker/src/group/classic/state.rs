@@ -220,11 +220,6 @@ impl State {
         Some(topics)
     }
 
-    /// Whether a fetch of offsets that names a member is that member's: only KIP-848's members name themselves.
-    pub fn may_fetch(&self, member: &MemberId) -> ErrorCode {
-        self.check_member(member, None)
-    }
-
     /// The group's own record for the registry.
     pub fn head(&self) -> HeadRecord {
         let mut head = HeadRecord::new(Kind::Classic, self.generation);

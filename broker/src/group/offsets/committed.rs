@@ -20,6 +20,8 @@ pub type Offsets = BTreeMap<Place, OffsetRecord>;
 pub(crate) struct Committed {
     /// The version that commits must find.
     pub fence: GroupFence,
+    /// Locked while this broker changes the group's node, because `fence` is then behind the registry for a moment.
+    pub changing: Arc<tokio::sync::Mutex<()>>,
     kept: Mutex<Kept>,
     /// Counts the offsets of all groups of this broker.
     held: Arc<AtomicUsize>,
@@ -101,6 +103,7 @@ impl Committed {
         held.fetch_add(offsets.len(), Ordering::Relaxed);
         Self {
             fence,
+            changing: Arc::default(),
             held,
             kept: Mutex::new(Kept { offsets, topics, ..Kept::default() }),
             under_way: AtomicUsize::new(0),
@@ -161,6 +164,15 @@ impl Committed {
             .chain(coming)
             .filter(|(_, record)| record.pending().iter().any(|one| one.key == key));
         found.map(|(place, _)| place.clone()).collect()
+    }
+
+    /// Whether the registry has a pending offset of this transaction for a partition.
+    pub(crate) fn is_pending(&self, place: &Place, key: TransactionKey) -> bool {
+        self.kept
+            .lock()
+            .offsets
+            .get(place)
+            .is_some_and(|record| record.pending().iter().any(|one| one.key == key))
     }
 
     /// Whether any of these is lower than the offset accepted last.

@@ -11,7 +11,7 @@ use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::record::Record;
-use loggos_registry::{CommitPart, Registry, RegistryError, RoundFailure};
+use loggos_registry::{CommitPart, GroupStore, RegistryError, RoundFailure};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -19,12 +19,9 @@ use super::committed::{Committed, Expecting};
 use super::round::{Commits, Part, Ticket};
 use loggos_registry::Place;
 
-/// Attempts at a round whose group was rebalanced by this broker meanwhile.
-const ATTEMPTS: usize = 10;
-
 /// The committer.
 pub(crate) struct Committer {
-    registry: Registry,
+    store: GroupStore,
     commits: Mutex<Commits<Expecting>>,
     answers: Mutex<HashMap<Ticket, oneshot::Sender<Result<(), ErrorCode>>>>,
     next: AtomicU64,
@@ -37,9 +34,9 @@ pub(crate) struct Committer {
 type InFlight = Part<Expecting>;
 
 impl Committer {
-    pub(crate) fn new(registry: Registry) -> Self {
+    pub(crate) fn new(store: GroupStore) -> Self {
         Self {
-            registry,
+            store,
             commits: Mutex::default(),
             answers: Mutex::default(),
             next: AtomicU64::new(0),
@@ -78,6 +75,12 @@ impl Committer {
         let _ = self.finished.subscribe().wait_for(|finished| *finished >= queued).await;
     }
 
+    /// Waits until `condition` holds, checking it after each round.
+    pub(crate) async fn wait_for(&self, condition: impl Fn() -> bool) {
+        // The sender lives as long as `self`.
+        let _ = self.finished.subscribe().wait_for(|_| condition()).await;
+    }
+
     /// Writes rounds until the task is ended.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
@@ -98,37 +101,41 @@ impl Committer {
 
     /// Writes a round; where a part of it fails, the rest is written without it.
     async fn write(&self, round: Vec<InFlight>) {
-        let mut work = vec![(round, 0)];
-        while let Some((mut parts, attempts)) = work.pop() {
+        let (mut work, mut frozen) = (vec![round], BTreeMap::new());
+        while let Some(mut parts) = work.pop() {
             self.drop_unfit(&mut parts);
             if parts.is_empty() {
                 continue;
             }
             let written = wire_parts(&parts);
-            match self.registry.commit_round(&written).await {
+            match self.store.commit_round(&written).await {
                 Ok(()) => self.kept(parts).await,
                 Err(RoundFailure::Fenced(group)) => {
                     let version = written.iter().find(|part| part.group == group).map(|part| part.version);
-                    let is_ours = |part: &InFlight| {
-                        part.group != group
-                            || (part.committed.fence.version() != version && attempts < ATTEMPTS)
-                    };
-                    // A version that has moved on was moved by a rebalance of our own.
+                    // Our own rebalance may have moved the version. Wait for its response, and hold the next back until the retry is done.
+                    if !frozen.contains_key(&group)
+                        && let Some(part) = parts.iter().find(|part| part.group == group)
+                    {
+                        frozen.insert(group.clone(), Arc::clone(&part.committed.changing).lock_owned().await);
+                    }
+                    let is_ours =
+                        |part: &InFlight| part.group != group || part.committed.fence.version() != version;
                     let (again, lost): (Vec<_>, Vec<_>) = parts.into_iter().partition(is_ours);
+                    if !lost.is_empty() {
+                        tracing::info!(%group, "an offset commit was fenced by another claim of the group; its members are told to retry");
+                    }
                     self.fail(lost, ErrorCode::NOT_COORDINATOR);
-                    work.push((again, attempts + 1));
+                    work.push(again);
                 }
                 Err(RoundFailure::Part(at, error)) if parts.len() > 1 => {
                     tracing::warn!(group = %parts[at].group, %error, "an offset commit failed in a batch; retrying it alone");
                     let alone = parts.swap_remove(at);
-                    work.push((vec![alone], attempts));
-                    work.push((parts, attempts));
+                    work.extend([vec![alone], parts]);
                 }
                 Err(RoundFailure::Whole(error)) if parts.len() > 1 && !error.retriable() => {
                     tracing::warn!(%error, parts = parts.len(), "a batch of offset commits failed; retrying it in two halves");
                     let half = parts.split_off(parts.len() / 2);
-                    work.push((half, attempts));
-                    work.push((parts, attempts));
+                    work.extend([half, parts]);
                 }
                 Err(RoundFailure::Part(_, error) | RoundFailure::Whole(error)) => {
                     tracing::warn!(%error, parts = parts.len(), "offset commits failed in the registry; the clients are told to retry");
@@ -154,7 +161,7 @@ impl Committer {
     async fn kept(&self, parts: Vec<InFlight>) {
         for Part { group, place, value, committed, tickets } in parts {
             if committed.written(&place, value) {
-                match self.registry.drop_offsets_topic(&group, &place.0).await {
+                match self.store.drop_offsets_topic(&group, &place.0).await {
                     Ok(()) => committed.dropped(&place.0),
                     Err(RegistryError::NotEmpty) => {}
                     Err(error) => {

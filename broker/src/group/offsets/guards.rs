@@ -1,10 +1,16 @@
-//! Verification guards for transactional offset commits (KIP-890). A commit takes a guard, verifies its transaction, and is stored only
-//! if no marker of its producer has arrived meanwhile. Pure.
+//! The defences against late transactional offset commits. Pure.
+//!
+//! A commit takes a verification guard (KIP-890), verifies its transaction, and is stored only if no marker of its producer has
+//! arrived meanwhile. In protocol version 1 that is not enough, because an earlier transaction's request verifies as well. So each
+//! producer's connection is remembered too (docs/decisions/0031).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use loggos_protocol::ids::ProducerId;
+use loggos_protocol::registry::transaction::Outcome;
+
+use super::presence::Presence;
 
 /// Held by a commit while its transaction is being verified.
 #[derive(Clone, Debug)]
@@ -12,24 +18,49 @@ pub struct CommitGuard(Arc<ProducerId>);
 
 /// The valid guards of one group. A group that is loaded again has none.
 #[derive(Debug, Default)]
-pub struct CommitGuards(BTreeMap<ProducerId, Weak<ProducerId>>);
+pub struct CommitGuards {
+    guards: BTreeMap<ProducerId, Weak<ProducerId>>,
+    /// The connection of each producer's latest commit, unless it has aborted since.
+    connections: BTreeMap<ProducerId, Presence>,
+}
 
 impl CommitGuards {
     /// A guard that is valid until the producer's next marker.
     pub fn take(&mut self, producer: ProducerId) -> CommitGuard {
-        self.0.retain(|_, guard| guard.strong_count() > 0);
-        let guard = self.0.get(&producer).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(producer));
-        self.0.insert(producer, Arc::downgrade(&guard));
+        self.guards.retain(|_, guard| guard.strong_count() > 0);
+        let guard = self.guards.get(&producer).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(producer));
+        self.guards.insert(producer, Arc::downgrade(&guard));
         CommitGuard(guard)
     }
 
-    /// Invalidates a producer's guards.
-    pub fn cancel(&mut self, producer: ProducerId) {
-        self.0.remove(&producer);
+    /// Takes a producer's marker, which invalidates its guards.
+    pub fn cancel(&mut self, producer: ProducerId, outcome: Outcome) {
+        self.guards.remove(&producer);
+        if outcome == Outcome::Abort {
+            self.connections.remove(&producer);
+        }
     }
 
     /// Whether this guard was taken here and not cancelled.
     pub fn is_valid(&self, guard: &CommitGuard) -> bool {
-        self.0.get(&*guard.0).is_some_and(|valid| valid.ptr_eq(&Arc::downgrade(&guard.0)))
+        self.guards.get(&*guard.0).is_some_and(|valid| valid.ptr_eq(&Arc::downgrade(&guard.0)))
+    }
+
+    /// Whether a commit may be one that its client has abandoned. Such a client has either retried on another connection or aborted.
+    /// With `epoch_per_transaction`, a commit of an aborted transaction is fenced anyway.
+    pub fn may_be_late(
+        &self,
+        producer: ProducerId,
+        connection: &Presence,
+        epoch_per_transaction: bool,
+    ) -> bool {
+        self.connections.get(&producer).map_or(!epoch_per_transaction, |latest| latest != connection)
+    }
+
+    /// Records the connection of an accepted commit.
+    pub fn accepted(&mut self, producer: ProducerId, connection: Presence) {
+        if self.connections.insert(producer, connection).is_none() {
+            self.connections.retain(|_, known| known.is_open());
+        }
     }
 }

@@ -1,26 +1,41 @@
-//! Whether a client still waits for its answer. One that lost patience closes its connection, and what it asked for may
-//! lie in a socket for seconds more, while the client goes on elsewhere. Made by the server's connections, asked by
-//! `offsets`.
+//! Whether a client still waits for its response. A client whose request times out closes the connection and retries on another.
+//! The abandoned request may arrive seconds later, and only the close behind it shows that it is late.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::sync::watch;
+/// A client's connection. Clones are equal, and share its state.
+#[derive(Clone, Debug, Default)]
+pub struct Presence {
+    is_closed: Arc<AtomicBool>,
+}
 
-/// How long the end of a connection may take to come after its last request: a round trip of a distant client.
-const LAST_WORD: Duration = Duration::from_millis(100);
-
-/// The client behind a request.
-#[derive(Clone, Debug)]
-pub struct Presence(watch::Receiver<bool>);
+impl PartialEq for Presence {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.is_closed, &other.is_closed)
+    }
+}
 
 impl Presence {
-    /// Present until `gone` says otherwise.
-    pub fn until(gone: &watch::Sender<bool>) -> Self {
-        Self(gone.subscribe())
+    /// How long a request that may be late is held. The close can follow it by a round trip of a distant client.
+    pub const HOLD: Duration = Duration::from_millis(100);
+
+    /// Records that the connection has ended.
+    pub fn hang_up(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it is there, and still is when the end of its connection would have come.
-    pub(crate) async fn is_lasting(&mut self) -> bool {
-        tokio::time::timeout(LAST_WORD, self.0.wait_for(|gone| *gone)).await.is_err()
+    /// Whether no close has arrived yet.
+    pub fn is_open(&self) -> bool {
+        !self.is_closed.load(Ordering::Relaxed)
+    }
+
+    /// Holds a request, and returns whether its connection has outlasted that.
+    pub(crate) async fn is_lasting(&self) -> bool {
+        if self.is_open() {
+            tokio::time::sleep(Self::HOLD).await;
+        }
+        self.is_open()
     }
 }

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use loggos_protocol::ids::{Generation, GroupId, MemberId, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
-use loggos_registry::Place;
-use loggos_registry::clock;
+use loggos_protocol::registry::record::Record;
+use loggos_registry::{Place, RegistryError, clock};
 use tokio::sync::oneshot;
 
 use super::committed::{Committed, Offsets};
@@ -70,18 +70,25 @@ impl Groups {
         &self,
         id: &GroupId,
         caller: &Caller,
-        mut presence: Presence,
+        presence: Presence,
         offsets: Offsets,
     ) -> Result<AcceptedCommit, ErrorCode> {
         let mut stale = BTreeSet::new();
-        let (mut group, mut fresh) = self.check_commit(id, caller, offsets, &mut stale).await?;
+        let group = match self.enter(id).await {
+            Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) if caller.generation.raw() < 0 => {
+                Box::pin(self.reset_member_run(id, &presence, offsets)).await?;
+                return Ok(AcceptedCommit { stale, written: None });
+            }
+            entered => entered?,
+        };
+        let (mut group, mut fresh) = check_commit(group, caller, offsets, &mut stale)?;
         if group.committed.would_go_back(&fresh) {
             drop(group);
             if !presence.is_lasting().await {
                 tracing::info!(group = %id, member = %caller.member, "dropped a stale offset commit of a disconnected client");
                 return Err(ErrorCode::REQUEST_TIMED_OUT);
             }
-            (group, fresh) = self.check_commit(id, caller, fresh, &mut stale).await?;
+            (group, fresh) = check_commit(self.enter(id).await?, caller, fresh, &mut stale)?;
         }
         if fresh.is_empty() {
             return Ok(AcceptedCommit { stale, written: None });
@@ -94,27 +101,19 @@ impl Groups {
         Ok(AcceptedCommit { stale, written: Some(answer) })
     }
 
-    /// The group, if the caller may commit now, and those of the offsets that are new.
-    async fn check_commit(
+    /// Sets the offsets of a member-run group that has no members.
+    async fn reset_member_run(
         &self,
         id: &GroupId,
-        caller: &Caller,
-        mut offsets: Offsets,
-        stale: &mut BTreeSet<Place>,
-    ) -> Result<(Entered, Offsets), ErrorCode> {
-        let mut group = self.enter(id).await?;
-        if !group.nodes.exist() && caller.generation.raw() >= 0 && group.machine.is_empty() {
-            return Err(ErrorCode::ILLEGAL_GENERATION);
+        presence: &Presence,
+        offsets: Offsets,
+    ) -> Result<(), ErrorCode> {
+        if !presence.is_lasting().await {
+            return Err(ErrorCode::REQUEST_TIMED_OUT);
         }
-        match group.machine.may_commit(Instant::now(), caller) {
-            ErrorCode::STALE_MEMBER_EPOCH => {
-                let lost = offsets.extract_if(.., |place, _| !group.machine.has_held(caller, place));
-                stale.extend(lost.map(|(place, _)| place));
-            }
-            code => code.ok()?,
-        }
-        let fresh = fresh(&group.committed, offsets);
-        Ok((group, fresh))
+        let changes = offsets.into_iter().map(|(place, record)| (place, Some(record.to_bytes())));
+        let written = self.store.change_member_run_offsets(id, changes.collect()).await;
+        written.map_err(|error| member_run_code(&error, ErrorCode::UNKNOWN_MEMBER_ID))
     }
 
     /// A group of consumers that only commit has no generations; its node is made with the first commit.
@@ -123,11 +122,7 @@ impl Groups {
             return Ok(());
         }
         let change = Change { head: group.machine.head(), members: Default::default() };
-        if let Err(error) = Box::pin(self.keep(group, change)).await {
-            group.committed.doubt();
-            return Err(code_of(&error));
-        }
-        Ok(())
+        Box::pin(self.keep(group, change)).await.map_err(|error| code_of(&error))
     }
 
     /// The registry is in every server's memory: what it holds is bounded, each broker having its share.
@@ -172,7 +167,7 @@ impl Groups {
             Ok(group) => group,
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) if caller.is_none() => {
                 // Its members run it: anybody may see where they are.
-                let seen = self.registry.see_group(id).await.map_err(|error| code_of(&error))?;
+                let seen = self.store.see_group(id).await.map_err(|error| code_of(&error))?;
                 let offsets = member_run::offsets(&seen).into_iter();
                 return Ok(offsets.filter(|(place, record)| is_current(&view, place, record)).collect());
             }
@@ -203,7 +198,7 @@ impl Groups {
     /// our view still names us. An answer that writes nothing is fenced by nothing else.
     pub(super) async fn be_sure(&self, id: &GroupId, committed: &Arc<Committed>) -> Result<(), ErrorCode> {
         let before = committed.fence.version();
-        let stands = self.registry.group_version(id).await.map_err(|error| code_of(&error))?;
+        let stands = self.store.group_version(id).await.map_err(|error| code_of(&error))?;
         // A group without a node has no offsets, whoever runs it, and may leave our memory at any moment.
         if before.is_none() && stands.is_none() {
             return Ok(());
@@ -231,7 +226,15 @@ impl Groups {
         id: &GroupId,
         places: &[Place],
     ) -> Result<Vec<Result<(), ErrorCode>>, ErrorCode> {
-        let group = self.enter(id).await?;
+        let group = match self.enter(id).await {
+            Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
+                let changes = places.iter().map(|place| (place.clone(), None));
+                let deleted = self.store.change_member_run_offsets(id, changes.collect()).await;
+                deleted.map_err(|error| member_run_code(&error, ErrorCode::NON_EMPTY_GROUP))?;
+                return Ok(vec![Ok(()); places.len()]);
+            }
+            entered => entered?,
+        };
         if !group.nodes.exist() {
             return Err(ErrorCode::GROUP_ID_NOT_FOUND);
         }
@@ -255,7 +258,13 @@ impl Groups {
     /// # Errors
     /// `GROUP_ID_NOT_FOUND`, `NON_EMPTY_GROUP`; the registry's.
     pub async fn delete(&self, id: &GroupId) -> Result<(), ErrorCode> {
-        self.remove(id, |_| true).await
+        match self.remove(id, |_| true).await {
+            Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
+                let deleted = self.store.delete_member_run_group(id).await;
+                deleted.map_err(|error| member_run_code(&error, ErrorCode::NON_EMPTY_GROUP))
+            }
+            removed => removed,
+        }
     }
 
     /// The same, if what it has committed in the end, when nothing more is on its way, is as `wanted` says.
@@ -272,7 +281,7 @@ impl Groups {
         if !wanted(&committed) {
             return Err(ErrorCode::NON_EMPTY_GROUP);
         }
-        let deleted = self.registry.delete_group(&mut group.nodes).await;
+        let deleted = self.store.delete_group(&mut group.nodes).await;
         committed.doubt();
         group.forget();
         deleted.map_err(|error| code_of(&error))
@@ -315,6 +324,32 @@ impl Groups {
     pub fn now() -> Timestamp {
         clock::now()
     }
+}
+
+/// The group, if the caller may commit now, and those of the offsets that are new.
+fn check_commit(
+    mut group: Entered,
+    caller: &Caller,
+    mut offsets: Offsets,
+    stale: &mut BTreeSet<Place>,
+) -> Result<(Entered, Offsets), ErrorCode> {
+    if !group.nodes.exist() && caller.generation.raw() >= 0 && group.machine.is_empty() {
+        return Err(ErrorCode::ILLEGAL_GENERATION);
+    }
+    match group.machine.may_commit(Instant::now(), caller) {
+        ErrorCode::STALE_MEMBER_EPOCH => {
+            let lost = offsets.extract_if(.., |place, _| !group.machine.has_held(caller, place));
+            stale.extend(lost.map(|(place, _)| place));
+        }
+        code => code.ok()?,
+    }
+    let fresh = fresh(&group.committed, offsets);
+    Ok((group, fresh))
+}
+
+/// The error for a failed change of a member-run group.
+fn member_run_code(error: &RegistryError, has_members: ErrorCode) -> ErrorCode {
+    if matches!(error.root(), RegistryError::NotEmpty) { has_members } else { code_of(error) }
 }
 
 /// The offsets that aren't committed already.

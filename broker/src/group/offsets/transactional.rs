@@ -2,12 +2,13 @@
 //! offset, and written by the same committer. Called by the `transaction` module.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{GroupId, ProducerId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::{OffsetRecord, PendingOffset, TransactionKey};
 use loggos_protocol::registry::transaction::Outcome;
+use loggos_registry::Place;
 
 use super::committed::Offsets;
 use super::guards::CommitGuard;
@@ -25,8 +26,9 @@ pub(crate) struct PendingCommit {
     pub transactional_id: TransactionalId,
     pub key: TransactionKey,
     pub offsets: Offsets,
-    /// The client, if its request may be a late one of an earlier transaction with the same epoch.
-    pub presence: Option<Presence>,
+    pub presence: Presence,
+    /// Whether the producer follows protocol version 2.
+    pub epoch_per_transaction: bool,
 }
 
 impl Groups {
@@ -48,12 +50,15 @@ impl Groups {
 
     /// Stores offsets as pending, and returns when they are durable.
     pub(crate) async fn commit_pending(&self, id: &GroupId, commit: PendingCommit) -> Result<(), ErrorCode> {
-        let PendingCommit { guard, caller, transactional_id, key, offsets, presence } = commit;
+        let PendingCommit { guard, caller, transactional_id, key, offsets, presence, epoch_per_transaction } =
+            commit;
         let mut group = self.enter(id).await?;
-        // As in `Groups::commit`, only a client that still waits for the answer may take a group back.
-        if let Some(mut presence) = presence.filter(|_| group.committed.would_go_back(&offsets)) {
+        if group.guards.may_be_late(key.producer, &presence, epoch_per_transaction)
+            || group.committed.would_go_back(&offsets)
+        {
             drop(group);
             if !presence.is_lasting().await {
+                tracing::info!(group = %id, %transactional_id, "dropped a late transactional offset commit of a disconnected client");
                 return Err(ErrorCode::REQUEST_TIMED_OUT);
             }
             group = self.enter(id).await?;
@@ -73,6 +78,7 @@ impl Groups {
             changes.push((place, Some(OffsetRecord::with_pending(latest, pending))));
         }
         let answer = self.committer.submit(id, &group.committed, changes)?;
+        group.guards.accepted(key.producer, presence);
         drop(group);
         answer.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
     }
@@ -89,7 +95,7 @@ impl Groups {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => return Ok(()),
             entered => entered?,
         };
-        group.guards.cancel(key.producer);
+        group.guards.cancel(key.producer, outcome);
         let committed = Arc::clone(&group.committed);
         let places = committed.pending_of(key);
         if places.is_empty() {
@@ -103,6 +109,20 @@ impl Groups {
         let answer = self.committer.submit(id, &committed, changes.collect())?;
         drop(group);
         answer.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
+    }
+
+    /// Waits until these offsets are no longer pending, or `max_wait` has passed.
+    pub(crate) async fn await_ended(
+        &self,
+        id: &GroupId,
+        pending: &[(Place, TransactionKey)],
+        max_wait: Duration,
+    ) -> Result<(), ErrorCode> {
+        let committed = Arc::clone(&self.enter(id).await?.committed);
+        let have_ended = || pending.iter().all(|(place, key)| !committed.is_pending(place, *key));
+        // The caller finds out what is still pending.
+        let _ = tokio::time::timeout(max_wait, self.committer.wait_for(have_ended)).await;
+        Ok(())
     }
 }
 

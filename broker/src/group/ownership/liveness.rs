@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use loggos_protocol::kafka::ErrorCode;
-use loggos_registry::Registry;
+use loggos_registry::GroupStore;
 
 /// How long a broker waits for the ensemble's word.
 const MAX_WAIT: Duration = Duration::from_secs(2);
@@ -20,20 +20,20 @@ pub type LeaseInForce = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The state of this broker's session and lease.
 pub(crate) struct Liveness {
-    registry: Registry,
+    store: GroupStore,
     holds: LeaseInForce,
 }
 
 impl Liveness {
-    pub(crate) fn new(registry: Registry, holds: LeaseInForce) -> Self {
-        Self { registry, holds }
+    pub(crate) fn new(store: GroupStore, holds: LeaseInForce) -> Self {
+        Self { store, holds }
     }
 
     /// Whether this broker may answer for its groups.
     pub(crate) async fn ensure(&self) -> Result<(), ErrorCode> {
         let deadline = Instant::now() + MAX_WAIT;
         while !(self.holds)() {
-            if !self.registry.session().is_connected() || Instant::now() > deadline {
+            if !self.store.session().is_connected() || Instant::now() > deadline {
                 return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
             }
             tokio::time::sleep(PAUSE).await;

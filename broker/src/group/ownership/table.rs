@@ -15,7 +15,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::record::Record;
 use loggos_registry::clock;
-use loggos_registry::{Claim, GroupChange, GroupNodes, Place, Registry, RegistryError};
+use loggos_registry::{Claim, GroupChange, GroupNodes, GroupStore, Place, RegistryError};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 
@@ -101,6 +101,21 @@ impl Entered {
     }
 }
 
+/// A change that is being written. If that fails, or its request is cancelled, the group is reloaded from the registry.
+struct Unconfirmed<'a>(Option<&'a Committed>);
+
+impl Unconfirmed<'_> {
+    fn confirm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Unconfirmed<'_> {
+    fn drop(&mut self) {
+        self.0.inspect(|committed| committed.doubt());
+    }
+}
+
 /// A group as it is.
 pub struct Described {
     /// Whether anybody has ever used it.
@@ -112,7 +127,7 @@ pub struct Described {
 /// The groups.
 pub struct Groups {
     me: BrokerId,
-    pub(crate) registry: Registry,
+    pub(crate) store: GroupStore,
     pub(crate) metadata: Metadata,
     pub(crate) configs: ConfigsInForce,
     pub(crate) cells: Mutex<HashMap<GroupId, Cell>>,
@@ -137,17 +152,17 @@ impl Groups {
     /// No groups yet.
     pub fn new(
         me: BrokerId,
-        registry: Registry,
+        store: GroupStore,
         metadata: Metadata,
         configs: ConfigsInForce,
         holds: LeaseInForce,
     ) -> Self {
         Self {
             me,
-            committer: Arc::new(Committer::new(registry.clone())),
-            liveness: Liveness::new(registry.clone(), holds),
-            sessions: registry.generation(),
-            registry,
+            committer: Arc::new(Committer::new(store.clone())),
+            liveness: Liveness::new(store.clone(), holds),
+            sessions: store.session().generation(),
+            store,
             metadata,
             configs,
             cells: Mutex::default(),
@@ -202,10 +217,10 @@ impl Groups {
             *guard = None;
         }
         if guard.is_none() {
-            let connection = self.registry.session().connection();
+            let connection = self.store.session().connection();
             // Boxed, so that the future of every request doesn't carry its state.
             *guard = Some(Box::pin(self.claim(id, session)).await?);
-            if self.registry.session().connection() != connection {
+            if self.store.session().connection() != connection {
                 // The last read may predate our claim.
                 *guard = None;
                 return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
@@ -222,7 +237,7 @@ impl Groups {
     /// Takes the group over, with all that the registry has of it.
     async fn claim(&self, id: &GroupId, session: u64) -> Result<Group, ErrorCode> {
         let setting = self.setting();
-        let claim = self.registry.claim_group(id).await.map_err(|error| code_of(&error))?;
+        let claim = self.store.claim_group(id).await.map_err(|error| code_of(&error))?;
         let (nodes, head, offsets, topics) = match claim {
             Claim::New(nodes) => (nodes, Vec::new(), Offsets::new(), BTreeSet::new()),
             Claim::Ours { nodes, head, offsets, topics } => {
@@ -311,7 +326,6 @@ impl Groups {
                 Action::Persist(change) => {
                     if let Err(error) = self.keep(&mut group, change).await {
                         tracing::warn!(group = %id, %error, "can't persist a group's state; reloading it from the registry");
-                        group.committed.doubt();
                         group.forget();
                         return;
                     }
@@ -335,7 +349,11 @@ impl Groups {
             change.members.into_iter().map(|(id, record)| (id, record.map(|record| record.to_bytes())));
         let change_of_nodes =
             GroupChange { head: change.head.to_bytes(), members: members.collect(), owners };
-        self.registry.keep_group(&mut group.nodes, &change_of_nodes).await?;
+        let committed = Arc::clone(&group.committed);
+        let unconfirmed = Unconfirmed(Some(&committed));
+        let _changing = committed.changing.lock().await;
+        self.store.keep_group(&mut group.nodes, &change_of_nodes).await?;
+        unconfirmed.confirm();
         if change.head.generation != group.head.generation {
             group.activity.rebalanced(clock::now());
         }
@@ -351,7 +369,7 @@ impl Groups {
         let group = match self.enter(id).await {
             Ok(group) => group,
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
-                let seen = self.registry.see_group(id).await.map_err(|error| code_of(&error))?;
+                let seen = self.store.see_group(id).await.map_err(|error| code_of(&error))?;
                 return Ok(Described {
                     exists: true,
                     machine: member_run::shown(&self.setting(), &seen, Instant::now()),
@@ -372,7 +390,7 @@ impl Groups {
     pub async fn ids(&self) -> Result<Vec<GroupId>, ErrorCode> {
         self.liveness.ensure().await?;
         let mut all: BTreeSet<GroupId> = self.cells.lock().keys().cloned().collect();
-        all.extend(self.registry.group_ids().await.map_err(|error| code_of(&error))?);
+        all.extend(self.store.group_ids().await.map_err(|error| code_of(&error))?);
         Ok(all.into_iter().filter(|id| self.runs(id)).collect())
     }
 }

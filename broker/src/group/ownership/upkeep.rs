@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, GroupId, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::path;
 use loggos_registry::Place;
 use loggos_registry::clock;
 
@@ -154,7 +155,7 @@ impl Groups {
         let mut doomed: BTreeSet<Place> = BTreeSet::new();
         for topic in strange(view, &offsets) {
             let known = view.topics.contains_key(&topic);
-            if !known && !matches!(self.registry.topic(&topic).await, Ok(None)) {
+            if !known && !matches!(self.store.session().get(&path::topic(&topic)).await, Ok(None)) {
                 continue;
             }
             let old =

@@ -160,7 +160,10 @@ impl ProducerState {
         }
         let known =
             self.batches.iter().find(|batch| batch.first == found && batch.last == header.last_sequence());
-        if let Some(known) = known.filter(|_| epoch == self.epoch) {
+        // No client retries a batch of a transaction that has ended. After a restore, a new producer may have been given this epoch.
+        let has_ended =
+            |known: &Remembered| self.last_marker.is_some_and(|marker| marker.offset > known.last_offset);
+        if let Some(known) = known.filter(|known| epoch == self.epoch && !has_ended(known)) {
             return Ok(Verdict::Duplicate(*known));
         }
         let expected = self.expected(epoch);

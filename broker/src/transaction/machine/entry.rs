@@ -13,7 +13,7 @@ use loggos_registry::{StoredTransaction, TransactionWrite};
 
 use super::event::{Action, Delivery, Now, ReadResult, Reply, Report, Request, Ticket, WriteResult};
 use super::markers::MarkerQueues;
-use super::ongoing::OngoingTransaction;
+use super::ongoing::{Admission, OngoingTransaction};
 use super::rounds::Rounds;
 use super::transition::{Denied, Transition};
 
@@ -39,6 +39,8 @@ pub(super) struct Outbox {
 struct Waiter {
     ticket: Ticket,
     request: Request,
+    arrived: Instant,
+    /// When it must be evaluated again.
     deadline: Instant,
     /// Whether an access to the registry has begun since it arrived.
     is_covered: bool,
@@ -95,7 +97,7 @@ impl Entry {
             return;
         }
         let deadline = now + request.max_wait;
-        self.waiters.push(Waiter { ticket, request, deadline, is_covered: false, reply: None });
+        self.waiters.push(Waiter { ticket, request, arrived: now, deadline, is_covered: false, reply: None });
     }
 
     pub(super) const fn invalidate(&mut self) {
@@ -205,12 +207,20 @@ impl Entry {
         }
         let mut needs_producer_id = false;
         for waiter in &mut self.waiters {
-            let result =
-                if OngoingTransaction::may_be_late(self.ongoing.as_ref(), draft.as_ref(), &waiter.request) {
-                    Err(ErrorCode::CONCURRENT_TRANSACTIONS.into())
-                } else {
-                    transition.apply(draft, &waiter.request.operation)
-                };
+            let request = (&waiter.request, waiter.arrived);
+            let result = match OngoingTransaction::admit(
+                self.ongoing.as_ref(),
+                draft.as_ref(),
+                request,
+                now.instant,
+            ) {
+                Admission::Accept => transition.apply(draft, &waiter.request.operation),
+                Admission::Refuse => Err(ErrorCode::CONCURRENT_TRANSACTIONS.into()),
+                Admission::HoldUntil(until) => {
+                    waiter.deadline = until;
+                    continue;
+                }
+            };
             needs_producer_id |= result == Err(Denied::AwaitsProducerId);
             waiter.reply = match result {
                 Ok(granted) => Some(Ok(granted)),
@@ -240,13 +250,13 @@ impl Entry {
 
     /// Caches a durable record and starts the work that it asks for.
     fn adopt(&mut self, now: Now, stored: Option<StoredTransaction>, out: &mut Outbox) {
-        let before = self.ongoing.take();
-        (self.stored, self.complete_at, self.stuck_at) = (stored, None, None);
+        let (known, before) = (self.ongoing.take(), std::mem::replace(&mut self.stored, stored));
+        (self.complete_at, self.stuck_at) = (None, None);
         self.evict_at = now.instant + CACHED_FOR;
         let Some(StoredTransaction { record, .. }) = &self.stored else { return };
         if record.state == Ongoing {
-            let same = before.filter(|ongoing| ongoing.is_of(record));
-            self.ongoing = Some(same.unwrap_or_else(|| OngoingTransaction::new(now, record)));
+            let new = || OngoingTransaction::new(now, before.as_ref().map(|stored| &stored.record), record);
+            self.ongoing = Some(known.filter(|ongoing| ongoing.is_of(record)).unwrap_or_else(new));
         } else if let Prepare(marker) = record.state {
             self.stuck_at = Some(now.instant + STUCK_AFTER);
             for participant in record.participants.iter() {
@@ -284,7 +294,11 @@ impl Entry {
 
     fn send_replies(&mut self, out: &mut Outbox) {
         for waiter in self.waiters.extract_if(.., |waiter| waiter.is_covered && waiter.reply.is_some()) {
-            if let Some((ongoing, connection)) = self.ongoing.as_mut().zip(waiter.request.connection) {
+            let is_current_producer =
+                matches!(waiter.reply, Some(Ok(_) | Err(ErrorCode::CONCURRENT_TRANSACTIONS)));
+            if is_current_producer
+                && let Some((ongoing, connection)) = self.ongoing.as_mut().zip(waiter.request.connection)
+            {
                 ongoing.answered(connection);
             }
             out.actions.extend(waiter.reply.map(|reply| Action::Reply(waiter.ticket, reply)));

@@ -7,6 +7,8 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::transaction::{Marker, Outcome, Participant, Producer, TransactionRecord};
 use loggos_registry::{StoredTransaction, TransactionWrite};
 
+use crate::group::Presence;
+
 /// The time, on both clocks.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
@@ -19,10 +21,6 @@ pub struct Now {
 /// Connects a reply with its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
-
-/// A client's connection, identified by the moment when this broker accepted it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ConnectionId(pub Instant);
 
 /// The transaction protocol that an EndTxn request follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +65,7 @@ pub struct Request {
     /// What is asked.
     pub operation: Operation,
     /// The connection, if the request comes straight from the producer.
-    pub connection: Option<ConnectionId>,
+    pub connection: Option<Presence>,
     /// How long it may wait for the last transaction's markers before it gets `CONCURRENT_TRANSACTIONS`.
     pub max_wait: Duration,
 }

@@ -26,8 +26,8 @@ use loggos_protocol::registry::transaction::TransactionRecord;
 
 use entry::{Entry, Outbox};
 pub use event::{
-    Action, ConnectionId, Delivery, Destination, Event, Granted, Init, Now, Operation, Protocol, ReadResult,
-    Reply, Report, Request, Ticket, WriteResult,
+    Action, Delivery, Destination, Event, Granted, Init, Now, Operation, Protocol, ReadResult, Reply, Report,
+    Request, Ticket, WriteResult,
 };
 pub use markers::Route;
 pub use transition::verify;

@@ -1,15 +1,17 @@
 //! What a coordinator knows about an ongoing transaction beyond its record: its deadline, and who may end it.
 //!
 //! In protocol version 1, nothing in an EndTxn request names its transaction. A request that its client gave up on, for example in
-//! the socket of a paused broker, could end the *next* transaction halfway. So it is accepted only from a connection that was opened
-//! or answered during this transaction. Any other is told to retry, which an abandoned connection never does.
+//! the socket of a paused broker, could end the *next* transaction halfway. So it is accepted at once only from a connection that got
+//! a response during this transaction. On any other it is held, to see whether its client has closed the connection behind it
+//! (docs/decisions/0031).
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use loggos_protocol::registry::transaction::{Producer, TransactionRecord, TransactionState};
 
-use super::event::{ConnectionId, Now, Operation, Protocol, Request};
+use super::event::{Now, Operation, Protocol, Request};
+use crate::group::Presence;
 
 /// Connections that are remembered per transaction; some clients use a pool.
 const CONNECTIONS_MAX: usize = 32;
@@ -21,11 +23,26 @@ pub(super) struct OngoingTransaction {
     pub expires: Instant,
     /// When this coordinator first saw it.
     seen: Instant,
-    answered: VecDeque<ConnectionId>,
+    /// Whether it is known to be the first of its epoch, so that no request can be meant for an earlier one.
+    is_first: bool,
+    answered: VecDeque<Presence>,
+}
+
+/// What to do with a request.
+pub(super) enum Admission {
+    Accept,
+    HoldUntil(Instant),
+    /// The client is told to retry, which it never does on an abandoned connection.
+    Refuse,
 }
 
 impl OngoingTransaction {
-    pub(super) fn new(now: Now, record: &TransactionRecord) -> Self {
+    /// The transaction of `record`. `before` is the record that this coordinator saw last.
+    pub(super) fn new(now: Now, before: Option<&TransactionRecord>, record: &TransactionRecord) -> Self {
+        let is_first = before.is_some_and(|before| {
+            (before.state, before.producer, before.number.wrapping_add(1))
+                == (TransactionState::Empty, record.producer, record.number)
+        });
         // The clock of the broker that began it may be ahead of ours.
         let age = now.wall.raw().saturating_sub(record.started.raw()).max(0);
         let left = u64::try_from(i64::from(record.timeout_ms).saturating_sub(age)).unwrap_or(0);
@@ -35,6 +52,7 @@ impl OngoingTransaction {
             number: record.number,
             expires,
             seen: now.instant,
+            is_first,
             answered: VecDeque::new(),
         }
     }
@@ -43,31 +61,42 @@ impl OngoingTransaction {
         (self.producer, self.number) == (record.producer, record.number)
     }
 
-    pub(super) fn answered(&mut self, connection: ConnectionId) {
-        if !self.trusts(connection) {
+    pub(super) fn answered(&mut self, connection: Presence) {
+        if connection.is_open() && !self.answered.contains(&connection) {
             self.answered.truncate(CONNECTIONS_MAX - 1);
             self.answered.push_front(connection);
         }
     }
 
-    /// Whether `request` would end the transaction in `draft`, but may have been meant for an earlier one. `known` is `None` while
-    /// that transaction's beginning is not durable.
-    pub(super) fn may_be_late(
+    /// Judges a request that arrived at `arrived`, and that may end the transaction in `draft`. `known` is `None` while that
+    /// transaction's beginning is not durable.
+    pub(super) fn admit(
         known: Option<&Self>,
         draft: Option<&TransactionRecord>,
-        request: &Request,
-    ) -> bool {
+        (request, arrived): (&Request, Instant),
+        now: Instant,
+    ) -> Admission {
         let (Operation::End(producer, _, Protocol::V1), Some(connection)) =
-            (&request.operation, request.connection)
+            (&request.operation, &request.connection)
         else {
-            return false;
+            return Admission::Accept;
         };
-        let would_end = draft
-            .is_some_and(|record| record.state == TransactionState::Ongoing && record.producer == *producer);
-        would_end && !known.is_some_and(|known| known.trusts(connection))
-    }
-
-    fn trusts(&self, connection: ConnectionId) -> bool {
-        connection.0 > self.seen || self.answered.contains(&connection)
+        if !draft
+            .is_some_and(|record| record.state == TransactionState::Ongoing && record.producer == *producer)
+        {
+            return Admission::Accept;
+        }
+        let Some(known) = known else { return Admission::Refuse };
+        if known.is_first || known.answered.contains(connection) {
+            return Admission::Accept;
+        }
+        // A client that still waits by then was waiting when this transaction had begun, so it means this one.
+        let until = arrived.max(known.seen) + Presence::HOLD;
+        if connection.is_open() && now < until {
+            return Admission::HoldUntil(until);
+        }
+        // A proxy may keep an abandoned connection open. It is suspect while the producer has another.
+        let is_only_connection = connection.is_open() && !known.answered.iter().any(Presence::is_open);
+        if is_only_connection { Admission::Accept } else { Admission::Refuse }
     }
 }

@@ -181,6 +181,8 @@ impl Transition<'_> {
 
 fn decide(record: &mut TransactionRecord, producer: Producer, outcome: Outcome) {
     record.state = Prepare(Marker { producer, number: record.number, outcome });
+    record.commits_since =
+        (outcome == Outcome::Commit).then(|| record.commits_since.unwrap_or(record.number));
 }
 
 /// Answers an EndTxn from a producer that missed its epoch bump: a retry, or the end of a transaction that timed out.

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use loggos_protocol::ids::MemberId;
+use loggos_protocol::ids::{GroupId, MemberId};
 use loggos_protocol::registry::path;
 
-use super::{ABSENT, GroupNodes, Place};
-use crate::{Op, Registry, RegistryError};
+use super::{ABSENT, GroupNodes, GroupStore, Place};
+use crate::{Op, RegistryError};
 
 /// Nodes that one change touches at most: an ensemble's requests are bounded.
 const OPS_MAX: usize = 500;
@@ -27,7 +27,7 @@ pub struct GroupChange {
     pub owners: BTreeMap<Place, Option<MemberId>>,
 }
 
-impl Registry {
+impl GroupStore {
     /// Writes a change: at once if the ensemble takes it in one piece, else the group's own node last.
     ///
     /// # Errors
@@ -88,13 +88,7 @@ impl Registry {
         let group = nodes.group.clone();
         let Some(version) = nodes.fence.version() else { return Ok(()) };
         let mut doomed: Vec<Op> = nodes.members.keys().map(|id| gone(path::member(&group, id))).collect();
-        for parent in [path::owners(&group), path::offsets(&group)] {
-            for (topic, names) in self.topics_below(&parent).await? {
-                doomed.extend(names.iter().map(|name| gone(format!("{parent}/{topic}/{name}"))));
-                doomed.push(gone(format!("{parent}/{topic}")));
-            }
-            doomed.push(gone(parent));
-        }
+        doomed.extend(self.delete_owners_and_offsets(&group).await?);
         doomed.push(gone(path::members(&group)));
         for chunk in chunks(&doomed) {
             let check = Op::Check { path: path::group(&group), version };
@@ -105,9 +99,22 @@ impl Registry {
         nodes.fence.set(ABSENT);
         Ok(())
     }
+
+    /// The operations that delete a group's owners and offsets, children first.
+    pub(super) async fn delete_owners_and_offsets(&self, group: &GroupId) -> Result<Vec<Op>, RegistryError> {
+        let mut doomed = Vec::new();
+        for parent in [path::owners(group), path::offsets(group)] {
+            for (topic, names) in self.topics_below(&parent).await? {
+                doomed.extend(names.iter().map(|name| gone(format!("{parent}/{topic}/{name}"))));
+                doomed.push(gone(format!("{parent}/{topic}")));
+            }
+            doomed.push(gone(parent));
+        }
+        Ok(doomed)
+    }
 }
 
-fn gone(path: String) -> Op {
+pub(super) const fn gone(path: String) -> Op {
     Op::Delete { path, version: None }
 }
 
@@ -191,7 +198,7 @@ fn weight(op: &Op) -> usize {
 }
 
 /// Pieces that an ensemble takes, each with room for a check.
-fn chunks(ops: &[Op]) -> Vec<&[Op]> {
+pub(super) fn chunks(ops: &[Op]) -> Vec<&[Op]> {
     let mut pieces = Vec::new();
     let (mut start, mut bytes) = (0, 0);
     for (at, op) in ops.iter().enumerate() {

@@ -1,5 +1,6 @@
 //! The nodes of consumer groups: kind, members, partition owners and committed offsets. Reading and claiming stand
-//! here, what a group's broker writes in `change` and `round`.
+//! here, what a group's broker writes in `change` and `round`, and what it does to a member-run group in `member_run`.
+//! All of it goes through the session of a `store`.
 //!
 //! A broker that runs a group claims it first: the claim raises the version of the group's node, and every later
 //! write names that version, so that a broker which was replaced without knowing writes nothing any more. Called by
@@ -18,10 +19,14 @@ use loggos_protocol::registry::record::Record;
 use super::{Registry, RegistryError};
 
 mod change;
+mod member_run;
 mod round;
+mod shortcuts;
+mod store;
 
 pub use change::GroupChange;
 pub use round::{CommitPart, RoundFailure};
+pub use store::{GroupSession, GroupStore, SessionCall};
 
 /// Reads under way at the same time.
 const READS: usize = 64;
@@ -151,7 +156,9 @@ impl Registry {
         }
         Err(RegistryError::Conflict)
     }
+}
 
+impl GroupStore {
     /// The ids of all groups.
     ///
     /// # Errors
@@ -223,9 +230,7 @@ impl Registry {
 
     async fn read_claimed(&self, mut nodes: GroupNodes, head: Vec<u8>) -> Result<Claim, RegistryError> {
         let group = nodes.group.clone();
-        for parent in [path::members(&group), path::owners(&group), path::offsets(&group)] {
-            self.session().create_if_absent(&parent, b"").await?;
-        }
+        self.create_parents(&group).await?;
         let names = self.session().children(&path::members(&group)).await?;
         let members = names.iter().filter_map(|name| path::member_of(name));
         let paths = members.map(|id| (path::member(&group, &id), id)).collect();
@@ -242,6 +247,13 @@ impl Registry {
         }
         let offsets = self.read_many(paths).await?;
         Ok(Claim::Ours { nodes, head, offsets, topics })
+    }
+
+    async fn create_parents(&self, group: &GroupId) -> Result<(), RegistryError> {
+        for parent in [path::members(group), path::owners(group), path::offsets(group)] {
+            self.session().create_if_absent(&parent, b"").await?;
+        }
+        Ok(())
     }
 
     async fn topics_below(&self, parent: &str) -> Result<Vec<(TopicName, Vec<String>)>, RegistryError> {

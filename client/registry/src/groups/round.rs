@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::registry::path;
 
-use super::Place;
-use crate::{Op, Registry, RegistryError};
+use super::{GroupStore, Place};
+use crate::{Op, RegistryError};
 
 /// One offset of a round of commits.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ pub enum RoundFailure {
     Whole(RegistryError),
 }
 
-impl Registry {
+impl GroupStore {
     /// Writes a round of commits, of many groups, all of it or nothing.
     ///
     /// # Errors
