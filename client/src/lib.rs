@@ -8,10 +8,11 @@
 //! |---|---|
 //! | [`producer`], [`message`] | batches records and sends them, with retries that keep their order |
 //! | [`consumer`] | consumers in groups |
+//! | [`transaction`] | transactions, and exactly-once pipelines |
 //! | [`reader`], [`simple`], `fetched` | reading without a group; decoding of fetched batches |
 //! | [`admin`], [`group_admin`] | topics, partitions and configs; groups and their offsets |
 //! | [`lock`] | locks, semaphores, elections and sequencers on the coordinator |
-//! | [`cluster`], [`metadata`], [`connection`], `failover` | partition leaders, and the connections to them |
+//! | [`cluster`], [`metadata`], [`connection`], `failover`, `coordinator_link` | partition leaders, and the connections to them |
 //! | [`config`], [`error`] | settings with their defaults; errors |
 
 pub mod admin;
@@ -19,6 +20,7 @@ pub mod cluster;
 pub mod config;
 pub mod connection;
 pub mod consumer;
+mod coordinator_link;
 pub mod error;
 mod failover;
 mod fetched;
@@ -29,6 +31,7 @@ pub mod metadata;
 pub mod producer;
 pub mod reader;
 pub mod simple;
+pub mod transaction;
 
 pub use admin::Admin;
 pub use cluster::{Cluster, Lane};
@@ -37,14 +40,15 @@ pub use config::{
 };
 pub use connection::Connection;
 pub use consumer::{
-    ConsumerConnector, ConsumerError, GroupConsumer, Membership, MessageStream, Offsets, Received,
-    Subscription,
+    ConsumerConnector, ConsumerError, GroupConsumer, GroupOffsets, Membership, MessageStream, Offsets,
+    Received, Revocation, Subscription, TransactionalConsumer,
 };
 pub use error::ClientError;
 pub use message::Message;
 pub use producer::{Delivery, MessageSet, Partitioner, Producer, RecordMeta, SetDelivery};
 pub use reader::Reader;
 pub use simple::{Fetched, OffsetSpec, SimpleConsumer};
+pub use transaction::{Output, Pipeline, TransactionError, TransactionalConfig, TransactionalProducer};
 
 pub use bytes::Bytes;
 /// The wire types, for requests sent over a [`Connection`].
@@ -52,7 +56,8 @@ pub use loggos_protocol as protocol;
 pub use loggos_protocol::batch::{BatchError, Compression, Record, RecordHeader};
 pub use loggos_protocol::error::WireError;
 pub use loggos_protocol::ids::{
-    BrokerId, GroupId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName, TopicPartition, Zxid,
+    BrokerId, GroupId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName, TopicPartition,
+    TransactionalId, Zxid,
 };
 pub use loggos_protocol::kafka::ErrorCode;
 pub use loggos_protocol::registry::group::RunBy;
@@ -69,6 +74,9 @@ pub enum AnyError {
     /// A group member failed.
     #[error(transparent)]
     Consumer(#[from] ConsumerError),
+    /// A transaction failed.
+    #[error(transparent)]
+    Transaction(#[from] TransactionError),
     /// A lock was not acquired.
     #[error(transparent)]
     Lock(#[from] lock::LockError),

@@ -180,6 +180,16 @@ impl Connection {
         self.begin_at(request, version, timeout).await
     }
 
+    /// As [`begin`](Self::begin), in no higher version than `max_version`.
+    pub(crate) async fn begin_up_to<T: KafkaRequest>(
+        &self,
+        request: &T,
+        max_version: i16,
+        timeout: Duration,
+    ) -> Result<Pending<T>, ClientError> {
+        self.begin_at(request, self.agreed::<T>()?.min(max_version), timeout).await
+    }
+
     pub(crate) async fn begin_at<T: KafkaRequest>(
         &self,
         request: &T,

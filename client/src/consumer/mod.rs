@@ -19,7 +19,7 @@ mod received;
 mod streams;
 
 pub use error::ConsumerError;
-pub use group::{GroupConsumer, Membership, Subscription};
+pub use group::{GroupConsumer, GroupOffsets, Membership, Revocation, Subscription, TransactionalConsumer};
 pub use prefetch::Offsets;
 pub use received::Received;
 pub use streams::{ConsumerConnector, MessageStream, Messages};

@@ -14,6 +14,8 @@
 //! nothing in flight, the next producer epoch, sequences from 0. A batch that may have been written under the old
 //! epoch is not sent under the new one: it fails with `OutcomeUnknown`, rather than being written twice.
 //!
+//! A transactional producer can't choose its epoch. Its first failure fails all records, until [`Accumulator::restart`].
+//!
 //! A batch that is larger than its topic allows comes back as two halves; only a single record is too large for good.
 //!
 //! Times are durations since any fixed moment. Called by `producer` (push) and `sender` (all else).
@@ -49,6 +51,8 @@ pub struct Settings {
     pub in_flight: usize,
     /// Whether records are numbered.
     pub idempotent: bool,
+    /// Whether they belong to transactions.
+    pub transactional: bool,
     /// How long a record may stay here.
     pub delivery_timeout: Duration,
     /// After a failed attempt.
@@ -64,6 +68,8 @@ pub enum Rejected<W> {
     Full(W),
     /// Never.
     TooLarge(W, ClientError),
+    /// The transaction has failed.
+    Failed(ClientError),
 }
 
 /// The result of adding a record.
@@ -98,6 +104,8 @@ pub struct Accumulator<W> {
     /// Somebody waits for room: open batches don't linger.
     pressed: bool,
     batches: u64,
+    /// Why the transaction has failed.
+    failure: Option<ClientError>,
 }
 
 impl<W> Accumulator<W> {
@@ -113,12 +121,31 @@ impl<W> Accumulator<W> {
             flush_to: 0,
             pressed: false,
             batches: 0,
+            failure: None,
         }
     }
 
     /// The numbers that an idempotent producer was given; nothing is sent before.
     pub const fn set_identity(&mut self, id: ProducerId, epoch: ProducerEpoch) {
         self.identity = Some((id, epoch));
+    }
+
+    /// Begins a transactional producer's next epoch, with sequences from 0. All earlier records must be resolved.
+    pub fn restart(&mut self, id: ProducerId, epoch: ProducerEpoch) {
+        assert!(self.is_resolved_to(self.pushed), "a record of the last epoch is unresolved");
+        (self.queues, self.idle, self.failure) = Default::default();
+        self.set_identity(id, epoch);
+    }
+
+    /// Why the transaction has failed, if it has.
+    pub const fn failure(&self) -> Option<&ClientError> {
+        self.failure.as_ref()
+    }
+
+    /// Fails the transaction, with all records that are not in flight. The others follow unless they are written.
+    pub fn fail_transaction(&mut self, why: ClientError) -> Vec<(W, ClientError)> {
+        let why = self.failure.get_or_insert(why).clone();
+        self.give_up(&why)
     }
 
     /// Whether records are numbered.
@@ -148,6 +175,9 @@ impl<W> Accumulator<W> {
         record: &RecordView<'_>,
         waiter: W,
     ) -> Result<Pushed, Rejected<W>> {
+        if let Some(error) = &self.failure {
+            return Err(Rejected::Failed(error.clone()));
+        }
         let options = self.batch_options();
         let empty = BatchBuilder::new(options);
         let alone = empty.len() + empty.record_len(record);
@@ -187,8 +217,8 @@ impl<W> Accumulator<W> {
     }
 
     fn batch_options(&self) -> BatchOptions {
-        let Settings { compression, level, .. } = self.settings;
-        BatchOptions { compression, level, ..BatchOptions::default() }
+        let Settings { compression, level, transactional, .. } = self.settings;
+        BatchOptions { compression, level, transactional, ..BatchOptions::default() }
     }
 
     /// Batches for one broker: those of partitions that it `leads`, one each, up to `max_bytes` together but one
@@ -310,6 +340,23 @@ impl<W> Accumulator<W> {
         sending: OutgoingBatch,
         failure: Failure,
     ) -> Vec<(W, ClientError)> {
+        if !self.settings.transactional {
+            return self.give_back(now, sending, failure);
+        }
+        let (partition, error) = (sending.partition.clone(), failure.error().clone());
+        let mut failed = self.give_back(now, sending, failure);
+        if self.failure.is_some() || self.queues.get(&partition).is_some_and(|queue| queue.restart) {
+            failed.extend(self.fail_transaction(error));
+        }
+        failed
+    }
+
+    fn give_back(
+        &mut self,
+        now: Duration,
+        sending: OutgoingBatch,
+        failure: Failure,
+    ) -> Vec<(W, ClientError)> {
         let options = self.batch_options();
         let Some(queue) = self.queues.get_mut(&sending.partition) else { return Vec::new() };
         if matches!(failure, Failure::TooLarge(_)) {
@@ -350,6 +397,11 @@ impl<W> Accumulator<W> {
                 let error = ClientError::Undelivered { partition: partition.clone(), after, last };
                 expired.extend(entry.failed_with(error).into_failed());
             }
+        }
+        if let Some(error) =
+            expired.first().filter(|_| self.settings.transactional).map(|(_, error)| error.clone())
+        {
+            expired.extend(self.fail_transaction(error));
         }
         expired
     }

@@ -23,6 +23,7 @@ fn settings(idempotent: bool) -> Settings {
         buffer_bytes: 100_000,
         in_flight: if idempotent { 5 } else { 1 },
         idempotent,
+        transactional: false,
         delivery_timeout: Duration::from_secs(3_600),
         backoff: MILLI,
         backoff_max: 4 * MILLI,
@@ -396,4 +397,38 @@ fn a_batch_says_at_which_offset_it_goes_and_holds_no_gap() {
         accumulator.acknowledged(&at(0), again.batch, Offset::new(bases[bases.len() - 1].0));
     }
     assert_eq!(bases, [(7, 2), (10, 2)]);
+}
+
+#[test]
+fn a_transaction_fails_as_a_whole_and_keeps_its_epoch() {
+    let mut accumulator =
+        Accumulator::new(Settings { transactional: true, linger: Duration::ZERO, ..settings(true) });
+    let drain = |accumulator: &mut Accumulator<u64>| {
+        accumulator.drain(MILLI, &|_| true, usize::MAX, &mut None).sendings
+    };
+    accumulator.restart(ProducerId::new(7), ProducerEpoch::new(3));
+    (0..2).for_each(|partition| {
+        assert!(push(&mut accumulator, Duration::ZERO, partition, partition as u64).is_ok())
+    });
+    let [first, second] = drain(&mut accumulator).try_into().expect("a batch for each partition");
+    assert!(push(&mut accumulator, Duration::ZERO, 2, 2).is_ok());
+    let error = ClientError::refused("writing", ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
+    assert_eq!(
+        accumulator.failed(MILLI, first, Failure::Sequence(error.clone())),
+        [(0, error.clone()), (2, error.clone())]
+    );
+    assert_eq!(accumulator.failed(MILLI, second, Failure::Retry(ClientError::Closed)), [(1, error)]);
+    assert!(
+        matches!(push(&mut accumulator, MILLI, 0, 3), Err(Rejected::Failed(_)))
+            && drain(&mut accumulator).is_empty()
+    );
+
+    accumulator.restart(ProducerId::new(7), ProducerEpoch::new(4));
+    assert!(push(&mut accumulator, Duration::ZERO, 0, 4).is_ok());
+    let sending = drain(&mut accumulator).remove(0).seal();
+    let header = &sending.sealed().expect("sealed").header;
+    assert_eq!(
+        (header.is_transactional(), header.producer_epoch.raw(), header.base_sequence.raw()),
+        (true, 4, 0)
+    );
 }

@@ -94,6 +94,17 @@ pub enum Failure {
     Fatal(ClientError),
 }
 
+impl Failure {
+    pub(super) const fn error(&self) -> &ClientError {
+        let (Self::Retry(error)
+        | Self::Moved(error)
+        | Self::Sequence(error)
+        | Self::TooLarge(error)
+        | Self::Fatal(error)) = self;
+        error
+    }
+}
+
 /// A batch in the queue.
 #[derive(Debug)]
 pub(super) struct Entry<W> {

@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
+use loggos_protocol::ids::{Offset, PartitionId, ProducerEpoch, ProducerId, TopicName, TopicPartition};
 use loggos_registry::clock;
 use loggos_trust::client::Security;
 use parking_lot::Mutex;
@@ -44,6 +44,7 @@ use crate::metadata::Metadata;
 
 pub use self::message_set::{MessageSet, Partitioner, SetDelivery};
 pub use self::partitioner::{murmur2, of_key};
+pub(crate) use self::sender::Transactional;
 
 /// Added to the time that a flush may take at most, for the answers to the last requests.
 const FLUSH_GRACE: Duration = Duration::from_secs(5);
@@ -116,6 +117,14 @@ impl Producer {
 
     /// As [`new`](Self::new), with TLS and a login as `security` says.
     pub fn with_security(config: ProducerConfig, security: Security) -> Self {
+        Self::start(Cluster::with_security(config.cluster.clone(), security), config, None)
+    }
+
+    pub(crate) fn start(
+        cluster: Cluster,
+        config: ProducerConfig,
+        transactional: Option<Transactional>,
+    ) -> Self {
         let idempotent = config.is_idempotent();
         let max_in_flight = config.max_in_flight.clamp(1, IDEMPOTENT_IN_FLIGHT);
         let settings = Settings {
@@ -127,6 +136,7 @@ impl Producer {
             buffer_bytes: config.buffer_bytes,
             in_flight: if idempotent { max_in_flight } else { 1 },
             idempotent,
+            transactional: transactional.is_some(),
             delivery_timeout: config.delivery_timeout,
             backoff: config.cluster.retry_backoff,
             backoff_max: config.cluster.retry_backoff_max,
@@ -136,8 +146,7 @@ impl Producer {
             metadata: Arc::default(),
             topics: BTreeMap::new(),
         };
-        let cluster = Cluster::with_security(config.cluster.clone(), security);
-        let shared = Arc::new(Shared::new(cluster, config, settings));
+        let shared = Arc::new(Shared::new(cluster, config, settings, transactional));
         let supervisor = tokio::spawn(sender::supervise(Arc::clone(&shared))).abort_handle();
         Self { shared, routing: Mutex::new(routing), closed: AtomicBool::new(false), supervisor }
     }
@@ -285,7 +294,7 @@ impl Producer {
                 Ok(None)
             }
             Err(Rejected::Full(waiter)) => Ok(Some(waiter)),
-            Err(Rejected::TooLarge(_, error)) => Err(error),
+            Err(Rejected::TooLarge(_, error) | Rejected::Failed(error)) => Err(error),
         }
     }
 
@@ -364,6 +373,41 @@ impl Producer {
         let flushed = self.flush().await;
         self.supervisor.abort();
         flushed
+    }
+}
+
+/// What a [`TransactionalProducer`](crate::TransactionalProducer) needs of the producer inside it.
+impl Producer {
+    /// The partition that `message` is to be written to.
+    pub(crate) async fn choose_partition(
+        &self,
+        topic: &TopicName,
+        fixed: Option<PartitionId>,
+        message: &Message,
+    ) -> Result<PartitionId, ClientError> {
+        match self.route(topic, fixed, message) {
+            Some(partition) => Ok(partition),
+            None => {
+                self.learn_and_route(topic, fixed, message, Instant::now() + self.shared.config.max_block)
+                    .await
+            }
+        }
+    }
+
+    /// Begins an epoch. No record may be buffered or in flight.
+    pub(crate) fn restart(&self, id: ProducerId, epoch: ProducerEpoch) {
+        self.shared.accumulator.lock().restart(id, epoch);
+    }
+
+    /// Why the transaction has failed, if it has.
+    pub(crate) fn failure(&self) -> Option<ClientError> {
+        self.shared.accumulator.lock().failure().cloned()
+    }
+
+    /// Fails the buffered records, and takes no more in this epoch.
+    pub(crate) fn fail_transaction(&self, why: ClientError) {
+        let failed = self.shared.accumulator.lock().fail_transaction(why);
+        self.shared.fail(failed);
     }
 }
 

@@ -10,7 +10,9 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use loggos_protocol::ids::{BrokerId, Offset, ProducerEpoch, ProducerId, TopicName, TopicPartition};
+use loggos_protocol::ids::{
+    BrokerId, Offset, ProducerEpoch, ProducerId, TopicName, TopicPartition, TransactionalId,
+};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use loggos_protocol::kafka::messages::produce_response::PartitionProduceResponse;
@@ -22,7 +24,7 @@ use tokio::time::{Instant, sleep};
 
 use super::RecordMeta;
 use super::accumulator::{Accumulator, Failure, OutgoingBatch, Settings};
-use crate::cluster::{Cluster, Lane, wire_name};
+use crate::cluster::{Cluster, Lane, wire_name, wire_text};
 use crate::config::{Acks, ProducerConfig};
 use crate::connection::Connection;
 use crate::error::ClientError;
@@ -37,11 +39,20 @@ const IDLE_TICK: Duration = Duration::from_secs(1);
 /// Receives a record's outcome.
 pub(super) type Waiter = oneshot::Sender<Result<RecordMeta, ClientError>>;
 
+/// What the Produce requests of a transactional producer need.
+#[derive(Debug)]
+pub(crate) struct Transactional {
+    pub id: TransactionalId,
+    /// The highest version that its transaction protocol allows.
+    pub produce_version: i16,
+}
+
 /// The state that the producer's handle and its tasks share.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) cluster: Cluster,
     pub(super) config: ProducerConfig,
+    transactional: Option<Transactional>,
     pub(super) accumulator: Mutex<Accumulator<Waiter>>,
     /// Told when records were resolved.
     pub(super) freed: Notify,
@@ -56,10 +67,16 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(cluster: Cluster, config: ProducerConfig, settings: Settings) -> Self {
+    pub(super) fn new(
+        cluster: Cluster,
+        config: ProducerConfig,
+        settings: Settings,
+        transactional: Option<Transactional>,
+    ) -> Self {
         Self {
             cluster,
             config,
+            transactional,
             accumulator: Mutex::new(Accumulator::new(settings)),
             freed: Notify::new(),
             attention: Notify::new(),
@@ -84,7 +101,7 @@ impl Shared {
         self.attention.notify_one();
     }
 
-    fn fail(&self, failed: Vec<(Waiter, ClientError)>) {
+    pub(super) fn fail(&self, failed: Vec<(Waiter, ClientError)>) {
         if failed.is_empty() {
             return;
         }
@@ -249,7 +266,7 @@ fn classify(error: ClientError, idempotent: bool) -> Failure {
         Failure::TooLarge(error)
     } else if lost_count && idempotent {
         Failure::Sequence(error)
-    } else if error.retriable() {
+    } else if error.retriable() || error.code() == Some(ErrorCode::CONCURRENT_TRANSACTIONS) {
         Failure::Retry(error)
     } else {
         Failure::Fatal(error)
@@ -444,7 +461,9 @@ async fn dispatch(
         Err(error) => return shared.give_all_back(sendings, &error),
     };
     let sendings: Vec<OutgoingBatch> = sendings.into_iter().map(OutgoingBatch::seal).collect();
-    let request = request_of(&shared.config, &sendings);
+    let transactional = shared.transactional.as_ref();
+    let request = request_of(&shared.config, &sendings)
+        .with_transactional_id(transactional.map(|one| wire_text(one.id.as_str()).into()));
     if shared.config.acks == Acks::None {
         match connection.send_only(&request, patience).await {
             Ok(()) => {
@@ -455,7 +474,10 @@ async fn dispatch(
         }
         return;
     }
-    match connection.begin(&request, patience).await {
+    match connection
+        .begin_up_to(&request, transactional.map_or(i16::MAX, |one| one.produce_version), patience)
+        .await
+    {
         Ok(pending) => {
             let (shared, held) = (Arc::clone(shared), Arc::clone(&connection));
             let topics = sendings.iter().map(|sending| sending.partition.topic.clone()).collect();
@@ -495,7 +517,6 @@ fn request_of(config: &ProducerConfig, sendings: &[OutgoingBatch]) -> ProduceReq
         TopicProduceData::default().with_name(wire_name(name)).with_partition_data(partitions)
     };
     ProduceRequest::default()
-        .with_transactional_id(None)
         .with_acks(config.acks.raw())
         .with_timeout_ms(i32::try_from(config.cluster.request_timeout.as_millis()).unwrap_or(i32::MAX))
         .with_topic_data(topics.into_iter().map(topic).collect())

@@ -5,5 +5,6 @@ mod failover;
 pub mod java;
 mod offsets;
 pub mod raw;
+mod rust_client;
 mod tools;
 pub mod versions;

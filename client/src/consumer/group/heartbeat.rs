@@ -53,6 +53,10 @@ pub trait Assignee: Send + 'static {
     fn reconcile(&mut self, member: &mut Member) -> impl Future<Output = Result<(), ClientError>> + Send;
     /// Serves a request of the public handle.
     fn handle(&mut self, member: &mut Member, request: Self::Request) -> impl Future<Output = ()> + Send;
+    /// Runs before the last commit of a member that leaves.
+    fn prepare_to_leave(&mut self, _: &mut Member) -> impl Future<Output = ()> + Send {
+        async {}
+    }
     /// Commits offsets, periodically and before leaving.
     fn commit(&mut self, _: &mut Member) -> impl Future<Output = Result<(), ConsumerError>> + Send {
         async { Ok(()) }
@@ -219,6 +223,7 @@ impl Member {
         if self.broker.epoch == JOIN_EPOCH {
             return Ok(());
         }
+        assignee.prepare_to_leave(self).await;
         let committed = assignee.commit(self).await;
         self.broker.leave().await?;
         assignee.clear();

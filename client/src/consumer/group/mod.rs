@@ -4,13 +4,18 @@
 //! |---|---|
 //! | `heartbeat` | the task of every member |
 //! | `reconciler` | starts, revokes and commits a [`GroupConsumer`]'s partitions |
+//! | `revocation` | the hook that runs before a partition is revoked |
+//! | `transactional`, `group_offsets` | a consumer whose offsets are committed in transactions |
 //! | `membership` | a member that fetches its own records |
 //! | `requests` | requests to the group's broker |
 
+mod group_offsets;
 mod heartbeat;
 mod membership;
 mod reconciler;
 mod requests;
+mod revocation;
+mod transactional;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -27,14 +32,18 @@ use tokio::time::{Instant, timeout_at};
 use self::heartbeat::{Command, Heartbeat};
 use self::reconciler::{Reconciler, Request};
 use self::requests::GroupBroker;
+use self::revocation::Callback;
 use super::error::ConsumerError;
 use super::prefetch::{Offsets, Prefetch, Receiver};
 use super::received::Received;
 use crate::config::GroupConfig;
 use crate::simple::OffsetSpec;
 
+pub use self::group_offsets::GroupOffsets;
 pub use self::heartbeat::Subscription;
 pub use self::membership::Membership;
+pub use self::revocation::Revocation;
+pub use self::transactional::TransactionalConsumer;
 
 /// A consumer in a broker-run group. Read it with [`poll`](Self::poll), [`recv`](Self::recv), or as a `futures::Stream`.
 ///
@@ -71,7 +80,7 @@ impl GroupConsumer {
 
     /// As [`new`](Self::new), with TLS and a login as `security` says.
     pub fn with_security(config: GroupConfig, security: Security) -> Self {
-        Self::start(config, None, security)
+        Self::start(config, None, security, false)
     }
 
     /// A static member (KIP-345): if it returns under this name in time, it keeps its partitions without a rebalance.
@@ -85,14 +94,21 @@ impl GroupConsumer {
         instance: impl Into<String>,
         security: Security,
     ) -> Self {
-        Self::start(config, Some(instance.into()), security)
+        Self::start(config, Some(instance.into()), security, false)
     }
 
-    fn start(config: GroupConfig, instance: Option<String>, security: Security) -> Self {
+    fn start(
+        config: GroupConfig,
+        instance: Option<String>,
+        security: Security,
+        is_transactional: bool,
+    ) -> Self {
         let prefetch = Prefetch::start(&config, security);
-        let receiver = prefetch.receiver();
+        let mut receiver = prefetch.receiver();
+        receiver.is_transactional = is_transactional;
         let (sender, assignment) = watch::channel(BTreeSet::new());
-        let reconciler = Reconciler::new(Arc::clone(&prefetch), Arc::clone(&receiver.queue), sender);
+        let reconciler =
+            Reconciler::new(Arc::clone(&prefetch), Arc::clone(&receiver.queue), sender, is_transactional);
         let broker = GroupBroker::new(prefetch.consumer.cluster().clone(), config.group, instance);
         let heartbeat = Heartbeat::start(broker, config.rebalance_timeout, config.auto_commit, reconciler);
         Self { prefetch, receiver, heartbeat, assignment, ended: false }
@@ -104,6 +120,23 @@ impl GroupConsumer {
     /// `Closed`.
     pub async fn subscribe(&self, subscription: Subscription) -> Result<(), ConsumerError> {
         self.heartbeat.mailbox.send(Command::Subscribe(Some(subscription))).await
+    }
+
+    /// Sets a hook that runs before partitions go to another member, and at [`close`](Self::close). Their delivery has stopped by
+    /// then, but they stay this member's until the hook's future is done, for at most `rebalance_timeout`. So the application can
+    /// finish their records and commit. Partitions that are lost are reported afterwards. No new partition starts during the hook.
+    ///
+    /// # Errors
+    /// `Closed`.
+    pub async fn on_revoke<F>(
+        &self,
+        mut hook: impl FnMut(Revocation) -> F + Send + Sync + 'static,
+    ) -> Result<(), ConsumerError>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let callback = Callback(Box::new(move |revocation| Box::pin(hook(revocation))));
+        self.heartbeat.mailbox.send(Command::Request(Request::OnRevoke(callback))).await
     }
 
     /// The next record; waits for it.

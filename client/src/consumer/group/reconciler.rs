@@ -1,5 +1,5 @@
-//! Applies a group consumer's assignments. A revoked partition stops being read, then its offset is committed, and only
-//! then does a heartbeat release it to the next member.
+//! Applies a group consumer's assignments. A revoked partition stops being read, then the application's hook runs, then its offset is
+//! committed, and only then does a heartbeat release it to the next member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,8 +10,10 @@ use loggos_protocol::kafka::ErrorCode;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::group_offsets::GroupOffsets;
 use super::heartbeat::{Assignee, Member};
 use super::requests::{is_fenced, is_transient};
+use super::revocation::{Callback, RevokeHook};
 use crate::consumer::error::ConsumerError;
 use crate::consumer::mailbox::Reply;
 use crate::consumer::prefetch::{Chunks, Cursor, Offsets, Positions, Prefetch};
@@ -19,6 +21,8 @@ use crate::error::ClientError;
 
 /// How long a heartbeat may be delayed by looking up start offsets.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a heartbeat may be delayed by the revoke hook.
+const HOOK_WAIT: Duration = Duration::from_millis(100);
 /// The longest pause before an unfinished reconciliation goes on.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -28,6 +32,9 @@ pub enum Request {
     Commit(Option<Offsets>, Reply<()>),
     CommitInBackground,
     Committed(BTreeSet<TopicPartition>, Reply<Offsets>),
+    OnRevoke(Callback),
+    /// Adds the member's id and epoch to offsets.
+    Identify(Offsets, Reply<GroupOffsets>),
 }
 
 /// The group consumer's part of the heartbeat task. Dropping it ends the queue.
@@ -38,6 +45,9 @@ pub struct Reconciler {
     /// Revoked partitions count as owned until these offsets are committed, or the deadline has passed.
     revoked: Positions,
     revoke_deadline: Option<Instant>,
+    hook: RevokeHook,
+    /// Transactions commit the offsets, and a commit from here would overwrite theirs.
+    is_transactional: bool,
 }
 
 impl Assignee for Reconciler {
@@ -48,13 +58,18 @@ impl Assignee for Reconciler {
     }
 
     fn clear(&mut self) {
-        self.prefetch.revoke(&self.owned());
+        let lost = BTreeSet::from_iter(self.prefetch.partitions());
+        self.prefetch.revoke(&lost);
+        self.hook.start(lost, true);
         (self.revoked, self.revoke_deadline) = (Positions::new(), None);
         self.assignment.send_replace(BTreeSet::new());
     }
 
     async fn reconcile(&mut self, member: &mut Member) -> Result<(), ClientError> {
-        self.revoked.extend(self.prefetch.revoke(self.owned().difference(&member.target)));
+        if !self.release_unless_in(&member.target, HOOK_WAIT).await {
+            member.next_heartbeat = member.next_heartbeat.min(Instant::now() + HOOK_WAIT);
+            return Ok(());
+        }
         self.commit_revoked(member).await?;
         // A partition that is assigned again starts only after its revocation is committed.
         let missing = &member.target - &self.owned();
@@ -80,12 +95,30 @@ impl Assignee for Reconciler {
             Request::Commit(chosen, reply) => drop(reply.send(self.commit_assigned(member, chosen).await)),
             Request::CommitInBackground => member.commit_or_warn(self).await,
             Request::Committed(partitions, reply) => {
-                drop(reply.send(member.broker.committed(&partitions).await.map_err(ConsumerError::from)));
+                let committed =
+                    member.broker.committed(&partitions).await.inspect_err(|_| member.broker.forget());
+                drop(reply.send(committed.map_err(ConsumerError::from)));
+            }
+            Request::OnRevoke(callback) => self.hook.callback = Some(callback),
+            Request::Identify(offsets, reply) => {
+                drop(reply.send(Ok(GroupOffsets::of_member(&member.broker, offsets))))
             }
         }
     }
 
+    async fn prepare_to_leave(&mut self, member: &mut Member) {
+        if self.hook.callback.is_some() {
+            // The first round may only finish an earlier revocation.
+            while self.release_unless_in(&BTreeSet::new(), member.rebalance_timeout).await
+                && !self.prefetch.partitions().is_empty()
+            {}
+        }
+    }
+
     async fn commit(&mut self, member: &mut Member) -> Result<(), ConsumerError> {
+        if self.is_transactional {
+            return Ok(());
+        }
         let assigned = self.commit_assigned(member, None).await;
         assigned.and(self.commit_revoked(member).await.map_err(ConsumerError::from))
     }
@@ -96,8 +129,27 @@ impl Reconciler {
         prefetch: Arc<Prefetch>,
         queue: Chunks,
         assignment: watch::Sender<BTreeSet<TopicPartition>>,
+        is_transactional: bool,
     ) -> Self {
-        Self { prefetch, queue, assignment, revoked: Positions::new(), revoke_deadline: None }
+        let (revoked, revoke_deadline, hook) = Default::default();
+        Self { prefetch, queue, assignment, revoked, revoke_deadline, hook, is_transactional }
+    }
+
+    /// Stops reading the partitions that `target` lacks. Returns `false` if they still wait for the hook after `max_wait`.
+    async fn release_unless_in(&mut self, target: &BTreeSet<TopicPartition>, max_wait: Duration) -> bool {
+        if !self.hook.is_running() {
+            let leaving = &BTreeSet::from_iter(self.prefetch.partitions()) - target;
+            for cursor in leaving.iter().filter_map(|partition| self.prefetch.cursor(partition).ok()) {
+                cursor.progress().paused = true;
+            }
+            self.hook.start(leaving, false);
+        }
+        let Some(released) = self.hook.finish(max_wait).await else { return false };
+        let uncommitted = self.prefetch.revoke(&released);
+        if !self.is_transactional {
+            self.revoked.extend(uncommitted);
+        }
+        true
     }
 
     async fn commit_assigned(

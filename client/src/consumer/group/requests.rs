@@ -1,10 +1,9 @@
-//! Requests to the broker that runs a group: discovery, heartbeats, commits and committed offsets.
+//! Requests to the broker that runs a group: heartbeats, commits and committed offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::ids::{BrokerId, GroupId, Offset, PartitionId, TopicId, TopicName, TopicPartition};
+use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicId, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::consumer_group_heartbeat_request::TopicPartitions;
 use loggos_protocol::kafka::messages::consumer_group_heartbeat_response::Assignment;
 use loggos_protocol::kafka::messages::offset_commit_request::{
@@ -14,19 +13,17 @@ use loggos_protocol::kafka::messages::offset_fetch_request::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
 use loggos_protocol::kafka::messages::{
-    self, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, FindCoordinatorRequest,
-    OffsetCommitRequest, OffsetFetchRequest,
+    self, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, OffsetCommitRequest,
+    OffsetFetchRequest,
 };
-use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
+use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
-use crate::cluster::{Cluster, Lane, wire_name, wire_text};
-use crate::connection::Connection;
+use crate::cluster::{Cluster, wire_name, wire_text};
 use crate::consumer::prefetch::{Offsets, Positions};
+use crate::coordinator_link::{CoordinatorLink, Key};
 use crate::error::ClientError;
 use crate::metadata::Metadata;
 
-/// The version of FindCoordinator that asks with a list, and gives a message.
-const FIND_VERSION: i16 = 4;
 /// The version of OffsetCommit and OffsetFetch that knows member epochs and still names topics.
 const OFFSETS_VERSION: i16 = 9;
 
@@ -48,60 +45,20 @@ pub struct GroupBroker {
     pub member: String,
     pub epoch: i32,
     /// The name of a static member.
-    instance: Option<String>,
-    known: Option<BrokerId>,
+    pub instance: Option<String>,
+    link: CoordinatorLink,
 }
 
 impl GroupBroker {
     pub fn new(cluster: Cluster, group: GroupId, instance: Option<String>) -> Self {
         let member = uuid::Uuid::new_v4().to_string();
-        Self { cluster, group, member, epoch: JOIN_EPOCH, instance, known: None }
+        let link = CoordinatorLink::new(Key::Group(group.clone()));
+        Self { cluster, group, member, epoch: JOIN_EPOCH, instance, link }
     }
 
     /// Another broker may run the group by now: it's looked for before the next question.
     pub fn forget(&mut self) {
-        self.known = None;
-    }
-
-    async fn connection(&mut self) -> Result<Arc<Connection>, ClientError> {
-        let broker = match self.known {
-            Some(broker) => broker,
-            None => {
-                let request = FindCoordinatorRequest::default()
-                    .with_key_type(0)
-                    .with_coordinator_keys(vec![wire_text(self.group.as_str())]);
-                let response = self.cluster.ask_any(&request, Some(FIND_VERSION)).await?;
-                let what = || format!("finding the broker of group '{}'", self.group);
-                let found = response.coordinators.into_iter().next();
-                let found = found
-                    .ok_or_else(|| ClientError::refused(what(), ErrorCode::COORDINATOR_NOT_AVAILABLE))?;
-                ErrorCode::new(found.error_code).ok().map_err(|code| ClientError::refused(what(), code))?;
-                BrokerId::new(found.node_id.0)
-            }
-        };
-        if !self.cluster.known().brokers.contains_key(&broker) {
-            self.cluster.refresh(&[]).await?;
-        }
-        let connection = self.cluster.connection(broker, Lane::Control).await?;
-        self.known = Some(broker);
-        Ok(connection)
-    }
-
-    /// Sends a request to the group's broker, in the given version or the highest. Gives up if the broker leaves the
-    /// cluster.
-    async fn ask<T: KafkaRequest>(
-        &mut self,
-        request: &T,
-        version: Option<i16>,
-        timeout: Duration,
-    ) -> Result<T::Response, ClientError> {
-        let connection = self.connection().await?;
-        let pending = match version {
-            Some(version) => connection.begin_at(request, version, timeout).await?,
-            None => connection.begin(request, timeout).await?,
-        };
-        let lives = |metadata: &Metadata| self.known.is_some_and(|id| metadata.brokers.contains_key(&id));
-        self.cluster.answer_unless_replaced((&connection, pending), Duration::ZERO, Vec::new, lives).await
+        self.link.forget();
     }
 
     /// Tells that the member lives, what it reads, and which partitions it holds.
@@ -116,7 +73,7 @@ impl GroupBroker {
         request.member_id = wire_text(&self.member);
         request.instance_id = self.instance.as_deref().map(wire_text);
         let timeout = self.cluster.config().request_timeout.min(HEARTBEAT_TIMEOUT);
-        let response = self.ask(&request, None, timeout).await?;
+        let response = self.link.send(&self.cluster, &request, i16::MAX, timeout).await?;
         let code = ErrorCode::new(response.error_code);
         code.ok().map_err(|code| ClientError::Refused {
             what: format!("taking part in group '{}'", self.group),
@@ -162,7 +119,7 @@ impl GroupBroker {
             .with_group_instance_id(self.instance.as_deref().map(wire_text))
             .with_topics(topics.into_iter().map(topic).collect());
         let timeout = self.cluster.config().request_timeout;
-        let response = self.ask(&request, Some(OFFSETS_VERSION), timeout).await?;
+        let response = self.link.send(&self.cluster, &request, OFFSETS_VERSION, timeout).await?;
         for topic in &response.topics {
             for partition in &topic.partitions {
                 match ErrorCode::new(partition.error_code) {
@@ -205,7 +162,7 @@ impl GroupBroker {
             .with_topics(Some(topics.into_iter().map(topic).collect()));
         let request = OffsetFetchRequest::default().with_groups(vec![group]).with_require_stable(true);
         let timeout = self.cluster.config().request_timeout;
-        let response = self.ask(&request, Some(OFFSETS_VERSION), timeout).await?;
+        let response = self.link.send(&self.cluster, &request, OFFSETS_VERSION, timeout).await?;
         let what = || format!("asking for offsets of group '{}'", self.group);
         let mut offsets = Offsets::new();
         for group in response.groups {

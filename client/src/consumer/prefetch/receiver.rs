@@ -20,6 +20,8 @@ pub struct Receiver {
     room: Arc<Notify>,
     low_bytes: usize,
     auto_commit: bool,
+    /// Whether only [`Receiver::take_delivered`] acknowledges records.
+    pub is_transactional: bool,
     current: Option<Box<Chunk>>,
     /// How far each partition was delivered since the last acknowledgement, and in which generation.
     delivered: Vec<(Arc<Cursor>, u64, Position)>,
@@ -31,17 +33,34 @@ impl Receiver {
     pub(super) fn new(config: &GroupConfig, room: Arc<Notify>) -> Self {
         let (low_bytes, auto_commit) = (config.prefetch_bytes / 2, config.auto_commit.is_some());
         let queue = Arc::new(Queue::new());
-        Self { queue, room, low_bytes, auto_commit, current: None, delivered: Vec::new(), deferred: None }
+        Self {
+            queue,
+            room,
+            low_bytes,
+            auto_commit,
+            is_transactional: false,
+            current: None,
+            delivered: Vec::new(),
+            deferred: None,
+        }
     }
 
     /// Marks the delivered records as processed, because the reader asks for more.
     pub fn acknowledge(&mut self) {
+        if self.is_transactional {
+            return;
+        }
         for (cursor, generation, position) in self.delivered.drain(..) {
             let mut progress = cursor.progress();
             if progress.generation == generation {
                 progress.processed = Some(position);
             }
         }
+    }
+
+    /// How far each partition was delivered since the last call, and in which generation.
+    pub fn take_delivered(&mut self) -> Vec<(Arc<Cursor>, u64, Position)> {
+        std::mem::take(&mut self.delivered)
     }
 
     /// The next record, if one is queued.
@@ -104,7 +123,7 @@ impl Receiver {
         progress.failed |= next.is_err();
         let position = progress.position;
         drop(progress);
-        if self.auto_commit && next.is_ok() {
+        if (self.auto_commit || self.is_transactional) && next.is_ok() {
             match self.delivered.iter_mut().find(|(known, ..)| Arc::ptr_eq(known, &cursor)) {
                 Some(entry) => (entry.1, entry.2) = (generation, position),
                 None => self.delivered.push((Arc::clone(&cursor), generation, position)),

@@ -1,0 +1,35 @@
+//! Offsets on their way from a consumer into a transaction.
+
+use loggos_protocol::ids::GroupId;
+
+use super::requests::GroupBroker;
+use crate::consumer::prefetch::Offsets;
+
+/// Offsets for [`TransactionalProducer::send_offsets`](crate::TransactionalProducer::send_offsets), with the member that consumed them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupOffsets {
+    /// The group.
+    pub group: GroupId,
+    /// For each partition, the next offset to read.
+    pub offsets: Offsets,
+    pub(crate) member: String,
+    pub(crate) epoch: i32,
+    pub(crate) instance: Option<String>,
+}
+
+impl GroupOffsets {
+    /// Offsets of a consumer that is no member of the group, such as a [`Reader`](crate::Reader). Only the transactional id fences it.
+    pub fn new(group: impl Into<GroupId>, offsets: Offsets) -> Self {
+        Self { group: group.into(), offsets, member: String::new(), epoch: -1, instance: None }
+    }
+
+    pub(super) fn of_member(broker: &GroupBroker, offsets: Offsets) -> Self {
+        Self {
+            group: broker.group.clone(),
+            offsets,
+            member: broker.member.clone(),
+            epoch: broker.epoch,
+            instance: broker.instance.clone(),
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! A group consumer whose offsets are committed in a producer's transactions (KIP-447).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use loggos_protocol::ids::TopicPartition;
+use loggos_trust::client::Security;
+
+use super::group_offsets::GroupOffsets;
+use super::heartbeat::{Command, Subscription};
+use super::reconciler::Request;
+use super::{GroupConsumer, Revocation};
+use crate::config::{GroupConfig, Isolation};
+use crate::consumer::error::ConsumerError;
+use crate::consumer::received::Received;
+
+/// A consumer in a broker-run group that reads only committed records and never commits by itself. Its offsets go into the
+/// transactions of a [`TransactionalProducer`](crate::TransactionalProducer). A [`Pipeline`](crate::Pipeline) drives both.
+#[derive(Debug)]
+pub struct TransactionalConsumer(GroupConsumer);
+
+impl TransactionalConsumer {
+    /// A consumer that has joined nothing yet. It ignores `auto_commit` and `isolation`. Must be called within a tokio runtime.
+    pub fn new(config: GroupConfig) -> Self {
+        Self::with_security(config, Security::plaintext())
+    }
+
+    /// As [`new`](Self::new), with TLS and a login as `security` says.
+    pub fn with_security(mut config: GroupConfig, security: Security) -> Self {
+        (config.auto_commit, config.fetch.isolation) = (None, Isolation::ReadCommitted);
+        Self(GroupConsumer::start(config, None, security, true))
+    }
+
+    /// As [`GroupConsumer::subscribe`].
+    pub async fn subscribe(&self, subscription: Subscription) -> Result<(), ConsumerError> {
+        self.0.subscribe(subscription).await
+    }
+
+    /// As [`GroupConsumer::on_revoke`]. A hook that waits for the open transaction spares it the abort.
+    pub async fn on_revoke<F>(
+        &self,
+        hook: impl FnMut(Revocation) -> F + Send + Sync + 'static,
+    ) -> Result<(), ConsumerError>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.0.on_revoke(hook).await
+    }
+
+    /// As [`GroupConsumer::poll`].
+    pub async fn poll(&mut self, count: usize, max_wait: Duration) -> Result<Vec<Received>, ConsumerError> {
+        self.0.poll(count, max_wait).await
+    }
+
+    /// As [`GroupConsumer::assignment`].
+    pub fn assignment(&self) -> BTreeSet<TopicPartition> {
+        self.0.assignment()
+    }
+
+    /// The offsets behind all that was polled since the last call or [`rewind`](Self::rewind).
+    ///
+    /// # Errors
+    /// `NotAssigned` if one of those partitions was revoked meanwhile; `Closed`. Abort the transaction, and rewind.
+    pub async fn take_offsets(&mut self) -> Result<GroupOffsets, ConsumerError> {
+        let delivered = self.0.receiver.take_delivered();
+        let offsets =
+            delivered.iter().map(|(cursor, _, (offset, _))| (cursor.partition.clone(), *offset)).collect();
+        let identified = self
+            .0
+            .heartbeat
+            .mailbox
+            .call(|reply| Command::Request(Request::Identify(offsets, reply)))
+            .await?;
+        // Checked after the epoch is known: the broker would accept a later epoch for a partition that has moved.
+        match delivered.iter().find(|(cursor, generation, _)| cursor.progress().generation != *generation) {
+            Some((cursor, ..)) => Err(ConsumerError::NotAssigned { partition: cursor.partition.clone() }),
+            None => Ok(identified),
+        }
+    }
+
+    /// Goes back to the committed offsets, or to where a partition without one started. Call it after an abort, until it succeeds.
+    ///
+    /// # Errors
+    /// `Client`, which is mostly retriable; `Closed`.
+    pub async fn rewind(&mut self) -> Result<(), ConsumerError> {
+        let prefetch = &self.0.prefetch;
+        let cursors: Vec<_> =
+            prefetch.partitions().iter().filter_map(|partition| prefetch.cursor(partition).ok()).collect();
+        let committed =
+            self.0.committed(cursors.iter().map(|cursor| cursor.partition.clone()).collect()).await?;
+        for cursor in cursors {
+            let start = cursor.progress().processed.map(|(offset, _)| offset);
+            if let Some(offset) = committed.get(&cursor.partition).copied().or(start) {
+                cursor.seek(offset);
+            }
+        }
+        prefetch.wake();
+        self.0.receiver.take_delivered();
+        Ok(())
+    }
+
+    /// Leaves the group, which reassigns the partitions at once.
+    ///
+    /// # Errors
+    /// As [`GroupConsumer::close`].
+    pub async fn close(self) -> Result<(), ConsumerError> {
+        self.0.close().await
+    }
+}

@@ -1,0 +1,248 @@
+//! A transactional producer's requests to the coordinators of its id and of groups. Each is retried until `max_block` has passed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use loggos_protocol::ids::{GroupId, TopicName, TopicPartition, TransactionalId};
+use loggos_protocol::kafka::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use loggos_protocol::kafka::messages::txn_offset_commit_request::{
+    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
+use loggos_protocol::kafka::messages::{
+    self, AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, ApiVersionsRequest, EndTxnRequest,
+    InitProducerIdRequest, TxnOffsetCommitRequest,
+};
+use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
+use loggos_protocol::registry::transaction::{Outcome, Producer};
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::{Cluster, wire_name, wire_text};
+use crate::consumer::GroupOffsets;
+use crate::coordinator_link::{CoordinatorLink, Key};
+use crate::error::ClientError;
+use crate::simple::millis;
+
+/// The first version of ApiVersions that lists features.
+const FEATURES_VERSION: i16 = 3;
+/// Later versions of AddPartitionsToTxn are for brokers.
+const ADD_PARTITIONS_VERSION: i16 = 3;
+/// The pause while the last transaction's markers are written, as in Java's client.
+const MARKERS_PAUSE: Duration = Duration::from_millis(20);
+
+/// The transaction protocol. Brokers infer it from the versions of the requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Protocol {
+    /// The producer adds partitions and groups, and keeps its epoch (KIP-98).
+    V1,
+    /// Brokers add them, and each transaction ends with an epoch bump (KIP-890).
+    V2,
+}
+
+impl Protocol {
+    pub(super) const fn produce_version(self) -> i16 {
+        match self {
+            Self::V1 => 11,
+            Self::V2 => 12,
+        }
+    }
+
+    /// The version of EndTxn and TxnOffsetCommit.
+    const fn version(self) -> i16 {
+        match self {
+            Self::V1 => 4,
+            Self::V2 => 5,
+        }
+    }
+
+    /// The newest that the cluster has finalized.
+    pub(super) async fn of(cluster: &Cluster) -> Result<Self, ClientError> {
+        let request = ApiVersionsRequest::default()
+            .with_client_software_name(wire_text("loggos"))
+            .with_client_software_version(wire_text(env!("CARGO_PKG_VERSION")));
+        let features = cluster.ask_any(&request, Some(FEATURES_VERSION)).await?.finalized_features;
+        let is_v2 = features
+            .iter()
+            .any(|feature| feature.name.as_str() == "transaction.version" && feature.max_version_level >= 2);
+        Ok(if is_v2 { Self::V2 } else { Self::V1 })
+    }
+}
+
+/// Whether a request may succeed later as it is.
+pub(super) fn is_transient(error: &ClientError) -> bool {
+    error.retriable() || error.code() == Some(ErrorCode::CONCURRENT_TRANSACTIONS)
+}
+
+#[derive(Debug)]
+pub(super) struct Coordinators {
+    pub id: TransactionalId,
+    /// `NONE` before the first `init`.
+    pub producer: Producer,
+    pub protocol: Protocol,
+    cluster: Cluster,
+    timeout: Duration,
+    max_block: Duration,
+    /// The link for the id, and one for each group.
+    links: Vec<CoordinatorLink>,
+}
+
+impl Coordinators {
+    pub(super) const fn new(
+        cluster: Cluster,
+        id: TransactionalId,
+        timeout: Duration,
+        max_block: Duration,
+    ) -> Self {
+        Self {
+            id,
+            producer: Producer::NONE,
+            protocol: Protocol::V1,
+            cluster,
+            timeout,
+            max_block,
+            links: Vec::new(),
+        }
+    }
+
+    /// Gets the next epoch. The first call fences the id's earlier producers, and ends their transaction.
+    pub(super) async fn init(&mut self) -> Result<(), ClientError> {
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(Some(self.wire_id()))
+            .with_transaction_timeout_ms(millis(self.timeout))
+            .with_producer_id(self.producer.id.raw().into())
+            .with_producer_epoch(self.producer.epoch.raw());
+        let response = self
+            .send(None, "getting a producer epoch", (&request, i16::MAX), |response| response.error_code)
+            .await?;
+        self.producer = Producer::new(response.producer_id.0, response.producer_epoch);
+        Ok(())
+    }
+
+    pub(super) async fn add_partition(&mut self, partition: &TopicPartition) -> Result<(), ClientError> {
+        let topic = AddPartitionsToTxnTopic::default()
+            .with_name(wire_name(&partition.topic))
+            .with_partitions(vec![partition.partition.raw()]);
+        let request = AddPartitionsToTxnRequest::default()
+            .with_v3_and_below_transactional_id(self.wire_id())
+            .with_v3_and_below_producer_id(self.producer.id.raw().into())
+            .with_v3_and_below_producer_epoch(self.producer.epoch.raw())
+            .with_v3_and_below_topics(vec![topic]);
+        let code = |response: &messages::AddPartitionsToTxnResponse| {
+            let results =
+                response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
+            first_error(results.map(|result| result.partition_error_code))
+        };
+        self.send(None, &format!("adding {partition}"), (&request, ADD_PARTITIONS_VERSION), code)
+            .await
+            .map(drop)
+    }
+
+    pub(super) async fn send_offsets(&mut self, consumed: &GroupOffsets) -> Result<(), ClientError> {
+        let (what, group) = (
+            format!("sending offsets of group '{}'", consumed.group),
+            messages::GroupId(wire_text(consumed.group.as_str())),
+        );
+        if self.protocol == Protocol::V1 {
+            let request = AddOffsetsToTxnRequest::default()
+                .with_transactional_id(self.wire_id())
+                .with_producer_id(self.producer.id.raw().into())
+                .with_producer_epoch(self.producer.epoch.raw())
+                .with_group_id(group.clone());
+            self.send(None, &what, (&request, i16::MAX), |response| response.error_code).await?;
+        }
+        let mut topics: BTreeMap<&TopicName, Vec<_>> = BTreeMap::new();
+        for (TopicPartition { topic, partition }, offset) in &consumed.offsets {
+            let one = TxnOffsetCommitRequestPartition::default()
+                .with_partition_index(partition.raw())
+                .with_committed_offset(offset.raw());
+            topics.entry(topic).or_default().push(one);
+        }
+        let topic = |(name, partitions)| {
+            TxnOffsetCommitRequestTopic::default().with_name(wire_name(name)).with_partitions(partitions)
+        };
+        let request = TxnOffsetCommitRequest::default()
+            .with_transactional_id(self.wire_id())
+            .with_producer_id(self.producer.id.raw().into())
+            .with_producer_epoch(self.producer.epoch.raw())
+            .with_group_id(group)
+            .with_member_id(wire_text(&consumed.member))
+            .with_generation_id(consumed.epoch)
+            .with_group_instance_id(consumed.instance.as_deref().map(wire_text))
+            .with_topics(topics.into_iter().map(topic).collect());
+        let code = |response: &messages::TxnOffsetCommitResponse| {
+            first_error(
+                response
+                    .topics
+                    .iter()
+                    .flat_map(|topic| &topic.partitions)
+                    .map(|partition| partition.error_code),
+            )
+        };
+        self.send(Some(&consumed.group), &what, (&request, self.protocol.version()), code).await.map(drop)
+    }
+
+    pub(super) async fn end(&mut self, outcome: Outcome) -> Result<(), ClientError> {
+        let request = EndTxnRequest::default()
+            .with_transactional_id(self.wire_id())
+            .with_producer_id(self.producer.id.raw().into())
+            .with_producer_epoch(self.producer.epoch.raw())
+            .with_committed(outcome == Outcome::Commit);
+        let what = if outcome == Outcome::Commit { "committing" } else { "aborting" };
+        let response = self
+            .send(None, what, (&request, self.protocol.version()), |response| response.error_code)
+            .await?;
+        if self.protocol == Protocol::V2 {
+            self.producer = Producer::new(response.producer_id.0, response.producer_epoch);
+        }
+        Ok(())
+    }
+
+    fn wire_id(&self) -> messages::TransactionalId {
+        wire_text(self.id.as_str()).into()
+    }
+
+    /// Sends a request to the coordinator of `group`, or else of the id. `code` finds the response's error.
+    async fn send<T: KafkaRequest>(
+        &mut self,
+        group: Option<&GroupId>,
+        what: &str,
+        (request, max_version): (&T, i16),
+        code: impl Fn(&T::Response) -> i16,
+    ) -> Result<T::Response, ClientError> {
+        let Self { id, cluster, links, max_block, .. } = self;
+        let key = group.map_or_else(|| Key::Transaction(id.clone()), |group| Key::Group(group.clone()));
+        let index = links.iter().position(|link| link.key == key).unwrap_or(links.len());
+        if index == links.len() {
+            links.push(CoordinatorLink::new(key));
+        }
+        let (link, deadline, mut failures) = (&mut links[index], Instant::now() + *max_block, 0);
+        loop {
+            let error = match link.send(cluster, request, max_version, cluster.config().request_timeout).await
+            {
+                Ok(response) => match ErrorCode::new(code(&response)) {
+                    ErrorCode::NONE => return Ok(response),
+                    code => ClientError::refused(format!("{what} for transactional id '{id}'"), code),
+                },
+                Err(error) => error,
+            };
+            let mut pause = MARKERS_PAUSE;
+            if error.retriable() {
+                link.forget();
+                failures += 1;
+                pause = cluster.backoff(failures);
+            }
+            if !is_transient(&error) || Instant::now() + pause >= deadline {
+                return Err(error);
+            }
+            tracing::debug!(%error, "a request of a transaction failed; retrying");
+            sleep(pause).await;
+            if error.code().is_none() {
+                // The broker may be back at another address. A failure shows in the next attempt.
+                drop(cluster.refresh(&[]).await);
+            }
+        }
+    }
+}
+
+fn first_error(mut codes: impl Iterator<Item = i16>) -> i16 {
+    codes.find(|code| *code != 0).unwrap_or(0)
+}
