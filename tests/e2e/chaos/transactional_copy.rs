@@ -1,12 +1,19 @@
-//! A group of transactional copiers, librdkafka's (protocol 1) and Java's (protocol 2), under the faults of `random_faults`. A
-//! read_committed consumer of the copy sees every input once, and none before its commit was requested.
+//! Transactional copiers under the faults of `random_faults`. librdkafka (protocol 1) and Java (protocol 2) share a group, and kafkajs,
+//! franz-go and our own client each have an input and a group of their own. A read_committed consumer of the copy sees every input
+//! once, and none before its commit was requested.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use loggos_client::{
+    AnyError, GroupConfig, OffsetReset, Output, Pipeline, Received, Subscription, TransactionalConfig,
+    TransactionalConsumer, TransactionalProducer,
+};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance};
 use rdkafka::error::KafkaResult;
 use rdkafka::message::OwnedMessage;
@@ -14,12 +21,17 @@ use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedPr
 use rdkafka::{ClientConfig, ClientContext, Message, Offset, TopicPartitionList};
 
 use super::random_faults::{PARTITIONS, PATIENCE, World, planned_faults};
+use crate::support::paths::{peers, root};
 use crate::support::process::{eventually, loggos_ok};
 use crate::transactions::java;
 
 const INPUT: &str = "input";
 const OUTPUT: &str = "output";
 const GROUP: &str = "copiers";
+/// These copiers read a topic of their name in a group of their name, which they also write as each copy's value.
+const RUST: &str = "rust";
+const KAFKAJS: &str = "kafkajs";
+const FRANZ_GO: &str = "franz-go";
 const POLL: Duration = Duration::from_millis(50);
 const CALL: Duration = Duration::from_secs(30);
 /// The value of the records that follow the last copy in each partition.
@@ -31,6 +43,7 @@ type Sender = ThreadedProducer<DefaultProducerContext>;
 #[derive(Default)]
 struct Workload {
     bootstrap: String,
+    inputs: Vec<&'static str>,
     stop_feeding: AtomicBool,
     stop_copying: AtomicBool,
     fed: AtomicU64,
@@ -94,8 +107,12 @@ impl Workload {
     fn feed(&self) {
         let producer = self.plain_producer();
         while !self.stop_feeding.load(SeqCst) {
-            let number = self.fed.fetch_add(1, SeqCst).to_string();
-            producer.send(BaseRecord::to(INPUT).key(&number).payload(&number)).expect("room in the queue");
+            for input in &self.inputs {
+                let number = self.fed.fetch_add(1, SeqCst).to_string();
+                producer
+                    .send(BaseRecord::to(input).key(&number).payload(&number))
+                    .expect("room in the queue");
+            }
             thread::sleep(Duration::from_millis(10));
         }
         producer.flush(PATIENCE).expect("all input is written");
@@ -131,6 +148,50 @@ impl Workload {
         Ok(())
     }
 
+    /// Runs a pipeline of our own client, which must survive every fault.
+    #[tokio::main(flavor = "current_thread")]
+    async fn copy_with_pipeline(&self, id: &str, epoch_per_transaction: bool) {
+        let mut config = TransactionalConfig::new(&self.bootstrap, id);
+        (config.timeout, config.epoch_per_transaction) = (Duration::from_secs(15), epoch_per_transaction);
+        config.producer.cluster.request_timeout = Duration::from_secs(3);
+        let producer = TransactionalProducer::init(config).await.expect("a producer");
+        let consumer = TransactionalConsumer::new(GroupConfig {
+            reset: OffsetReset::Earliest,
+            ..GroupConfig::new(&self.bootstrap, RUST)
+        });
+        let mut pipeline =
+            Pipeline::start(consumer, Subscription::topics([RUST]), producer).await.expect("a pipeline");
+        let copy = async |record: Received| {
+            Ok::<_, AnyError>([Output::new(
+                OUTPUT,
+                loggos_client::Message::of(RUST).with_key(record.payload().to_vec()),
+            )])
+        };
+        while !self.stop_copying.load(SeqCst) {
+            pipeline.process(copy).await.expect("a pipeline recovers by itself");
+        }
+    }
+
+    /// Runs a program that copies until its input is closed, and starts it again after a failure.
+    fn keep_running(&self, name: &str, program: &Path, arguments: &[&str]) {
+        while !self.stop_copying.load(SeqCst) {
+            let mut command = Command::new(program);
+            command
+                .args(arguments)
+                .args([&self.bootstrap, name, OUTPUT, name])
+                .current_dir(root().join("tests/interop"));
+            let mut child = command
+                .env("NODE_PATH", peers().join("node/node_modules"))
+                .stdin(Stdio::piped())
+                .spawn()
+                .expect("it starts");
+            while !self.stop_copying.load(SeqCst) && child.try_wait().expect("a child").is_none() {
+                thread::sleep(POLL);
+            }
+            child.wait().expect("it ends");
+        }
+    }
+
     /// Reads the copy up to the `END` of each partition.
     fn verify(&self) {
         let (consumer, mut partitions, mut ended) = (self.consumer("verifier"), TopicPartitionList::new(), 0);
@@ -144,8 +205,8 @@ impl Workload {
                 ended += 1;
                 continue;
             }
-            let is_committing =
-                transaction == "java" || self.committing.lock().expect("no panic").contains(&transaction);
+            let is_committing = ["java", RUST, KAFKAJS, FRANZ_GO].contains(&transaction.as_str())
+                || self.committing.lock().expect("no panic").contains(&transaction);
             assert!(is_committing, "input {input} of transaction {transaction} was seen without a commit");
             let before = self.seen.lock().expect("no panic").insert(input.clone(), transaction.clone());
             assert_eq!(before, None, "input {input} was copied again by {transaction}");
@@ -195,32 +256,50 @@ fn status(bootstrap: &str) -> String {
 #[ignore = "minutes of faults: make chaos"]
 fn a_transactional_copy_is_exact_under_faults() {
     let Some(mut world) = World::make(5, 3) else { return };
-    world.create(INPUT);
+    let installed = [(KAFKAJS, "node/node_modules"), (FRANZ_GO, "go/copier")]
+        .into_iter()
+        .filter(|(_, path)| peers().join(path).exists());
+    let inputs: Vec<_> = [INPUT, RUST].into_iter().chain(installed.map(|(name, _)| name)).collect();
+    inputs.iter().for_each(|input| world.create(input));
     world.create(OUTPUT);
     let bootstrap = world.bootstrap.clone();
-    let work = Arc::new(Workload { bootstrap: bootstrap.clone(), ..Workload::default() });
+    let work = Arc::new(Workload { bootstrap: bootstrap.clone(), inputs, ..Workload::default() });
     let java = java::start("java", &[&bootstrap, "copy", INPUT, OUTPUT, GROUP]);
     let (feeder, verifier) = (work.spawn(Workload::feed), work.spawn(Workload::verify));
-    let copiers =
-        [work.spawn(|work| work.keep_copying("first")), work.spawn(|work| work.keep_copying("second"))];
+    let mut copiers = vec![
+        work.spawn(|work| work.keep_copying("first")),
+        work.spawn(|work| work.keep_copying("second")),
+        work.spawn(|work| work.copy_with_pipeline("rust-v1", false)),
+        work.spawn(|work| work.copy_with_pipeline("rust-v2", true)),
+    ];
+    if work.inputs.contains(&KAFKAJS) {
+        copiers.push(work.spawn(|work| work.keep_running(KAFKAJS, Path::new("node"), &["node/copier.js"])));
+    }
+    if work.inputs.contains(&FRANZ_GO) {
+        copiers.push(work.spawn(|work| work.keep_running(FRANZ_GO, &peers().join("go/copier"), &[])));
+    }
     let copied = || {
         assert!(!verifier.is_finished(), "the verifier has found a fault");
         work.seen.lock().unwrap().len() as u64
     };
-    let by_java = || work.seen.lock().unwrap().values().filter(|transaction| *transaction == "java").count();
+    let copied_by =
+        |name: &str| work.seen.lock().unwrap().values().filter(|transaction| *transaction == name).count();
+    let named: Vec<_> = work.inputs[1..].iter().copied().chain(java.as_ref().map(|_| "java")).collect();
+    let shares = || Vec::from_iter(named.iter().map(|name| (name, copied_by(name))));
     let wait_until = |what: &str, is_done: &dyn Fn() -> bool| {
         let deadline = Instant::now() + PATIENCE;
         while !is_done() {
             assert!(
                 Instant::now() < deadline,
-                "{what}: stalled at {} copies\n{}",
+                "{what}: stalled at {} copies, {:?}\n{}",
                 copied(),
+                shares(),
                 status(&bootstrap)
             );
             thread::sleep(POLL);
         }
     };
-    wait_until("the copiers work", &|| copied() > 0 && (java.is_none() || by_java() > 0));
+    wait_until("the copiers work", &|| named.iter().all(|name| copied_by(name) > 0));
     // Every other fault is left out, so that the rest meet transactions in full flow.
     let faults: Vec<_> = planned_faults(3).1.into_iter().step_by(2).collect();
     world.run(&faults, &copied);
@@ -239,5 +318,5 @@ fn a_transactional_copy_is_exact_under_faults() {
     eventually("no transaction holds the verifier back", || verifier.is_finished());
     verifier.join().unwrap();
     assert_eq!(loggos_ok(&["transaction", "find-hanging", "--json", "--bootstrap", &bootstrap]).trim(), "[]");
-    eprintln!("{fed} inputs were copied exactly once, {} of them by Java", by_java());
+    eprintln!("{fed} inputs were copied exactly once: {:?}", shares());
 }
