@@ -124,7 +124,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         trust: &trust,
         listeners: &listeners,
         token_digest: credentials.token_digest(),
-        has_logs: !dir.logs().is_empty(),
+        dir: &dir,
     };
     let Joined { registration, epoch, session, metadata } = joining::join(&beginning, &registry).await?;
     let identity = registration.identity.clone();
@@ -153,6 +153,13 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         peers: Arc::clone(&peers),
         shared: Arc::clone(&watchdog.shared),
     };
+    let repairer = repair::Repairer {
+        me: id,
+        registry: registry.clone(),
+        metadata: metadata.clone(),
+        table: Arc::clone(&table),
+        dialer: dialer.clone(),
+    };
     let mut tasks = vec![
         tokio::spawn(stepping_aside.run()),
         tokio::spawn(disk_health::follow_log_starts(Arc::clone(&table), peers)),
@@ -165,7 +172,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         tokio::spawn(expire(Arc::clone(&table))),
         tokio::spawn(cleaner::run(metadata.clone(), Arc::clone(&table))),
         tokio::spawn(repair::scrub(Arc::clone(&table))),
-        tokio::spawn(repair::run(admin.clone(), Arc::clone(&table))),
+        tokio::spawn(repairer.run()),
         tokio::spawn(follower::run(id, metadata.clone(), Arc::clone(&table), dialer.clone())),
         tokio::spawn(isr::run(registry.clone(), metadata.clone(), Arc::clone(&table))),
     ];

@@ -2,7 +2,8 @@
 //! It is valid only after a registration: until then it has a temporary name and isn't trusted.
 //!
 //! ```text
-//! broker.json        {"broker_id":1,"cluster_id":"…","lives":["…"],"complete":"…","file":{"inode":7,"born":…}}
+//! broker.json        {"broker_id":1,"cluster_id":"…","lives":["…"],"complete":"…","file":{"inode":7,"born":…},"crc":…}
+//! broker.json.spare  the same, for when that file is corrupt or lost
 //! broker.json.next   the same with the life that is about to begin; takes the other's place when the registry has it
 //! refused.json       which broker's number was refused to this directory, because that one lived
 //! ```
@@ -23,6 +24,7 @@ use crate::lives::Lives;
 
 const FILE: &str = "broker.json";
 const NEXT: &str = "broker.json.next";
+const SPARE: &str = "broker.json.spare";
 const REFUSED: &str = "refused.json";
 
 /// A broker's identity.
@@ -38,6 +40,9 @@ pub struct Identity {
     /// Which file this is: a copy is another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     file: Option<Mark>,
+    /// The checksum of the other fields. Earlier versions wrote none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    crc: Option<u32>,
 }
 
 /// Distinguishes a file from its copies, even after its disk has moved to another machine.
@@ -103,15 +108,30 @@ impl IdentityFiles {
     /// # Errors
     /// `Identity` with the file that can't be read.
     pub fn look(&self, is_whole_cluster: bool) -> Result<Found, BrokerError> {
-        let known = self.identity(FILE, is_whole_cluster)?;
+        let known = self.registered(is_whole_cluster)?;
         // These are for a moment only: a torn one is as good as none.
         let next = self.identity(NEXT, is_whole_cluster).ok().flatten();
         let refused = self.read(REFUSED).ok().flatten().map(|(refused, _)| refused);
         Ok(Found { known, next, refused })
     }
 
+    fn registered(&self, is_whole_cluster: bool) -> Result<Option<Identity>, BrokerError> {
+        let known = self.identity(FILE, is_whole_cluster);
+        if !matches!(known, Ok(Some(_)))
+            && let Ok(Some(spare)) = self.identity(SPARE, is_whole_cluster)
+        {
+            tracing::error!(path = %self.file().display(), "the broker's identity is corrupt or missing; using its spare copy");
+            return Ok(Some(spare));
+        }
+        known
+    }
+
     fn identity(&self, name: &str, is_whole_cluster: bool) -> Result<Option<Identity>, BrokerError> {
         let Some((found, mark)) = self.read::<Identity>(name)? else { return Ok(None) };
+        if found.crc.is_some_and(|crc| crc != found.checksum()) {
+            let reason = "its checksum is wrong; remove it to start with an untrusted directory".to_owned();
+            return Err(BrokerError::Identity { path: self.dir.join(name), reason });
+        }
         let is_copy = found.file.is_some_and(|file| !file.is_same(mark));
         if is_copy && is_whole_cluster && found.lives.is_begun() {
             tracing::warn!(
@@ -142,12 +162,19 @@ impl IdentityFiles {
     /// # Errors
     /// `Identity`.
     pub fn prepare(&self, identity: &Identity) -> Result<(), BrokerError> {
-        let path = self.dir.join(NEXT);
+        self.write(NEXT, identity)
+    }
+
+    fn write(&self, name: &str, identity: &Identity) -> Result<(), BrokerError> {
+        let path = self.dir.join(name);
         let written = || -> io::Result<()> {
             fs::create_dir_all(&self.dir)?;
             let mut file = File::create(&path)?;
             let marked = Identity { file: Some(Mark::of(&file.metadata()?)), ..identity.clone() };
-            file.write_all(&serde_json::to_vec_pretty(&marked)?)?;
+            file.write_all(&serde_json::to_vec_pretty(&Identity {
+                crc: Some(marked.checksum()),
+                ..marked
+            })?)?;
             file.sync_all()?;
             self.sync()
         };
@@ -165,7 +192,13 @@ impl IdentityFiles {
             let _ = fs::remove_file(self.dir.join(REFUSED));
             self.sync()
         };
-        settled().map_err(|error| BrokerError::Identity { path, reason: error.to_string() })
+        settled().map_err(|error| BrokerError::Identity { path, reason: error.to_string() })?;
+        if let Some((identity, _)) = self.read(FILE)?
+            && let Err(error) = self.write(SPARE, &identity)
+        {
+            tracing::warn!(%error, "can't write the spare copy of the broker's identity");
+        }
+        Ok(())
     }
 
     /// The broker has stopped, and everything is on disk.
@@ -184,7 +217,7 @@ impl IdentityFiles {
     /// # Errors
     /// `Identity`.
     pub fn forget_lives(&self) -> Result<(), BrokerError> {
-        let Some(known) = self.identity(FILE, false)? else { return Ok(()) };
+        let Some(known) = self.registered(false)? else { return Ok(()) };
         self.prepare(&Identity { lives: Lives::none(), ..known })?;
         self.settle()
     }
@@ -207,7 +240,11 @@ impl IdentityFiles {
 impl Identity {
     /// A broker of this number.
     pub const fn new(broker_id: BrokerId, cluster_id: String, lives: Lives) -> Self {
-        Self { broker_id, cluster_id, lives, file: None }
+        Self { broker_id, cluster_id, lives, file: None, crc: None }
+    }
+
+    fn checksum(&self) -> u32 {
+        crc32fast::hash(&serde_json::to_vec(&Self { crc: None, ..self.clone() }).unwrap_or_default())
     }
 }
 
@@ -250,6 +287,24 @@ mod tests {
         assert!(!copied().hold("a") && known(dir.path()).expect("registered").lives.hold("a"));
         home.complete(&identity).expect("stopped");
         assert!(copied().hold("a"));
+    }
+
+    #[test]
+    fn a_corrupt_or_missing_file_is_replaced_by_its_spare() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let home = IdentityFiles::new(dir.path());
+        home.prepare(&identity(&["a"])).and_then(|()| home.settle()).expect("registered");
+        let intact = fs::read(home.file()).expect("written");
+        let is_known =
+            || known(dir.path()).is_some_and(|known| known.broker_id.raw() == 1 && known.lives.hold("a"));
+        for at in 0..intact.len() {
+            let mut flipped = intact.clone();
+            flipped[at] ^= 2;
+            fs::write(home.file(), flipped).expect("written");
+            assert!(is_known(), "byte {at}");
+        }
+        fs::remove_file(home.file()).expect("removed");
+        assert!(is_known());
     }
 
     #[test]

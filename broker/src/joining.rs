@@ -18,9 +18,11 @@ use crate::identity::{Found, Identity, IdentityFiles, Refused};
 use crate::last_life::LastLife;
 use crate::listeners::ListenerSpec;
 use crate::lives::Lives;
+use crate::log::LogDir;
 use crate::metadata::Metadata;
 use crate::options::BrokerOptions;
 use crate::registration::Registration;
+use crate::replaced_directory::Distrusted;
 
 /// How long a start tries to join the cluster.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
@@ -49,8 +51,8 @@ pub struct Start<'a> {
     pub token_digest: String,
     /// Its security mode and credentials.
     pub trust: &'a Trust,
-    /// Whether there is any log in its data directory.
-    pub has_logs: bool,
+    /// Its logs, recovered.
+    pub dir: &'a LogDir,
 }
 
 /// Joins the cluster; an ensemble that is being formed, elects a leader, or loses us again on a machine that stands still
@@ -94,7 +96,7 @@ async fn once(
         },
     };
     let name = uuid::Uuid::new_v4().simple().to_string();
-    let (lives, is_guest) = lives(&found, id, (start.has_logs, *given == Some(id)), name);
+    let (lives, is_guest) = lives(&found, id, (!start.dir.logs().is_empty(), *given == Some(id)), name);
     // A directory that never had this id yields to the broker that has it.
     if is_guest && found.refused.is_some_and(|refused| refused.broker_id == id) {
         duplicate_id::give_precedence(registry, start.trust, id).await?;
@@ -103,13 +105,14 @@ async fn once(
     let registration = registration(start, identity.clone());
     registration.end_last(registry).await?;
     home.prepare(&identity)?;
-    let registered = registration.register(registry).await;
+    let registered = registration.register(registry, &Distrusted::at_start(start.dir)).await;
     if let Err(BrokerError::Taken { .. }) = &registered {
         home.refuse(Refused { broker_id: id });
     }
     let (epoch, session) = registered?;
     home.settle()?;
     let metadata = Metadata::start(registry.clone(), cluster_id, &options.configs).await?;
+    start.dir.clear_suspicion()?;
     Ok(Joined { registration, epoch, session, metadata })
 }
 

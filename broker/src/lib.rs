@@ -24,7 +24,7 @@
 //! | `identity` | the identity file in the data directory |
 //! | [`lives`] | which of a broker's lives a data directory holds |
 //! | `duplicate_id` | another broker that is registered under the same number |
-//! | `replaced_directory` | a number on another data directory than before |
+//! | [`replaced_directory`] | a number on another data directory than before, or on a corrupt one |
 //! | `last_life` | which session a restart after a kill may end |
 //! | `registration` | presence in the ensemble, and the lease that it gives |
 //! | `handover` | how a stopping broker leaves its partitions to the others |
@@ -66,7 +66,7 @@ pub mod partition;
 mod refusal_log;
 mod registration;
 mod repair;
-mod replaced_directory;
+pub mod replaced_directory;
 pub mod security;
 mod server;
 pub mod transaction;

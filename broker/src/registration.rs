@@ -20,7 +20,7 @@ use crate::identity::Identity;
 use crate::last_life::LastLife;
 use crate::metadata::Metadata;
 use crate::partition::Table;
-use crate::replaced_directory;
+use crate::replaced_directory::{self, Distrusted};
 
 /// Pause before something that the registry refused is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -62,18 +62,22 @@ impl Registration {
         }
     }
 
-    /// Registers; gives the life that begins, and the session in which it lasts. Until it succeeds nothing is changed that
-    /// anybody lives on.
+    /// Registers; gives the life that begins, and the session in which it lasts. It first leaves the ISRs of its `corrupt`
+    /// logs. Until it succeeds nothing is changed that anybody lives on.
     ///
     /// # Errors
     /// `Taken` when another broker lives under this number; the registry's.
-    pub async fn register(&self, registry: &Registry) -> Result<(BrokerEpoch, i64), BrokerError> {
+    pub async fn register(
+        &self,
+        registry: &Registry,
+        corrupt: &Distrusted,
+    ) -> Result<(BrokerEpoch, i64), BrokerError> {
         loop {
             let number = registry.number(self.identity.broker_id).await?;
             if number.holder.as_ref().is_some_and(|holder| holder.session != registry.session().id()) {
                 duplicate_id::wait_out(registry, &self.trust, self.identity.broker_id, &number).await?;
             }
-            if let Some(begun) = self.try_to_register(registry).await? {
+            if let Some(begun) = self.try_to_register(registry, corrupt).await? {
                 return Ok(begun);
             }
         }
@@ -83,6 +87,7 @@ impl Registration {
     async fn try_to_register(
         &self,
         registry: &Registry,
+        corrupt: &Distrusted,
     ) -> Result<Option<(BrokerEpoch, i64)>, RegistryError> {
         let (id, lives) = (self.identity.broker_id, &self.identity.lives);
         let session = registry.session().id();
@@ -97,10 +102,12 @@ impl Registration {
             // The answer to our own registration was lost.
             Some(holder) => (holder.session == session).then_some(holder.epoch),
             None => {
-                let count = if lives.hold(&number.life) {
+                let count = if !lives.hold(&number.life) {
+                    replaced_directory::disown(registry, id, &number).await?
+                } else if corrupt.is_empty() {
                     Some(number.lives)
                 } else {
-                    replaced_directory::disown(registry, id, &number).await?
+                    replaced_directory::distrust(registry, id, &number, corrupt).await?
                 };
                 let Some(count) = count else { return Ok(None) };
                 registry.begin_life(id, &self.record(), (lives.last(), count)).await?
@@ -166,7 +173,7 @@ impl Presence {
         let id = self.registration.identity.broker_id;
         let (since, mut told) = (Instant::now(), false);
         loop {
-            match self.registration.try_to_register(&self.registry).await {
+            match self.registration.try_to_register(&self.registry, &Distrusted::default()).await {
                 Ok(Some((epoch, session))) => {
                     let (table, view) = (Arc::clone(&self.table), self.metadata.clone());
                     let begun = tokio::task::spawn_blocking(move || {

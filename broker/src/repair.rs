@@ -1,128 +1,267 @@
-//! Finds and repairs corruption: a scrubber reads what is flushed again, steadily and slowly; a replica with
-//! a damaged batch leaves the replicas in sync, cuts its log before the batch, and refills from its leader.
-//! Where it's the only replica in sync there is nobody to refill from, and that is said.
+//! The tasks that find and repair corruption (docs/decisions/0028): the scrubber reads what is flushed again, steadily and
+//! slowly; the repairer takes corrupt replicas out of the ISR, and carries their fetches to the other replicas.
 //!
-//! Run as tasks by `broker`.
+//! Run by `broker`. The decisions are in `partition::repair`.
 
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::controller::Admin;
-use crate::log::{LogError, Scrubbed};
-use crate::partition::{Partition, Table};
+use bytes::Bytes;
+use loggos_client::connection::Connection;
+use loggos_protocol::ids::{BrokerId, Offset};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::corruption::REPAIR_TAG;
+use loggos_protocol::kafka::messages::FetchRequest;
+use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic, ReplicaState};
+use loggos_registry::Registry;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_blocking;
 
-/// Bytes read at once.
+use crate::dialer::Dialer;
+use crate::log::{LogError, ScrubPosition, Scrubbed};
+use crate::metadata::Metadata;
+use crate::partition::{Partition, Supplied, Table};
+use crate::replaced_directory::{self, Distrusted};
+
+/// Bytes read or fetched at once.
 const PIECE_BYTES: usize = 1 << 20;
 /// A smaller read counts as so many bytes against the rate: it costs the disk and the broker as much.
 const READ_COST_BYTES: usize = 64 << 10;
 /// How long the scrubber rests between two passes, and where it's switched off.
 const REST: Duration = Duration::from_secs(10);
-/// How often damage is looked after.
+/// How often it stores its position during a pass.
+const SAVE_EVERY: Duration = Duration::from_secs(10);
+/// How often the repairer looks for work.
 const LOOK: Duration = Duration::from_millis(500);
 /// Less often on a broker with many partitions: after this time for each.
 const LOOK_PER_PARTITION: Duration = Duration::from_micros(50);
-/// How often damage that can't be repaired is logged.
+/// How often holes that can't be repaired are logged.
 const REPORT_EVERY: Duration = Duration::from_secs(60);
 /// How long a folder that could not be made is left alone.
 const RETRY: Duration = Duration::from_secs(5);
+/// How long another replica is waited for.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+const FETCH_VERSION: i16 = 17;
+/// The replica id with which any replica is read. An earlier version ignores the tag, and serves what a consumer may see.
+const ANY_REPLICA: i32 = -2;
 
-/// Reads everything again and again, at `loggos.scrub.bytes.per.second`.
+/// Reads everything again and again, at `loggos.scrub.bytes.per.second`. A restart continues the pass.
 pub async fn scrub(table: Arc<Table>) {
+    let theirs = Arc::clone(&table);
+    let mut resumed = spawn_blocking(move || theirs.dir().scrub_position()).await.ok().flatten();
+    let mut scrubber = Scrubber { table, saved_at: Instant::now(), is_saved: resumed.is_some() };
     loop {
-        for partition in table.all() {
-            scrub_one(&table, partition).await;
+        let mut partitions = scrubber.table.all();
+        partitions.sort_by_key(|partition| (partition.topic_id(), partition.id()));
+        // The table is empty until the first view is applied.
+        let resumed = resumed.take_if(|_| !partitions.is_empty());
+        scrubber.saved_at = Instant::now();
+        for partition in &partitions {
+            let key = (partition.topic_id(), partition.id());
+            match resumed {
+                Some((topic, id, _)) if key < (topic, id) => {}
+                Some((topic, id, offset)) if key == (topic, id) => scrubber.scrub(partition, offset).await,
+                _ => scrubber.scrub(partition, Offset::ZERO).await,
+            }
             tokio::task::coop::consume_budget().await;
         }
-        tokio::time::sleep(REST).await;
-    }
-}
-
-async fn scrub_one(table: &Table, partition: Arc<Partition>) {
-    let mut at = partition.log().log_start();
-    while at < partition.log().flushed_end() {
-        let rate = table.configs().number("loggos.scrub.bytes.per.second");
-        let Some(rate) = u64::try_from(rate).ok().filter(|rate| *rate > 0) else { return };
-        let (reads, from) = (Arc::clone(&partition), at);
-        let done = tokio::task::spawn_blocking(move || reads.log().scrub(from, PIECE_BYTES)).await;
-        match done {
-            Ok(Ok(Scrubbed::Whole { next, bytes })) => {
-                at = next;
-                metrics::counter!("loggos_broker_scrubbed_bytes").increment(bytes as u64);
-                tokio::time::sleep(Duration::from_secs_f64(bytes.max(READ_COST_BYTES) as f64 / rate as f64))
-                    .await;
-            }
-            Ok(Ok(Scrubbed::End)) => return,
-            Ok(Ok(Scrubbed::Damaged(offset))) => return partition.note_damage(offset),
-            // It may have been cut or moved on meanwhile; the next pass sees.
-            Ok(Err(error @ (LogError::OutOfRange { .. } | LogError::Closed))) => {
-                return tracing::debug!(%error, "not scrubbed");
-            }
-            Ok(Err(error)) => {
-                let (topic, partition) = (partition.topic(), partition.id());
-                return tracing::warn!(%topic, %partition, %error, "can't scrub a log; retrying in the next pass");
-            }
-            Err(_) => return,
+        if scrubber.is_saved && !partitions.is_empty() {
+            scrubber.save(None).await;
         }
-    }
-}
-
-/// Repairs damaged logs from other replicas, and retries the logs whose folders could not be created.
-pub async fn run(admin: Admin, table: Arc<Table>) {
-    let (mut tried, mut report_at) = (Instant::now(), Instant::now());
-    let mut pause = LOOK;
-    loop {
+        let pause = if partitions.is_empty() { LOOK } else { REST };
+        drop(partitions);
         tokio::time::sleep(pause).await;
-        if tried.elapsed() >= RETRY {
-            let theirs = Arc::clone(&table);
-            let _ = tokio::task::spawn_blocking(move || theirs.retry()).await;
-            tried = Instant::now();
-        }
-        let reports = Instant::now() >= report_at;
-        let partitions = table.all();
-        pause = LOOK.max(LOOK_PER_PARTITION.mul_f64(partitions.len() as f64));
-        for partition in partitions {
-            tokio::task::coop::consume_budget().await;
-            if let Some(offset) = partition.damage() {
-                repair_one(&admin, &table, &partition, offset, reports).await;
-                if reports {
-                    report_at = Instant::now() + REPORT_EVERY;
+    }
+}
+
+struct Scrubber {
+    table: Arc<Table>,
+    saved_at: Instant,
+    is_saved: bool,
+}
+
+impl Scrubber {
+    async fn scrub(&mut self, partition: &Partition, mut at: Offset) {
+        // A log can grow faster than it is scrubbed.
+        let (end, mut surveyed) = (partition.log().flushed_end(), None);
+        while at.max(partition.log().log_start()) < end {
+            let rate = self.table.configs().number("loggos.scrub.bytes.per.second");
+            let Some(rate) = u64::try_from(rate).ok().filter(|rate| *rate > 0) else { return };
+            let log = Arc::clone(partition.log());
+            let scrubbed = spawn_blocking(move || {
+                log.scrub(at, PIECE_BYTES).and_then(|found| log.survey().map(|()| found))
+            });
+            match scrubbed.await {
+                Ok(Ok(Scrubbed::Whole { next, bytes })) => {
+                    at = next;
+                    metrics::counter!("loggos_broker_scrubbed_bytes").increment(bytes as u64);
+                    let cost = bytes.max(READ_COST_BYTES) as f64;
+                    tokio::time::sleep(Duration::from_secs_f64(cost / rate as f64)).await;
+                }
+                // The survey has found the hole, which the next read passes over.
+                Ok(Ok(Scrubbed::Damaged(offset))) if surveyed.replace(offset) != Some(offset) => {}
+                // It may have been truncated or deleted meanwhile; the next pass sees.
+                Ok(Ok(_) | Err(LogError::OutOfRange { .. } | LogError::Closed)) | Err(_) => return,
+                Ok(Err(error)) => {
+                    let (topic, partition) = (partition.topic(), partition.id());
+                    return tracing::warn!(%topic, %partition, %error, "can't scrub a log; retrying in the next pass");
                 }
             }
+            if self.saved_at.elapsed() >= SAVE_EVERY {
+                self.save(Some((partition.topic_id(), partition.id(), at))).await;
+            }
         }
+    }
+
+    async fn save(&mut self, position: Option<ScrubPosition>) {
+        let table = Arc::clone(&self.table);
+        let _ = spawn_blocking(move || table.dir().set_scrub_position(position)).await;
+        (self.saved_at, self.is_saved) = (Instant::now(), position.is_some());
     }
 }
 
-async fn repair_one(
-    admin: &Admin,
-    table: &Table,
-    partition: &Arc<Partition>,
-    offset: loggos_protocol::ids::Offset,
-    reports: bool,
-) {
-    if partition.is_in_sync() {
-        let named = (partition.topic().clone(), partition.id());
-        match admin.leave(&[named]).await {
-            Ok(0) if reports && partition.role().isr.len() < 2 => tracing::error!(
-                topic = %partition.topic(), partition = %partition.id(), %offset,
-                "a batch is corrupt, and no other replica is in sync to repair it from; it stays unreadable"
-            ),
-            Ok(_) => {}
-            Err(error) => tracing::warn!(%error, "can't remove a corrupt replica from the ISR; retrying"),
+/// Repairs corrupt logs, and retries the logs whose folders could not be created.
+pub struct Repairer {
+    /// This broker.
+    pub me: BrokerId,
+    /// Where it leaves the ISRs.
+    pub registry: Registry,
+    /// Which brokers are registered.
+    pub metadata: Metadata,
+    /// Its partitions.
+    pub table: Arc<Table>,
+    /// Its way to the other replicas.
+    pub dialer: Dialer,
+}
+
+/// The connections of one round; `None` for a broker that has failed in it.
+type Connections = BTreeMap<BrokerId, Option<Connection>>;
+
+impl Repairer {
+    /// Runs until the task is ended.
+    pub async fn run(self) {
+        let (mut tried, mut report_at) = (Instant::now(), Instant::now());
+        let mut pause = LOOK;
+        loop {
+            tokio::time::sleep(pause).await;
+            if tried.elapsed() >= RETRY {
+                let table = Arc::clone(&self.table);
+                let _ = spawn_blocking(move || table.retry()).await;
+                tried = Instant::now();
+            }
+            let mut partitions = self.table.all();
+            pause = LOOK.max(LOOK_PER_PARTITION.mul_f64(partitions.len() as f64));
+            partitions
+                .retain(|partition| partition.log().needs_repair() && partition.log().failure().is_none());
+            self.leave(&partitions).await;
+            let mut connections = Connections::new();
+            for partition in &partitions {
+                self.repair(partition, &mut connections).await;
+            }
+            if !partitions.is_empty() {
+                self.table.look_again_at(&partitions);
+            }
+            partitions.retain(|partition| !partition.log().holes().is_empty());
+            metrics::gauge!("loggos_broker_corrupt_partitions").set(partitions.len() as f64);
+            if !partitions.is_empty() && Instant::now() >= report_at {
+                partitions.iter().for_each(|partition| report(partition));
+                report_at = Instant::now() + REPORT_EVERY;
+            }
         }
-        return;
     }
-    let mends = Arc::clone(partition);
-    match tokio::task::spawn_blocking(move || mends.cut_damage(offset)).await {
-        Ok(Ok(true)) => {
-            metrics::counter!("loggos_broker_mended").increment(1);
-            tracing::warn!(
-                topic = %partition.topic(), partition = %partition.id(), %offset,
-                "truncated the log before a corrupt batch; fetching it again from the leader"
-            );
-            table.look_again_at(std::slice::from_ref(partition));
+
+    async fn leave(&self, partitions: &[Arc<Partition>]) {
+        for partition in partitions.iter().filter(|partition| partition.log().needs_survey()) {
+            let log = Arc::clone(partition.log());
+            if let Ok(Err(error)) = spawn_blocking(move || log.survey()).await {
+                tracing::debug!(%error, "can't survey a segment; retrying");
+            }
         }
-        // Its leader changes; the next look sees.
-        Ok(Ok(false)) | Err(_) => {}
-        Ok(Err(error)) => tracing::error!(%error, "can't truncate the log before a corrupt batch; retrying"),
+        let due = partitions.iter().filter(|partition| partition.must_leave());
+        let corrupt = Distrusted::of(due.map(|partition| partition.log()));
+        if let Err(error) = replaced_directory::distrust_running(&self.registry, self.me, &corrupt).await {
+            tracing::warn!(%error, "can't remove a corrupt replica from the ISR; retrying");
+        }
     }
+
+    /// Runs a repair on another thread, and sends its fetches.
+    async fn repair(&self, partition: &Arc<Partition>, connections: &mut Connections) {
+        let (requests, mut requested) = mpsc::channel(1);
+        let (me, table, theirs) = (self.me, Arc::clone(&self.table), Arc::clone(partition));
+        let repaired = spawn_blocking(move || {
+            theirs.repair(me, table.dir(), &mut |source, offset| {
+                let (respond, response) = oneshot::channel();
+                let _ = requests.blocking_send((source, offset, respond));
+                response.blocking_recv().unwrap_or(Supplied::failed(ErrorCode::NETWORK_EXCEPTION))
+            })
+        });
+        while let Some((source, offset, respond)) = requested.recv().await {
+            let _ = respond.send(self.fetch(connections, source, partition, offset).await);
+        }
+        let (topic, partition) = (partition.topic(), partition.id());
+        match repaired.await {
+            Ok(Ok(true)) => {
+                metrics::counter!("loggos_broker_mended").increment(1);
+                tracing::warn!(%topic, %partition, "repaired a corrupt log");
+            }
+            Ok(Ok(false) | Err(LogError::Closed)) | Err(_) => {}
+            Ok(Err(error)) => {
+                tracing::error!(%topic, %partition, %error, "can't repair a corrupt log; retrying")
+            }
+        }
+    }
+
+    async fn fetch(
+        &self,
+        connections: &mut Connections,
+        source: BrokerId,
+        partition: &Partition,
+        offset: Offset,
+    ) -> Supplied {
+        if !self.metadata.view().brokers.contains_key(&source) {
+            return Supplied::failed(ErrorCode::BROKER_NOT_AVAILABLE);
+        }
+        let connection = match connections.entry(source) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new
+                .insert(self.dialer.connect(source, tokio::time::Instant::now() + FETCH_TIMEOUT).await.ok()),
+        };
+        let response = match connection {
+            Some(connection) => {
+                connection.call_at(&request(partition, offset), FETCH_VERSION, FETCH_TIMEOUT).await.ok()
+            }
+            None => None,
+        };
+        let Some(data) = response.and_then(|mut response| response.responses.pop()?.partitions.pop()) else {
+            *connection = None;
+            return Supplied::failed(ErrorCode::NETWORK_EXCEPTION);
+        };
+        let (error, log_start) = (ErrorCode::new(data.error_code), Offset::new(data.log_start_offset));
+        Supplied { error, log_start, records: data.records.unwrap_or_default() }
+    }
+}
+
+fn request(partition: &Partition, offset: Offset) -> FetchRequest {
+    let wanted = FetchPartition::default()
+        .with_partition(partition.id().raw())
+        .with_fetch_offset(offset.raw())
+        .with_partition_max_bytes(PIECE_BYTES as i32);
+    FetchRequest::default()
+        .with_replica_state(ReplicaState::default().with_replica_id(ANY_REPLICA.into()))
+        .with_max_bytes(PIECE_BYTES as i32)
+        .with_topics(vec![
+            FetchTopic::default().with_topic_id(partition.topic_id().raw()).with_partitions(vec![wanted]),
+        ])
+        .with_unknown_tagged_field(REPAIR_TAG, Bytes::new())
+}
+
+fn report(partition: &Partition) {
+    let holes = partition.log().holes();
+    let offsets: Vec<_> =
+        holes.iter().map(|hole| format!("{} to {}", hole.start, hole.end.plus(-1))).collect();
+    tracing::error!(
+        topic = %partition.topic(), partition = %partition.id(), offsets = offsets.join(", "),
+        "these offsets are corrupt or missing, and no other replica has supplied them; see loggos doctor"
+    );
 }

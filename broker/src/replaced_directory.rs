@@ -2,26 +2,152 @@
 //! in sync is in the old directory. So before the new one is registered and could be elected it leaves the replicas in
 //! sync; where it was the last of them the old directory is awaited, and nobody leads without it.
 //!
-//! Called by `registration`.
+//! A directory with corrupt logs leaves in the same way, but stays where it is the last candidate (docs/decisions/0028).
+//!
+//! Called by `registration` and `repair`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
+use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
+use loggos_protocol::registry::record::PartitionState;
 use loggos_registry::{BrokerNumber, NewState, Op, Registry, RegistryError, StoredTopic};
 
 use crate::controller::election;
+use crate::log::{Log, LogDir};
 
 /// States that are written with one change.
 const STATES_MAX: usize = 400;
 /// Topics that are named one by one.
 const TOLD_MAX: usize = 20;
 
+/// The replicas of a broker that must not be elected while there is another candidate.
+#[derive(Debug, Default)]
+pub struct Distrusted {
+    is_all: bool,
+    partitions: BTreeMap<TopicName, BTreeSet<(TopicId, PartitionId)>>,
+}
+
+impl Distrusted {
+    /// Those of a directory that has just been recovered.
+    pub fn at_start(dir: &LogDir) -> Self {
+        Self { is_all: dir.is_suspect(), ..Self::of(dir.logs().iter().filter(|log| log.is_corrupt())) }
+    }
+
+    /// Those with these logs.
+    pub fn of<'a>(logs: impl Iterator<Item = &'a Arc<Log>>) -> Self {
+        let mut partitions = BTreeMap::<_, BTreeSet<_>>::new();
+        for id in logs.map(|log| log.id()) {
+            partitions.entry(id.topic.clone()).or_default().insert((id.topic_id, id.partition));
+        }
+        Self { is_all: false, partitions }
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        !self.is_all && self.partitions.is_empty()
+    }
+
+    /// Whether the replica of this partition is one.
+    pub fn contains(&self, name: &TopicName, topic: TopicId, partition: PartitionId) -> bool {
+        self.is_all || self.partitions.get(name).is_some_and(|known| known.contains(&(topic, partition)))
+    }
+}
+
+/// Takes the `corrupt` replicas of `me` out of the replicas in sync before it registers; the result is that of [`disown`].
+///
+/// # Errors
+/// The registry's.
+pub(crate) async fn distrust(
+    registry: &Registry,
+    me: BrokerId,
+    number: &BrokerNumber,
+    corrupt: &Distrusted,
+) -> Result<Option<i32>, RegistryError> {
+    let Some(lives) = registry.fence_lives(me, number).await? else { return Ok(None) };
+    let is_done = leave(registry, me, corrupt, &Registry::check_vacant(me, lives), |state, me, is_alive| {
+        election::distrust(state, me, is_alive)
+    })
+    .await?;
+    Ok(is_done.then_some(lives))
+}
+
+/// The same for a registered broker, whose logs have holes. It keeps leading where no successor is alive.
+///
+/// # Errors
+/// The registry's.
+pub(crate) async fn distrust_running(
+    registry: &Registry,
+    me: BrokerId,
+    corrupt: &Distrusted,
+) -> Result<(), RegistryError> {
+    leave(registry, me, corrupt, &[], running_state).await.map(drop)
+}
+
+/// The state that a registered broker writes for a corrupt replica.
+pub fn running_state(
+    state: &PartitionState,
+    me: BrokerId,
+    is_alive: &dyn Fn(BrokerId) -> bool,
+) -> Option<PartitionState> {
+    if let Some(next) = election::distrust(state, me, is_alive) {
+        return (state.leader != me || next.leader != BrokerId::NONE).then_some(next);
+    }
+    // A new epoch refuses the ISR change with which the leader may be adding this replica.
+    let mut next = state.clone();
+    next.leader_epoch = state.leader_epoch.next();
+    (state.leader != me && is_alive(state.leader)).then_some(next)
+}
+
+/// Writes the states that `decide` gives; false if one of the `checks` has failed.
+async fn leave(
+    registry: &Registry,
+    me: BrokerId,
+    corrupt: &Distrusted,
+    checks: &[Op],
+    decide: impl Fn(&PartitionState, BrokerId, &dyn Fn(BrokerId) -> bool) -> Option<PartitionState>,
+) -> Result<bool, RegistryError> {
+    let mut names: Vec<TopicName> = corrupt.partitions.keys().cloned().collect();
+    if corrupt.is_all {
+        names = registry.topic_names().await?.into_iter().collect();
+    }
+    let mut left = 0;
+    for name in names {
+        while let Some(topic) = registry.topic(&name).await? {
+            let live = registry.brokers().await?;
+            let due = topic.partitions.iter().filter_map(|(&partition, stored)| {
+                let stored =
+                    stored.state.as_ref().filter(|_| corrupt.contains(&name, topic.id, partition))?;
+                let state = decide(&stored.state, me, &|broker| live.contains_key(&broker))?;
+                Some(NewState {
+                    topic: name.clone(),
+                    topic_id: topic.id,
+                    partition,
+                    state,
+                    version: stored.version,
+                })
+            });
+            let states: Vec<_> = due.collect();
+            match write(registry, &states, checks).await? {
+                Written::All => left += states.len(),
+                Written::Overtaken => continue,
+                Written::Taken => return Ok(false),
+            }
+            break;
+        }
+    }
+    if left > 0 {
+        tracing::warn!(broker = %me, partitions = left, "logs are corrupt: they leave the replicas in sync until they are repaired");
+    }
+    Ok(true)
+}
+
 /// Takes `me` out of the replicas in sync, as long as nobody has the number. Gives how many lives it has had then; `None`
 /// when somebody was faster, and all has to be looked at again.
 ///
 /// # Errors
 /// The registry's.
-pub async fn disown(
+pub(crate) async fn disown(
     registry: &Registry,
     me: BrokerId,
     number: &BrokerNumber,

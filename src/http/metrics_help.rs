@@ -28,12 +28,16 @@ pub const MEANINGS: &[(&str, &str)] = &[
         "loggos_authorization_unenforced_denials_total",
         "Requests that open mode served and required mode would deny",
     ),
+    (
+        "loggos_broker_corrupt_partitions",
+        "Partitions whose replica on this broker has corrupt or missing offsets",
+    ),
     ("loggos_broker_log_bytes", "Bytes of all logs that this broker keeps"),
     (
         "loggos_broker_log_dir_offline",
         "1 when the disk has failed and nothing is written until it works again",
     ),
-    ("loggos_broker_mended", "Damaged batches that were copied anew from another replica"),
+    ("loggos_broker_mended", "Repairs of corrupt logs"),
     ("loggos_broker_near_fetches", "Consumers that were sent to a replica in their own rack"),
     ("loggos_broker_partitions", "Partitions of which this broker keeps a replica"),
     ("loggos_broker_partitions_led", "Partitions that this broker leads"),

@@ -1,10 +1,11 @@
-//! DescribeLogDirs: how large each replica is and how far it is compacted, how much space is left, and how the disk is.
+//! DescribeLogDirs: how large each replica is, how far it is compacted and what it lacks; the disk's space and health.
 
 use std::collections::BTreeMap;
 
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::compaction::STATUS_TAG;
+use loggos_protocol::kafka::corruption::{MISSING_TAG, MissingOffsets};
 use loggos_protocol::kafka::disk_health::HEALTH_TAG;
 use loggos_protocol::kafka::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
@@ -47,14 +48,29 @@ pub(super) fn handle(context: &Context, request: DescribeLogDirsRequest) -> Desc
     });
     let wants_health = request.unknown_tagged_fields.contains_key(&HEALTH_TAG);
     let health = wants_health.then(|| (HEALTH_TAG, context.table.disk_health().borrow().to_bytes().into()));
-    let result = DescribeLogDirsResult::default()
+    let mut result = DescribeLogDirsResult::default()
         .with_error_code(code.raw())
         .with_log_dir(names::text(&context.log_dir().display().to_string()))
         .with_topics(topics.collect())
         .with_total_bytes(total)
         .with_usable_bytes(usable)
         .with_unknown_tagged_fields(health.into_iter().collect());
+    if request.unknown_tagged_fields.contains_key(&MISSING_TAG) {
+        result
+            .unknown_tagged_fields
+            .insert(MISSING_TAG, MissingOffsets::encode(&missing_offsets(context)).into());
+    }
     DescribeLogDirsResponse::default().with_results(vec![result])
+}
+
+fn missing_offsets(context: &Context) -> Vec<MissingOffsets> {
+    let mut missing = Vec::new();
+    for partition in context.table.all() {
+        let holes = partition.log().holes().into_iter();
+        missing
+            .extend(holes.map(|hole| MissingOffsets::new(partition.topic().clone(), partition.id(), hole)));
+    }
+    missing
 }
 
 /// The file system's bytes, and those that are free for us; -1 where it doesn't say.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
+use loggos_protocol::kafka::corruption::REPAIR_TAG;
 use loggos_protocol::kafka::fetch_response::{
     FetchAnswer, FetchedPartition, FetchedTopic, Transactions, encode_fetch_with_transactions,
 };
@@ -63,8 +64,8 @@ pub(super) fn begin(
     let arrived = Instant::now();
     let (body, _) = request.admit::<FetchRequest>()?;
     let header = request.header.clone();
-    let is_follower = matches!(asker_of(&header, &body, false), Asker::Follower(..));
-    let throttle = if is_follower { Throttle::default() } else { request.throttle.clone() };
+    let is_broker = matches!(asker_of(&header, &body, false), Asker::Follower(..) | Asker::Repairer);
+    let throttle = if is_broker { Throttle::default() } else { request.throttle.clone() };
     let client = Client { sessions, access: request.access.clone(), throttle };
     Ok(Answer::later(async move {
         let outcome = handle(&context, &client, &header, body, arrived).await;
@@ -140,7 +141,7 @@ async fn handle(
     };
     let wait = Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0)).min(MAX_WAIT);
     let mut found = collect(context, &mut session, &limits, arrived + wait).await;
-    if let Err(outcome) = check(&session, &mut found).await {
+    if let Err(outcome) = check(context, &session, &limits, &mut found).await {
         return outcome;
     }
     if throttle.limit(QuotaType::Fetch).is_some() {
@@ -247,7 +248,7 @@ fn look_up(context: &Context, session: &mut Session, wanted: Wanted) {
     session.set(wanted, partition);
 }
 
-/// A replica's fetch moves the high watermark, so only a broker may send one. The exception is a live broker of a
+/// A replica's fetch passes and moves the high watermark, so only a broker may send one. The exception is a live broker of a
 /// version that can't prove it.
 fn check_replica(
     context: &Context,
@@ -255,7 +256,11 @@ fn check_replica(
     header: &RequestHeader,
     body: &FetchRequest,
 ) -> Result<(), ErrorCode> {
-    let Asker::Follower(id, _) = asker_of(header, body, false) else { return Ok(()) };
+    let id = match asker_of(header, body, false) {
+        Asker::Follower(id, _) => id,
+        Asker::Repairer => BrokerId::new(DEBUGGER),
+        Asker::Consumer | Asker::NearConsumer => return Ok(()),
+    };
     let is_older = || {
         context.metadata.view().brokers.get(&id).is_some_and(|broker| broker.endpoints.token_digest.is_none())
     };
@@ -278,6 +283,7 @@ fn asker_of(header: &RequestHeader, body: &FetchRequest, has_rack: bool) -> Aske
         (body.replica_id.0, -1)
     };
     match id {
+        DEBUGGER if body.unknown_tagged_fields.contains_key(&REPAIR_TAG) => Asker::Repairer,
         DEBUGGER => Asker::NearConsumer,
         0.. => Asker::Follower(BrokerId::new(id), BrokerEpoch::new(life)),
         _ if has_rack => Asker::NearConsumer,
@@ -494,30 +500,41 @@ fn keep_whole_batches(session: &Session, found: &mut BTreeMap<MemberKey, Found>)
 fn may_read(context: &Context, wanted: &Wanted, partition: Option<&Partition>, limits: &Limits) -> bool {
     let allows = |topic: &TopicName| limits.access.allows(Operation::Read, Resource::topic(topic.as_str()));
     match (limits.asker, partition) {
-        (Asker::Follower(..), _) => limits.access.allows(Operation::ClusterAction, Resource::CLUSTER),
+        (Asker::Follower(..) | Asker::Repairer, _) => {
+            limits.access.allows(Operation::ClusterAction, Resource::CLUSTER)
+        }
         (_, Some(partition)) => allows(partition.topic()),
         _ if wanted.topic_id == TopicId::NONE => allows(&wanted.topic),
         _ => context.metadata.view().names.get(&wanted.topic_id).is_none_or(allows),
     }
 }
 
-/// Checks bytes from before this start at their first read, away from the network's threads.
-async fn check(session: &Session, found: &mut BTreeMap<MemberKey, Found>) -> Result<(), Outcome> {
+/// Checks the bytes that come from the disk, away from the network's threads.
+async fn check(
+    context: &Context,
+    session: &Session,
+    limits: &Limits,
+    found: &mut BTreeMap<MemberKey, Found>,
+) -> Result<(), Outcome> {
+    let interrupted = |_| Outcome::Close("a read was interrupted".to_owned());
     for (key, one) in found {
-        let Some(mut slice) = one.records.take_if(|slice| !slice.is_checked()) else { continue };
-        let checked = tokio::task::spawn_blocking(move || (slice.check(), slice)).await;
-        match checked {
-            Ok((Ok(()), slice)) => one.records = Some(slice),
-            Ok((Err(error), _)) => {
-                one.error = partition::code_of(&error);
-                if let Some(member) = session.members.get(key)
-                    && let Some(partition) =
-                        member.partition.as_ref().filter(|_| one.error == ErrorCode::CORRUPT_MESSAGE)
-                {
-                    partition.note_damage(member.wanted.offset);
-                }
-            }
-            Err(_) => return Err(Outcome::Close("a read was interrupted".to_owned())),
+        if one.error.is_none() && one.records.as_ref().is_none_or(LogSlice::is_checked) {
+            continue;
+        }
+        let Some(member @ Member { partition: Some(partition), .. }) = session.members.get(key) else {
+            continue;
+        };
+        if !one.error.is_none() && partition.log().needs_survey() {
+            // The batch may be intact, behind corruption that its lookup could not pass.
+            let log = Arc::clone(partition.log());
+            let _ = tokio::task::spawn_blocking(move || log.survey()).await.map_err(interrupted)?;
+            *one = read(context, member, (1, true), limits);
+        }
+        let (Some(mut slice), partition) = (one.records.take(), Arc::clone(partition)) else { continue };
+        let checked = tokio::task::spawn_blocking(move || partition.check(&mut slice).map(|()| slice));
+        match checked.await.map_err(interrupted)? {
+            Ok(slice) => one.records = Some(slice),
+            Err(code) => one.error = code,
         }
     }
     Ok(())

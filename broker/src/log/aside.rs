@@ -3,15 +3,16 @@
 //!
 //! It goes from the end to the front, a segment at a time: what is in the folder is durable before the log gives it up, and
 //! no more room is taken than one segment needs. A crash leaves each record in the log, in the folder, or in both.
-//! Called by `partition`.
+//! Corrupt bytes that recovery or a repair gives up go there too. Called by `partition`, `repair` and `restore`.
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
 
-use super::segment::{LOG_SUFFIX, Segment, file_name};
+use super::segment::{Hole, LOG_SUFFIX, Scanner, Segment, file_name};
 use super::{Log, LogError};
 
 /// The folder in the log directory.
@@ -27,8 +28,7 @@ impl Log {
     /// # Errors
     /// `Full` when there is no room for a copy, and then the rest is still in the log; errors that take the directory offline.
     pub fn move_aside(&self, offset: Offset, now: Timestamp) -> Result<PathBuf, LogError> {
-        let own = self.dir.file_name().unwrap_or_default();
-        let all = self.dir.parent().unwrap_or(&self.dir).join(FOLDER).join(own);
+        let all = aside_of(&self.dir);
         let folder = all.join(format!("{offset}-{}-{now}", self.log_end()));
         let failed = |error| LogError::io("put records aside in", &folder, error);
         let disk = self.files.disk();
@@ -41,8 +41,7 @@ impl Log {
             if segment != last.base || position >= last.len() {
                 break;
             }
-            copy(disk.as_ref(), &last, position, &folder.join(file_name(end, LOG_SUFFIX))).map_err(failed)?;
-            sync_names(disk.as_ref(), &folder).map_err(failed)?;
+            copy(&last, position..last.len(), &folder, end).map_err(failed)?;
             self.truncate_to(end)?;
         }
         self.truncate_to(offset)?;
@@ -53,18 +52,33 @@ impl Log {
     }
 }
 
-fn copy(disk: &dyn Disk, from: &Segment, mut position: u64, to: &Path) -> io::Result<()> {
-    let (source, end) = (from.file()?, from.len());
-    let copy = disk.open(to, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-    let mut written = 0;
-    while position < end {
-        let mut piece = vec![0; usize::try_from(PIECE.min(end - position)).unwrap_or(0)];
-        source.read_exact_at(&mut piece, position)?;
-        copy.write_all_at(&[IoSlice::new(&piece)], written)?;
-        position += piece.len() as u64;
-        written += piece.len() as u64;
+/// Where the replica in `dir` puts records aside.
+fn aside_of(dir: &Path) -> PathBuf {
+    dir.parent().unwrap_or(dir).join(FOLDER).join(dir.file_name().unwrap_or_default())
+}
+
+/// Keeps the bytes of a hole, in a segment of the replica in `dir`.
+pub(super) fn keep_hole(dir: &Path, segment: &Segment, hole: &Hole, now: Timestamp) -> Result<(), LogError> {
+    if hole.bytes.is_empty() {
+        return Ok(());
     }
-    copy.sync_data()
+    let folder = aside_of(dir).join(format!("{}-{}-{now}", hole.offsets.start, hole.offsets.end));
+    let made = segment.disk().create_dir_all(&folder);
+    made.and_then(|()| copy(segment, hole.bytes.clone(), &folder, hole.offsets.start))
+        .map_err(|error| LogError::io("put corrupt bytes aside in", &folder, error))
+}
+
+/// Copies bytes durably into the file of `folder` that is named after `first`.
+fn copy(from: &Segment, bytes: Range<u64>, folder: &Path, first: Offset) -> io::Result<()> {
+    let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
+    let copy = from.disk().open(&folder.join(file_name(first, LOG_SUFFIX)), mode)?;
+    let mut scanner = Scanner::new(from, bytes.end);
+    for position in bytes.clone().step_by(PIECE as usize) {
+        let piece = scanner.bytes(position, PIECE.min(bytes.end - position) as usize)?.unwrap_or_default();
+        copy.write_all_at(&[IoSlice::new(&piece)], position - bytes.start)?;
+    }
+    copy.sync_data()?;
+    sync_names(from.disk(), folder)
 }
 
 /// Makes the names of the folder's files durable, and its own.

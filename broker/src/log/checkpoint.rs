@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::LogId;
 use super::compaction::Progress;
+use super::integrity::Integrity;
 use super::producers::{FileId, InlineProducer};
 
 /// The checkpoint's name in the log directory.
@@ -55,7 +56,15 @@ pub(super) struct LogRecord {
     /// not looked at yet. Absent in a checkpoint of that version: all of them.
     #[serde(default)]
     pub untimed: Option<Vec<Offset>>,
+    /// The length of each segment in `times`. Absent in a checkpoint of an earlier version.
+    #[serde(default)]
+    pub lengths: Vec<u64>,
     pub epochs: Vec<(LeaderEpoch, Offset)>,
+    /// From where each batch has exactly the epoch that `epochs` gives. Absent: from `end`.
+    #[serde(default)]
+    pub exact_epochs_from: Option<Offset>,
+    #[serde(default, skip_serializing_if = "Integrity::is_sound")]
+    pub integrity: Integrity,
     /// The producer state, unless it is in a snapshot.
     pub producers: Vec<(ProducerId, InlineProducer)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

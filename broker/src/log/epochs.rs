@@ -1,11 +1,17 @@
 //! Which offsets each leader epoch began at (KIP-101), so that a follower whose log has gone another way finds the
 //! place where it did. Pure; kept in the checkpoint and brought along by appends and truncations.
 
+use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 
 /// Epochs with their first offsets, both strictly increasing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Epochs(Vec<(LeaderEpoch, Offset)>);
+pub struct Epochs {
+    starts: Vec<(LeaderEpoch, Offset)>,
+    /// From here on each batch has exactly the epoch that `starts` gives. Earlier ones can have a lower one after a restore
+    /// of the registry, and a hole can hide where an epoch began.
+    exact_from: Offset,
+}
 
 impl Epochs {
     /// From what a checkpoint holds; pairs that are out of order are dropped.
@@ -19,12 +25,12 @@ impl Epochs {
 
     /// The pairs, for a checkpoint.
     pub fn pairs(&self) -> &[(LeaderEpoch, Offset)] {
-        &self.0
+        &self.starts
     }
 
     /// The epoch of the last append.
     pub fn latest(&self) -> Option<LeaderEpoch> {
-        self.0.last().map(|(epoch, _)| *epoch)
+        self.starts.last().map(|(epoch, _)| *epoch)
     }
 
     /// Notes that a batch of `epoch` begins at `start`; only an epoch above the latest is news.
@@ -33,36 +39,77 @@ impl Epochs {
             return;
         }
         // An epoch that got no record before the next one began is forgotten.
-        self.0.pop_if(|(_, last)| *last >= start);
-        self.0.push((epoch, start));
+        self.starts.pop_if(|(_, last)| *last >= start);
+        self.starts.push((epoch, start));
+    }
+
+    /// Notes an appended batch.
+    pub(super) fn appended(&mut self, header: &BatchHeader) {
+        self.assign(header.leader_epoch, header.base_offset);
+        if self.latest() != Some(header.leader_epoch) {
+            self.exact_from = header.next_offset();
+        }
+    }
+
+    pub(super) const fn exact_from(&self) -> Offset {
+        self.exact_from
+    }
+
+    /// Notes that the epochs before `offset` may be wrong.
+    pub(super) fn inexact_before(&mut self, offset: Offset) {
+        self.exact_from = self.exact_from.max(offset);
+    }
+
+    /// Whether a stored batch can have the epoch in its header, which its checksum leaves out.
+    pub(super) fn admits(&self, header: &BatchHeader) -> bool {
+        self.of(header.last_offset()).is_none_or(|known| {
+            header.leader_epoch == known
+                || (header.leader_epoch < known && header.base_offset < self.exact_from)
+        })
+    }
+
+    /// Whether another replica's batch is the one that this log had in a hole that ends at `hole_end`. One leader writes each
+    /// offset once, so it is if the epochs are the same.
+    pub(super) fn identifies(&self, header: &BatchHeader, hole_end: Offset) -> bool {
+        let epoch = Some(header.leader_epoch);
+        let is_exact = header.base_offset >= self.exact_from;
+        self.of(header.base_offset) == epoch && (is_exact || self.of(hole_end) == epoch)
+    }
+
+    /// Whether all records from `offset` on have the epoch of the one before it.
+    pub(super) fn is_one_epoch_from(&self, offset: Offset) -> bool {
+        let (last, is_only) = (self.starts.last(), self.starts.len() == 1);
+        self.exact_from <= offset
+            && last.is_some_and(|(_, start)| *start < offset || (is_only && *start == offset))
     }
 
     /// The largest epoch not above `epoch`, and where it ends: at the next one's start, or at the log's end.
     /// `None` when all known epochs are above it.
     pub fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> Option<(LeaderEpoch, Offset)> {
-        let after = self.0.partition_point(|(known, _)| *known <= epoch);
-        let (known, _) = self.0.get(after.checked_sub(1)?)?;
-        let end = self.0.get(after).map_or(log_end, |(_, start)| *start);
+        let after = self.starts.partition_point(|(known, _)| *known <= epoch);
+        let (known, _) = self.starts.get(after.checked_sub(1)?)?;
+        let end = self.starts.get(after).map_or(log_end, |(_, start)| *start);
         Some((*known, end))
     }
 
     /// The epoch of the record at `offset`.
     pub fn of(&self, offset: Offset) -> Option<LeaderEpoch> {
-        let after = self.0.partition_point(|(_, start)| *start <= offset);
-        self.0.get(after.checked_sub(1)?).map(|(epoch, _)| *epoch)
+        let after = self.starts.partition_point(|(_, start)| *start <= offset);
+        self.starts.get(after.checked_sub(1)?).map(|(epoch, _)| *epoch)
     }
 
     /// Forgets what lies at and behind `end`.
     pub fn truncate(&mut self, end: Offset) {
-        while self.0.pop_if(|(_, start)| *start >= end).is_some() {}
+        self.exact_from = self.exact_from.min(end);
+        while self.starts.pop_if(|(_, start)| *start >= end).is_some() {}
     }
 
     /// Forgets epochs that end before `start`; the one that holds it begins there now.
     pub fn start_from(&mut self, start: Offset) {
-        let holding = self.0.partition_point(|(_, first)| *first <= start);
+        let holding = self.starts.partition_point(|(_, first)| *first <= start);
         if let Some(gone) = holding.checked_sub(1) {
-            self.0.drain(..gone);
-            if let Some((_, first)) = self.0.first_mut() {
+            self.starts.drain(..gone);
+            if let Some((_, first)) = self.starts.first_mut() {
                 *first = start;
             }
         }

@@ -42,6 +42,14 @@ pub enum LogError {
         /// Where, in bytes.
         position: u64,
     },
+    /// These offsets are known to be corrupt or missing.
+    #[error("the offsets from {first} up to {next} are corrupt or missing")]
+    Missing {
+        /// The first of them.
+        first: Offset,
+        /// The offset after the last.
+        next: Offset,
+    },
     /// The offset is before the log's start or behind its end.
     #[error("offset {offset} is outside {start} to {end}")]
     OutOfRange {

@@ -6,7 +6,7 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
 use loggos_protocol::ids::{PartitionId, TopicId};
-use loggos_storage::disk::{Disk, OpenMode, is_unreadable};
+use loggos_storage::disk::{DirEntry, Disk, OpenMode, is_unreadable};
 use serde::{Deserialize, Serialize};
 
 use super::LogId;
@@ -20,6 +20,8 @@ const REPLICA_FILE: &str = "replica.json";
 pub(super) const DELETED_SUFFIX: &str = ".deleted";
 /// The end of the name that a folder of somebody else's gets where it stood in a replica's place.
 const ASIDE_SUFFIX: &str = ".aside";
+/// Where stray replicas are kept, in the log directory.
+pub(super) const STRAYS: &str = "stray";
 /// The longest name that file systems take, in bytes. A topic of the longest name leaves nothing of it.
 const NAME_MAX: usize = 255;
 
@@ -113,8 +115,7 @@ pub(super) fn clear(
             Err(io::Error::new(io::ErrorKind::AlreadyExists, why))
         }
         Ok(None) if !disk.list(path).is_ok_and(|found| found.iter().all(|entry| is_ours(&entry.name))) => {
-            let aside = free_name(disk, path, ASIDE_SUFFIX)?;
-            disk.rename(path, &aside)?;
+            let aside = move_aside(disk, path)?;
             let (path, aside) = (path.display(), aside.display());
             tracing::warn!(%path, %aside, "foreign files occupied a replica's path; moved them aside");
             Ok(None)
@@ -122,6 +123,21 @@ pub(super) fn clear(
         Ok(_) => remove(disk, path),
         Err(error) => Err(error),
     }
+}
+
+/// Renames a file or folder, so that its name is free; returns the new one.
+pub(super) fn move_aside(disk: &dyn Disk, path: &Path) -> io::Result<PathBuf> {
+    let aside = free_name(disk, path, ASIDE_SUFFIX)?;
+    disk.rename(path, &aside).map(|()| aside)
+}
+
+/// Whether a folder is named like a replica's, and has a segment with bytes.
+pub(super) fn is_replica_with_records(disk: &dyn Disk, path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let is_segment =
+        |entry: &DirEntry| entry.len > 0 && entry.name.ends_with(LOG_SUFFIX) && is_ours(&entry.name);
+    name.rsplit_once('-').is_some_and(|(_, partition)| partition.parse::<u32>().is_ok())
+        && disk.list(path).is_ok_and(|entries| entries.iter().any(is_segment))
 }
 
 /// Whether a file in a folder without a `replica.json` may be what is left of a replica.

@@ -10,7 +10,7 @@
 //! | `retention` | expired and deleted records at the start |
 //! | `compaction`, `swap`, `replay_fence` | keeping the latest record of each key; replacing segment files |
 //! | `aside` | what is kept of a truncation |
-//! | `scrub` | scanning for corruption |
+//! | `scrub`, `integrity`, `repair` | scanning for corruption; what is known of it; filling holes |
 //! | `reader` | what the log gives to read: slices of files, bytes not read |
 //! | `times` | records by their time |
 //! | `segment`, `index` | one base offset: its batches, finding them, its sparse index |
@@ -35,6 +35,7 @@ mod error;
 mod flush;
 mod folders;
 mod index;
+mod integrity;
 mod open_files;
 mod policy;
 mod producer_files;
@@ -42,6 +43,7 @@ mod producers;
 mod progress;
 mod reader;
 mod recovery;
+mod repair;
 mod replay_fence;
 mod restore;
 mod retention;
@@ -66,9 +68,10 @@ use parking_lot::{Mutex, RwLock};
 
 pub use commit::{Backpressure, JournalMode};
 pub use compaction::{Cleaned, CleanerResources, CleaningBounds};
-pub use dir::{DiskSigns, LogDir, LogDirOptions};
+pub use dir::{DiskSigns, LogDir, LogDirOptions, ScrubPosition};
 pub use epochs::Epochs;
 pub use error::LogError;
+pub use integrity::Uncertain;
 pub use open_files::RunBlocking;
 pub use policy::{CompactionConfig, LogConfig};
 pub(crate) use producers::precedes;
@@ -77,6 +80,7 @@ pub use producers::{
     Remembered, SequenceError, Verdict,
 };
 pub use reader::LogSlice;
+pub use repair::Supply;
 pub use scrub::Scrubbed;
 pub use times::TimedOffset;
 
@@ -85,6 +89,7 @@ use commit::Commit;
 use compaction::Compaction;
 use entry::{Replica, Written};
 use flush::Unflushed;
+use integrity::Integrity;
 use open_files::OpenFiles;
 use policy::BatchFacts;
 use producer_files::ProducerFiles;
@@ -176,6 +181,9 @@ pub struct Log {
     /// How many more appended bytes go through the page cache for the sake of readers.
     cache_credit: AtomicUsize,
     compaction: Compaction,
+    integrity: Mutex<Integrity>,
+    /// Held during a survey, so that readers who meet the same corruption wait for one.
+    surveying: Mutex<()>,
 }
 
 impl Log {
@@ -207,6 +215,8 @@ impl Log {
             tail: Mutex::new(Tail::default()),
             cache_credit: AtomicUsize::new(0),
             compaction: Compaction::default(),
+            integrity: Mutex::default(),
+            surveying: Mutex::default(),
         })
     }
 
@@ -238,11 +248,6 @@ impl Log {
     /// Why it can't be written, if so.
     pub fn failure(&self) -> Option<LogError> {
         self.core.failed.lock().clone()
-    }
-
-    /// Whether it was found damaged at the start, and is closed for it.
-    pub fn is_damaged(&self) -> bool {
-        matches!(*self.core.failed.lock(), Some(LogError::Corrupt { .. }))
     }
 
     /// Sets who is told of progress; once.
@@ -384,7 +389,7 @@ impl Log {
         {
             return self.write(writer, &rest, config, now);
         }
-        if found < expected || (found > expected && self.size() > 0 && expected > self.log_start()) {
+        if found != expected {
             return Err(LogError::Gap { expected, found });
         }
         self.write(writer, batch, config, now)
@@ -398,12 +403,7 @@ impl Log {
         now: Timestamp,
     ) -> Result<(), LogError> {
         let header = &batch.header;
-        assert!(
-            header.base_offset >= self.log_end(),
-            "{}: offset {} is written twice",
-            self.id(),
-            header.base_offset
-        );
+        assert_eq!(header.base_offset, self.log_end(), "{}: a batch doesn't continue the log", self.id());
         // A leader of an older version sends headers without the greatest time as they came. Records that nobody can unpack
         // have none.
         let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
@@ -415,7 +415,7 @@ impl Log {
         let appended = segment.append(piece, now, config.index_interval_bytes);
         let position =
             appended.map_err(|error| LogError::io("append to", segment.path(), error)).inspect_err(failed)?;
-        writer.epochs.assign(header.leader_epoch, header.base_offset);
+        writer.epochs.appended(header);
         self.producers.lock().appended(batch, now);
         writer.changes += 1;
         self.tail.lock().push(header, segment.base, position);
@@ -484,10 +484,18 @@ impl Log {
             untimed: Some(
                 facts.iter().filter(|facts| facts.max_timestamp.is_none()).map(|facts| facts.base).collect(),
             ),
+            lengths: facts.iter().map(|facts| facts.len).collect(),
             epochs: writer.epochs.pairs().to_vec(),
+            exact_epochs_from: Some(writer.epochs.exact_from()),
+            integrity: self.integrity.lock().clone(),
             producers,
             producer_snapshot,
         };
+        assert!(
+            record.start <= record.end && record.active <= record.end,
+            "{}: the log start or the active segment lies behind the log end",
+            self.id()
+        );
         Recorded { record, changes: writer.changes }
     }
 

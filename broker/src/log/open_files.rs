@@ -210,6 +210,11 @@ impl SegmentFile {
         if file.is_writing() { self.files.blocking(change) } else { change() }
     }
 
+    /// How many of its bytes a sync has covered.
+    pub(super) fn synced_len(&self) -> u64 {
+        self.synced.load(Ordering::Acquire)
+    }
+
     /// Bytes up to `len` are in it.
     pub(super) fn appended(&self, len: u64) {
         self.len.store(len, Ordering::Release);

@@ -170,8 +170,12 @@ pub(super) fn expired(segments: &[SegmentFacts], upto: Offset, config: &LogConfi
         // Nothing goes that consumers have not been able to see.
         let end = segments.get(index + 1).map_or(Offset::new(i64::MAX), |next| next.base);
         let is_active = index + 1 == segments.len();
-        if segment.len == 0 || (!is_active && end > upto) {
+        if !is_active && end > upto {
             break;
+        }
+        if segment.len == 0 {
+            // The age of lost records is unknown: their segment goes with the next one.
+            continue;
         }
         let age = segment.newest().map(|newest| now.raw().saturating_sub(newest.raw()));
         let old = age.zip(config.retention_ms).is_some_and(|(age, limit)| age > limit);

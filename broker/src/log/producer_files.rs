@@ -15,7 +15,6 @@ use loggos_protocol::ids::{Offset, ProducerId, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
 
 use super::producers::{self, AbortedTransaction, FileId, InlineProducer, Producers};
-use super::reader::walked;
 use super::segment::{Segment, is_damage};
 use super::{Log, LogError, Writer};
 
@@ -136,11 +135,15 @@ impl Log {
         })
     }
 
-    /// Rebuilds the producer state from the segments. The log fails if that does.
+    /// Rebuilds the producer state from the segments. The log fails if the disk does.
     pub(super) fn rebuild_producers(&self, writer: &mut Writer, now: Timestamp) -> Result<(), LogError> {
         let segments = self.segments.read().clone();
-        let rebuilt = rebuild(&segments, self.log_start(), now).inspect_err(|error| self.core.fail(error))?;
-        *self.producers.lock() = rebuilt;
+        let mut corrupt = Vec::new();
+        let rebuilt = rebuild(&segments, self.log_start(), now, &mut corrupt);
+        *self.producers.lock() = rebuilt.inspect_err(|error| self.core.fail(error))?;
+        let mut integrity = self.integrity.lock();
+        integrity.is_producer_state_partial = !corrupt.is_empty();
+        integrity.reported.extend(corrupt);
         writer.changes += 1;
         Ok(())
     }
@@ -166,11 +169,13 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path, id: FileId) -> Result<Producers,
     }))
 }
 
-/// Builds producer state from the headers and markers in `segments`, from `start` on.
+/// Builds producer state from the headers and markers in `segments`, from `start` on. The segments of which it had
+/// to leave batches out are added to `corrupt`.
 pub(super) fn rebuild(
     segments: &[Arc<Segment>],
     start: Offset,
     now: Timestamp,
+    corrupt: &mut Vec<Offset>,
 ) -> Result<Producers, LogError> {
     if let Some(folder) = segments.first().and_then(|segment| segment.path().parent()) {
         tracing::warn!(folder = %folder.display(), "a file of producer state is lost, or a replicated marker was truncated; rebuilding the state from the segments");
@@ -188,9 +193,10 @@ pub(super) fn rebuild(
             }
             read.is_ok()
         });
-        let position = read.and(end).map_err(|error| walked(segment, error))?;
-        if position < segment.len() {
-            return Err(LogError::Corrupt { path: segment.path().to_owned(), position });
+        match read.and(end) {
+            Ok(position) if position == segment.len() && segment.holes().is_empty() => {}
+            Err(error) if !is_damage(&error) => return Err(LogError::io("read", segment.path(), error)),
+            _ => corrupt.push(segment.base),
         }
     }
     Ok(producers)

@@ -1,13 +1,13 @@
 //! Reads from a log: they return slices of segment files, without reading the bytes. Readers never wait for
 //! the writer, but for a moment at the tail's lock.
 //!
-//! Bytes from before this start are checked once, at their first read: corrupt data is reported and never
-//! sent. Called by `partition`.
+//! Bytes from before this start, and those that have left the page cache, are checked at their next read: corrupt data is
+//! reported and never sent. Called by `partition`.
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use loggos_protocol::batch::{self, BatchHeader};
@@ -89,6 +89,9 @@ pub struct LogSlice {
     position: u64,
     len: usize,
     segment: Arc<Segment>,
+    log: Weak<Log>,
+    /// The base offset of its first batch.
+    base: Offset,
     has_more: bool,
     /// Whether its first batch has offsets without a record.
     starts_sparse: bool,
@@ -142,16 +145,24 @@ impl LogSlice {
         Ok(bytes.into())
     }
 
-    /// Whether these bytes were written or checked since the start.
+    /// Whether these bytes were written or checked since the start, and have stayed in the page cache.
     pub fn is_checked(&self) -> bool {
-        self.segment.unchecked.lock().covers(self.position, self.position + self.len as u64)
+        let (segment, end) = (&self.segment, self.position + self.len as u64);
+        if segment.lost_from().is_some_and(|lost| lost < end)
+            || !segment.unchecked.lock().covers(self.position, end)
+        {
+            return false;
+        }
+        if segment.is_synced_at(self.position) && self.file.is_cached(self.position, 1) == Some(false) {
+            // Readahead is about to cache the bytes behind these, which have been on the disk as well.
+            segment.unchecked.lock().doubt(self.position, segment.len().max(end));
+            return false;
+        }
+        true
     }
 
     /// Reads the bytes, with zeros in place of what the disk can't read: their checksums tell.
-    ///
-    /// # Errors
-    /// Any other of the disk's.
-    pub(super) fn read_past_damage(&self) -> io::Result<Vec<u8>> {
+    fn read_past_damage(&self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.len];
         let unreadable = disk::read_past_damage(self.file.as_ref(), &mut bytes, self.position)?;
         if let Some(first) = unreadable.first() {
@@ -166,39 +177,47 @@ impl LogSlice {
         self.segment.unchecked.lock().doubt(self.position, self.position + self.len as u64);
     }
 
-    /// Reads and checks the bytes; cuts the slice before what is damaged. Waits for the disk.
+    /// Reads the bytes and checks their checksums, offsets and leader epochs. Ends the slice with its last intact batch.
+    /// Waits for the disk.
     ///
     /// # Errors
-    /// `Corrupt` when its first batch is damaged.
+    /// `Corrupt` when its first batch is corrupt.
     pub fn check(&mut self) -> Result<(), LogError> {
-        let path = self.path().to_owned();
-        let bytes = self.read_past_damage().map_err(|error| LogError::io("read", &path, error))?;
-        let mut whole = 0;
-        let mut damaged = None;
+        self.verify()?;
+        self.end_before_empty_pair();
+        Ok(())
+    }
+
+    /// The same; returns the offset behind the last intact batch.
+    pub(super) fn verify(&mut self) -> Result<Offset, LogError> {
+        let log = self.log.upgrade().ok_or(LogError::Closed)?;
+        let bytes = self.read_past_damage().map_err(|error| LogError::io("read", self.path(), error));
+        let bytes = bytes.inspect_err(|error| log.report(error))?;
+        let epochs = log.writer.lock().epochs.clone();
+        let (mut intact, mut next, mut is_corrupt) = (0, self.base, false);
         let mut empty_pairs = EmptyPairs::default();
         for view in batch::scan(&bytes) {
-            match view.and_then(|view| view.check_crc().map(|()| view)) {
-                Ok(view) => {
-                    empty_pairs.note(&Placed { position: self.position + whole as u64, header: view.header });
-                    whole += view.bytes.len();
-                }
-                Err(error) => {
-                    damaged = Some(error);
-                    break;
-                }
+            let view = view.ok().filter(|view| view.check_crc().is_ok() && epochs.admits(&view.header));
+            let Some(view) = view.filter(|view| self.segment.follows(next, view.header.base_offset)) else {
+                is_corrupt = true;
+                break;
+            };
+            empty_pairs.note(&Placed { position: self.position + intact as u64, header: view.header });
+            (intact, next) = (intact + view.bytes.len(), view.header.next_offset());
+        }
+        let end = self.position + intact as u64;
+        self.segment.empty_pairs.lock().merge(empty_pairs, end);
+        self.segment.unchecked.lock().note(self.position, end);
+        if is_corrupt || intact == 0 {
+            self.segment.unchecked.lock().doubt(end, self.position + self.len as u64);
+            let error = corrupt(&self.segment, end);
+            log.report(&error);
+            if intact == 0 {
+                return Err(error);
             }
         }
-        self.segment.empty_pairs.lock().merge(empty_pairs, self.position + whole as u64);
-        self.end_before_empty_pair();
-        self.segment.unchecked.lock().note(self.position, self.position + whole as u64);
-        let Some(error) = damaged else { return Ok(()) };
-        let position = self.position + whole as u64;
-        tracing::error!(%error, path = %path.display(), position, "a segment is damaged; its corrupt batches are not served");
-        if whole == 0 {
-            return Err(LogError::Corrupt { path, position });
-        }
-        self.len = self.len.min(whole);
-        Ok(())
+        (self.has_more, self.len) = (self.has_more || intact < self.len, intact);
+        Ok(next)
     }
 
     fn end_before_empty_pair(&mut self) {
@@ -236,7 +255,7 @@ impl Log {
     /// The bytes from the batch with the record at `from` on; `None` when there are none within the limit.
     ///
     /// # Errors
-    /// `OutOfRange` before the log start and behind the log end; the disk's.
+    /// `OutOfRange` before the log start and behind the log end; `Missing` in a hole; `Corrupt`; the disk's.
     pub fn read(
         &self,
         from: Offset,
@@ -244,6 +263,11 @@ impl Log {
         limit: (usize, bool),
     ) -> Result<Option<LogSlice>, LogError> {
         let limit = ReadLimit { upto, max_bytes: limit.0, at_least_one: limit.1 };
+        self.slice(from, limit).inspect_err(|error| self.report(error))
+    }
+
+    fn slice(&self, from: Offset, limit: ReadLimit) -> Result<Option<LogSlice>, LogError> {
+        let upto = limit.upto;
         let (start, end) = (self.log_start(), self.log_end());
         if from < start || from > end {
             return Err(LogError::OutOfRange { offset: from, start, end });
@@ -251,18 +275,15 @@ impl Log {
         if from >= upto || (limit.max_bytes == 0 && !limit.at_least_one) {
             return Ok(None);
         }
-        if self.is_damaged()
-            && let Some(failure) = self.failure()
-        {
-            return Err(failure);
-        }
         let Some((segment, first)) = self.locate(from)? else { return Ok(None) };
         let BatchPlace { base, position, len: first_len, is_sparse: starts_sparse, .. } = first;
         if base >= upto {
             return Ok(None);
         }
         let next = self.base_after(&segment);
-        let end = self.end_of_readable(&segment, next, upto)?;
+        let hole = segment.holes.lock().iter().map(|hole| hole.bytes.start).find(|start| *start > position);
+        let readable = self.end_of_readable(&segment, next, upto)?;
+        let end = hole.map_or(readable, |hole| hole.min(readable));
         let wanted = end.saturating_sub(position).min(limit.max_bytes as u64);
         let len = if wanted >= first_len {
             wanted
@@ -272,12 +293,14 @@ impl Log {
             return Ok(None);
         };
         let file = segment.file().map_err(|error| LogError::io("open", segment.path(), error))?;
-        let has_more = position + len < end || next.is_some_and(|next| next < upto);
+        let has_more = position + len < readable || next.is_some_and(|next| next < upto);
         Ok(Some(LogSlice {
             file,
             position,
             len: len as usize,
             segment,
+            log: self.me.clone(),
+            base,
             has_more,
             starts_sparse,
             is_for_consumer: false,
@@ -297,7 +320,8 @@ impl Log {
     ) -> Result<Option<LogSlice>, LogError> {
         let mut found = self.read(from, upto, limit)?;
         if found.as_ref().is_some_and(|slice| slice.starts_sparse)
-            && let Some(next) = self.next_with_records(from)?.filter(|next| *next < upto)
+            && let next = self.next_with_records(from).inspect_err(|error| self.report(error))?
+            && let Some(next) = next.filter(|next| *next < upto)
         {
             found = self.read(next, upto, limit)?;
         }
@@ -308,7 +332,7 @@ impl Log {
         Ok(found)
     }
 
-    /// The first offset from `from` on whose batch has such a record.
+    /// The first offset from `from` on whose batch has such a record, or is missing.
     fn next_with_records(&self, mut from: Offset) -> Result<Option<Offset>, LogError> {
         let every = self.config().index_interval_bytes;
         loop {
@@ -318,49 +342,50 @@ impl Log {
                 (segments.get(at).cloned(), segments.get(at + 1).map(|next| next.base))
             };
             let Some(segment) = segment else { return Ok(None) };
-            match (segment.find_records(from, every).map_err(|error| walked(&segment, error))?, next) {
-                (Some(placed), _) => return Ok(Some(placed.header.base_offset.max(from))),
-                (None, Some(next)) => from = next,
+            let failed = |error| walked(&segment, error);
+            let records =
+                segment.find_records(from, every).map_err(failed)?.map(|found| found.header.base_offset);
+            let holes = segment.holes().into_iter().map(|hole| hole.offsets);
+            let hole = holes.filter(|hole| !hole.is_empty() && hole.end > from).map(|hole| hole.start);
+            match (hole.chain(records).min(), next) {
+                (Some(found), _) => return Ok(Some(found.max(from))),
+                (None, Some(next)) if segment.ends_at(next, every).map_err(failed)? => from = next,
+                (None, Some(_)) => return Err(corrupt(&segment, segment.len())),
                 (None, None) => return Ok(None),
             }
         }
     }
 
-    /// The batch with the record at `offset`, or the first one behind it: from the tail, or else through the index.
+    /// The batch with the record at `offset`: from the tail, or else through the index. `None` at the log end.
     fn locate(&self, offset: Offset) -> Result<Option<(Arc<Segment>, BatchPlace)>, LogError> {
+        // Read first: everything before it is in the segments.
+        let end = self.log_end();
         // Locked first: compaction replaces a segment and its entries in the tail together.
         let segments = self.segments.read();
         if let Some(batch) = self.tail.lock().find(offset) {
             let at = segments.binary_search_by_key(&batch.segment, |segment| segment.base);
             return Ok(at.ok().map(|at| (Arc::clone(&segments[at]), batch)));
         }
+        let at = segments.partition_point(|segment| segment.base <= offset).saturating_sub(1);
+        let Some(segment) = segments.get(at).filter(|_| offset < end).cloned() else { return Ok(None) };
         drop(segments);
-        Ok(self.find(offset)?.map(|(segment, placed)| {
-            let batch = BatchPlace::new(&placed.header, segment.base, placed.position);
-            (segment, batch)
-        }))
-    }
-
-    /// The segment and place of the batch with the record at `offset`, or of the first one behind it.
-    fn find(&self, offset: Offset) -> Result<Option<(Arc<Segment>, Placed)>, LogError> {
-        let every = self.config().index_interval_bytes;
-        let segments: Vec<Arc<Segment>> = {
-            let segments = self.segments.read();
-            let at = segments.partition_point(|segment| segment.base <= offset).saturating_sub(1);
-            // The record may have been in a hole at the end of its segment.
-            segments.iter().skip(at).take(2).cloned().collect()
-        };
-        for segment in segments {
-            let len = segment.len();
-            if let Some(placed) = segment.find(offset, len, every).map_err(|error| walked(&segment, error))? {
-                return Ok(Some((segment, placed)));
-            }
+        if let Some(hole) = segment.holes.lock().iter().find(|hole| hole.offsets.contains(&offset)) {
+            return Err(LogError::Missing { first: hole.offsets.start, next: hole.offsets.end });
         }
-        Ok(None)
+        let found = segment.find(offset, segment.len(), self.config().index_interval_bytes);
+        match found.map_err(|error| walked(&segment, error))? {
+            Some(placed) if placed.header.base_offset <= offset => {
+                let batch = BatchPlace::new(&placed.header, segment.base, placed.position);
+                Ok(Some((segment, batch)))
+            }
+            // A truncation or retention came between.
+            _ if offset >= self.log_end() || offset < self.log_start() => Ok(None),
+            _ => Err(corrupt(&segment, segment.len())),
+        }
     }
 
     /// Where the segment behind this one begins.
-    fn base_after(&self, segment: &Segment) -> Option<Offset> {
+    pub(super) fn base_after(&self, segment: &Segment) -> Option<Offset> {
         let segments = self.segments.read();
         let at = segments.partition_point(|other| other.base <= segment.base);
         segments.get(at).map(|next| next.base)
@@ -389,9 +414,14 @@ impl Log {
 /// Classifies an error from reading a segment's headers.
 pub(super) fn walked(segment: &Segment, error: io::Error) -> LogError {
     if is_damage(&error) {
-        let path: PathBuf = segment.path().to_owned();
-        tracing::error!(%error, path = %path.display(), "a segment is damaged; its corrupt batches are not served");
-        return LogError::Corrupt { path, position: 0 };
+        tracing::debug!(%error, path = %segment.path().display(), "can't walk a segment");
+        return corrupt(segment, 0);
     }
     LogError::io("read", segment.path(), error)
+}
+
+/// The error for bytes that fail their checks. Those that a full disk has lost will come back from the journal.
+fn corrupt(segment: &Segment, position: u64) -> LogError {
+    let path = segment.path().to_owned();
+    if segment.lost_from().is_some() { LogError::Full { path } } else { LogError::Corrupt { path, position } }
 }

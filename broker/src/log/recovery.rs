@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use loggos_protocol::ids::{Offset, Timestamp, TopicName};
+use loggos_storage::disk::OpenMode;
 use loggos_storage::journal::{Lsn, Replayed};
 
 use super::checkpoint::{Checkpoint, LogRecord};
 use super::commit::Commit;
-use super::compaction::Progress;
 use super::entry::{self, Change, Replica};
 use super::epochs::Epochs;
 use super::folders::{self, DELETED_SUFFIX, ReplicaFile};
@@ -21,8 +21,11 @@ use super::open_files::OpenFiles;
 use super::producer_files;
 use super::producers::Producers;
 use super::restore::{Missing, Recovering, open_segments};
-use super::segment::{LOG_SUFFIX, file_name};
 use super::{Log, LogError, LogId, replay_fence};
+
+/// An empty file that says that the directory's journal or checkpoint was corrupt. It is durable before recovery changes
+/// anything that shows this, and stays until the broker has left the ISRs.
+pub(super) const SUSPECT_FILE: &str = "suspect";
 
 /// The state of the checkpoint file at start.
 pub(super) enum Found {
@@ -46,8 +49,13 @@ pub(super) struct Recovery {
     changed: bool,
     /// Whether batches were kept that the journal doesn't hold: the next replay must begin behind them.
     kept: bool,
-    damaged: bool,
-    /// The folders found without a checkpoint. The journal describes them, unless the checkpoint was removed by hand.
+    is_suspect: bool,
+    /// Whether journal entries may be lost. A missing checkpoint alone loses none.
+    has_lost_entries: bool,
+    /// What went wrong during the replay, other than with one log.
+    failure: Option<LogError>,
+    has_checkpoint: bool,
+    /// The folders that the checkpoint doesn't describe. The journal does, unless something is corrupt.
     undescribed: Vec<PathBuf>,
     /// The segments have the effect of all journal entries before it.
     fence: Lsn,
@@ -84,13 +92,16 @@ impl Recovery {
             untouched: BTreeSet::new(),
             changed: false,
             kept: false,
-            damaged: false,
+            is_suspect: false,
+            has_lost_entries: false,
+            failure: None,
+            has_checkpoint: matches!(checkpoint, Found::Whole(_)),
             undescribed: Vec::new(),
             fence,
             now,
         };
         let is_damaged = matches!(checkpoint, Found::Damaged);
-        let is_absent = matches!(checkpoint, Found::Nothing);
+        let was_suspect = recovery.files.disk().exists(&path.join(SUSPECT_FILE)).map_err(failed)?;
         if let Found::Whole(checkpoint) = checkpoint {
             for record in checkpoint.logs {
                 recovery.take_up(record)?;
@@ -104,13 +115,44 @@ impl Recovery {
                 if let Err(error) = recovery.files.disk().remove_dir_all(&folder) {
                     tracing::warn!(%error, folder = %folder.display(), "can't remove a deleted replica's folder; retrying at the next start");
                 }
-            } else if is_damaged {
-                recovery.adopt(&folder)?;
-            } else if is_absent {
+            } else if !recovery.owners.contains_key(&folder) {
                 recovery.undescribed.push(folder);
             }
         }
+        if was_suspect {
+            recovery.lose_entries()?;
+        } else if is_damaged {
+            recovery.suspect()?;
+        }
         Ok(recovery)
+    }
+
+    /// Marks the directory as suspect, and scans the folders that nothing describes.
+    fn suspect(&mut self) -> Result<(), LogError> {
+        self.mark_suspect()?;
+        for folder in std::mem::take(&mut self.undescribed) {
+            if !self.owners.contains_key(&folder) {
+                self.adopt(&folder)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn mark_suspect(&mut self) -> Result<(), LogError> {
+        if std::mem::replace(&mut self.is_suspect, true) {
+            return Ok(());
+        }
+        let (disk, path) = (self.files.disk(), self.path.join(SUSPECT_FILE));
+        let made = disk.open(&path, OpenMode { create: true, ..OpenMode::default() });
+        made.and_then(|_| disk.sync_dir(&self.path)).map_err(|error| LogError::io("create", &path, error))
+    }
+
+    /// Notes that the journal may lack entries here, of any log.
+    pub(super) fn lose_entries(&mut self) -> Result<(), LogError> {
+        self.suspect()?;
+        self.has_lost_entries = true;
+        self.logs.values_mut().for_each(Recovering::suspect);
+        Ok(())
     }
 
     /// A log that the checkpoint describes.
@@ -142,22 +184,26 @@ impl Recovery {
             Some(snapshot) => producer_files::load(self.files.disk().as_ref(), &dir, snapshot)?,
             None => Producers::from_inline(record.producers),
         };
+        let lengths = record.lengths.iter().copied().map(Some).chain(std::iter::repeat(None));
+        let closed = record
+            .times
+            .iter()
+            .map(|(base, ..)| *base)
+            .zip(lengths)
+            .filter(|(base, _)| *base < record.active);
+        let mut epochs = Epochs::new(record.epochs);
+        epochs.inexact_before(record.exact_epochs_from.unwrap_or(record.end));
         let log = Recovering {
-            dir,
-            segments,
-            start: record.start,
             end: record.end,
-            since: record.since,
             compaction: record.compaction,
             place: (record.active, record.active_len),
-            epochs: Epochs::new(record.epochs),
+            epochs,
             producers,
             producer_snapshot: record.producer_snapshot,
             missing: Vec::from_iter((held < record.active_len).then_some(missing)),
-            is_adopted: false,
-            is_behind: false,
-            failure: None,
-            id,
+            closed: closed.collect(),
+            integrity: record.integrity,
+            ..Recovering::new(id, dir, segments, record.start, record.since)
         };
         self.insert(log);
         Ok(())
@@ -174,8 +220,13 @@ impl Recovery {
         // A copy under another name isn't the replica.
         let is_here =
             |about: &ReplicaFile| folders::folder(&self.path, &about.topic, about.partition) == folder;
-        let Some(about) = about.filter(is_here) else { return Ok(()) };
-        let Some(Replica { topic_id, .. }) = about.replica() else { return Ok(()) };
+        let known = about.filter(is_here).and_then(|about| Some((about.replica()?.topic_id, about)));
+        let Some((topic_id, about)) = known
+            .filter(|(_, about)| about.replica().is_some_and(|replica| !self.logs.contains_key(&replica)))
+        else {
+            return self.keep_unidentified(folder);
+        };
+        self.mark_suspect()?;
         let id = LogId {
             topic_id,
             topic: TopicName::new(about.topic.as_str()),
@@ -186,28 +237,29 @@ impl Recovery {
         // The version that wrote the indexes is unknown.
         segments.iter().for_each(|segment| segment.set_times(None, Timestamp::NONE, false));
         let start = segments.first().map_or(Offset::ZERO, |first| first.base);
-        let mut log = Recovering {
-            dir: folder.to_owned(),
-            segments,
-            start,
-            end: start,
-            since: replay_fence::read(self.files.disk().as_ref(), folder)
-                .map_err(failed)?
-                .unwrap_or_default(),
-            compaction: Progress::default(),
-            place: (start, 0),
-            epochs: Epochs::default(),
-            producers: Producers::default(),
-            producer_snapshot: None,
-            missing: Vec::new(),
-            is_adopted: true,
-            is_behind: false,
-            failure: None,
-            id,
-        };
-        log.keep_whole_tail(self.now)?;
+        let since =
+            replay_fence::read(self.files.disk().as_ref(), folder).map_err(failed)?.unwrap_or_default();
+        let mut log = Recovering::new(id, folder.to_owned(), segments, start, since);
+        log.adopt(self.now)?;
         self.kept = true;
         self.insert(log);
+        Ok(())
+    }
+
+    /// Moves a folder whose `replica.json` is lost to the strays, where no new replica of its name clears it away.
+    fn keep_unidentified(&self, folder: &Path) -> Result<(), LogError> {
+        let disk = self.files.disk().as_ref();
+        if !self.is_suspect || !folders::is_replica_with_records(disk, folder) {
+            return Ok(());
+        }
+        let strays = self.path.join(folders::STRAYS);
+        let parent = strays.join(self.now.to_string());
+        let to = parent.join(folder.file_name().unwrap_or_default());
+        let moved = disk.create_dir_all(&parent).and_then(|()| disk.rename(folder, &to));
+        moved
+            .and_then(|()| [&parent, &strays, &self.path].into_iter().try_for_each(|dir| disk.sync_dir(dir)))
+            .map_err(|error| LogError::io("set aside", folder, error))?;
+        tracing::error!(folder = %to.display(), "the checkpoint and replica.json of a replica are lost: it is set aside, and deleted in seven days");
         Ok(())
     }
 
@@ -215,8 +267,8 @@ impl Recovery {
     pub(super) fn replay(&mut self, replayed: Replayed) {
         match replayed {
             Replayed::Damage { path, position } => {
-                tracing::error!(path = %path.display(), position, "the journal is corrupt; recovering from the segments, logs with a torn tail stay offline");
-                self.damaged = true;
+                tracing::error!(path = %path.display(), position, "the journal is corrupt; recovering from the segments, whose logs may lack their last records");
+                self.failure = self.failure.take().or(self.lose_entries().err());
             }
             Replayed::Group { entries, end } => {
                 self.changed = true;
@@ -225,7 +277,7 @@ impl Recovery {
                         tracing::error!(
                             "skipping a journal entry of an unknown kind; treating the journal as corrupt"
                         );
-                        self.damaged = true;
+                        self.failure = self.failure.take().or(self.lose_entries().err());
                         continue;
                     };
                     if !self.is_applied(replica, &change, end) {
@@ -273,6 +325,9 @@ impl Recovery {
         let Some(log) = self.logs.get_mut(&replica) else { return };
         if log.failure.is_some() {
             log.is_behind = true;
+            return;
+        }
+        if log.is_derailed && !matches!(change, Change::LogStart(_)) {
             return;
         }
         let done = match change {
@@ -323,24 +378,7 @@ impl Recovery {
         // Only where the checkpoint was removed by hand.
         let since = replay_fence::read(disk, &dir).ok().flatten().unwrap_or_default();
         let failure = made.err().map(|error| LogError::io("make", &dir, error));
-        let log = Recovering {
-            id,
-            dir,
-            segments,
-            start: Offset::ZERO,
-            end: Offset::ZERO,
-            since,
-            compaction: Progress::default(),
-            place: (Offset::ZERO, 0),
-            epochs: Epochs::default(),
-            producers: Producers::default(),
-            producer_snapshot: None,
-            missing: Vec::new(),
-            is_adopted: false,
-            is_behind: false,
-            failure,
-        };
-        self.insert(log);
+        self.insert(Recovering { failure, ..Recovering::new(id, dir, segments, Offset::ZERO, since) });
     }
 
     fn insert(&mut self, log: Recovering) {
@@ -353,11 +391,20 @@ impl Recovery {
     /// # Errors
     /// The disk's, `Full` too, when it didn't take what the journal holds: that must not be forgotten.
     pub(super) fn finish(mut self, commit: &Arc<Commit>) -> Result<Recovered, LogError> {
-        let described: BTreeSet<PathBuf> = self.logs.values().map(|log| log.dir.clone()).collect();
-        for folder in
-            std::mem::take(&mut self.undescribed).iter().filter(|folder| !described.contains(*folder))
-        {
-            self.adopt(folder)?;
+        if let Some(failure) = self.failure.take() {
+            return Err(failure);
+        }
+        if !self.has_checkpoint {
+            // A creation is in the journal before its folder is made, so the journal has lost these.
+            let known = self.logs.len();
+            for folder in std::mem::take(&mut self.undescribed) {
+                if !self.owners.contains_key(&folder) {
+                    self.adopt(&folder)?;
+                }
+            }
+            if self.logs.len() > known {
+                self.lose_entries()?;
+            }
         }
         let mut logs = BTreeMap::new();
         for (replica, mut log) in std::mem::take(&mut self.logs) {
@@ -367,43 +414,28 @@ impl Recovery {
                 }
                 // Its folder can't be made, and nothing was in it: it is made anew when it's asked for.
                 Some(LogError::Full { .. } | LogError::Io { .. }) => continue,
-                failure => log.failure = failure,
+                Some(error) => return Err(error),
+                None => {}
             }
             // The name of a later segment, or its removal, is yet to be synced.
             if log.segments.last().is_some_and(|last| last.len() == 0 || (last.base, last.len()) != log.place)
             {
                 self.untouched.remove(&replica);
             }
-            if let Some(missing) = log.missing.iter().find(|missing| missing.upto > log.start) {
-                let path = log.dir.join(file_name(missing.segment, LOG_SUFFIX));
-                log.failure.get_or_insert(LogError::Corrupt { path, position: missing.from });
+            let end = log.end;
+            if log.finish(&self.files, self.now)? {
+                self.changed = true;
+                self.untouched.remove(&replica);
             }
-            if log.failure.is_none() {
-                let before = log.end;
-                let cut = log.keep_whole_tail(self.now);
-                self.kept |= log.end != before;
-                match cut {
-                    Ok(Some((path, position))) if self.damaged => {
-                        // Acknowledged bytes may have been there: it isn't cut quietly.
-                        log.failure = Some(LogError::Corrupt { path, position });
-                    }
-                    Ok(Some(_)) => self.changed = true,
-                    Ok(None) => {}
-                    Err(error @ LogError::Corrupt { .. }) => log.failure = Some(error),
-                    Err(error) => return Err(error),
-                }
-            }
-            if log.failure.is_none() && log.producers.needs_rebuild() {
-                match producer_files::rebuild(&log.segments, log.start, self.now) {
-                    Ok(producers) => (log.producers, self.changed) = (producers, true),
-                    Err(error @ LogError::Corrupt { .. }) => log.failure = Some(error),
-                    Err(error) => return Err(error),
-                }
-            }
+            self.kept |= log.end != end || log.integrity.certain_end.is_some();
             if let Some(segment) = log.segments.iter().find(|segment| segment.lost_from().is_some()) {
                 return Err(LogError::Full { path: segment.path().to_owned() });
             }
             logs.insert(replica, log.into_log(&self.files, commit));
+        }
+        if self.has_lost_entries {
+            // The next checkpoint must name a position that the journal has.
+            commit.changes(Vec::new())?;
         }
         let Self { untouched, changed, kept, .. } = self;
         Ok(Recovered { logs, untouched, changed: changed || kept, needs_checkpoint: kept })

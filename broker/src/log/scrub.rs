@@ -1,8 +1,7 @@
-//! Scrubbing: a log's flushed bytes are read again and their checksums compared, a piece at a time.
+//! Scrubbing: a log's flushed bytes are read again and checked, a piece at a time.
 //!
-//! Called by `partition`, for its scrubber.
+//! Called by the broker's scrubber.
 
-use loggos_protocol::batch;
 use loggos_protocol::ids::Offset;
 
 use super::{Log, LogError};
@@ -10,7 +9,7 @@ use super::{Log, LogError};
 /// The result of scrubbing one piece of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scrubbed {
-    /// So many bytes are whole; the next piece begins at this offset.
+    /// So many bytes are intact; the next piece begins at this offset.
     Whole {
         /// Where to go on.
         next: Offset,
@@ -19,7 +18,7 @@ pub enum Scrubbed {
     },
     /// There is nothing more that is flushed.
     End,
-    /// The batch that begins at this offset, or holds it, is damaged.
+    /// The batch that begins at this offset, or holds it, is corrupt or missing. After [`Log::survey`] it is passed over.
     Damaged(Offset),
 }
 
@@ -30,30 +29,14 @@ impl Log {
     /// The disk's, and `OutOfRange`.
     pub fn scrub(&self, from: Offset, max_bytes: usize) -> Result<Scrubbed, LogError> {
         let from = from.max(self.log_start());
-        let upto = self.flushed_end();
-        let slice = match self.read(from, upto, (max_bytes, true)) {
-            Ok(Some(slice)) => slice,
-            Ok(None) => return Ok(Scrubbed::End),
-            // A header that can't be one was found on the way.
-            Err(LogError::Corrupt { .. }) => return Ok(Scrubbed::Damaged(from)),
-            Err(error) => return Err(error),
-        };
-        let bytes = slice.read_past_damage().map_err(|error| LogError::io("read", slice.path(), error))?;
-        let (mut next, mut whole) = (from, 0);
-        for view in batch::scan(&bytes) {
-            match view.and_then(|view| view.check_crc().map(|()| view)) {
-                Ok(view) => {
-                    next = view.header.next_offset().max(next);
-                    whole = view.position + view.bytes.len();
-                }
-                // The last one may be cut by `max_bytes`; it comes first in the next piece.
-                Err(_) if whole > 0 => break,
-                Err(error) => {
-                    tracing::error!(%error, log = %self.id(), offset = %from, path = %slice.path().display(), "a segment is damaged; its corrupt batches are not served");
-                    return Ok(Scrubbed::Damaged(from));
-                }
-            }
+        let checked = self.read(from, self.flushed_end(), (max_bytes, true)).and_then(|slice| {
+            let Some(mut slice) = slice else { return Ok(Scrubbed::End) };
+            Ok(Scrubbed::Whole { next: slice.verify()?, bytes: slice.len() })
+        });
+        match checked {
+            Err(LogError::Missing { next, .. }) => Ok(Scrubbed::Whole { next, bytes: 0 }),
+            Err(LogError::Corrupt { .. }) => Ok(Scrubbed::Damaged(from)),
+            checked => checked,
         }
-        if whole == 0 { Ok(Scrubbed::End) } else { Ok(Scrubbed::Whole { next, bytes: whole }) }
     }
 }

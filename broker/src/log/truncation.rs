@@ -8,6 +8,7 @@ use loggos_protocol::ids::Offset;
 use super::entry::{self, Change};
 use super::epochs::Epochs;
 use super::producers::Producers;
+use super::reader::walked;
 use super::{Log, LogError, Writer};
 
 impl Log {
@@ -37,52 +38,18 @@ impl Log {
         self.cut_at(&mut writer, place)
     }
 
-    /// Cuts a damaged batch, that begins at `offset` or holds it, and everything behind it; more, where its header is
-    /// what is damaged. A log that was closed for its damage is open again, and has nothing: what of it is whole isn't
-    /// known. A compacted log is emptied too.
-    /// To be asked for only where another replica has all of it. Waits for the disk.
-    ///
-    /// # Errors
-    /// An error that takes the directory offline.
-    pub fn cut_damage(&self, offset: Offset) -> Result<(), LogError> {
-        let mut writer = self.writer.lock();
-        let start = self.log_start();
-        let is_closed = self.is_damaged();
-        if !is_closed {
-            self.core.check()?;
-            if offset >= self.log_end() {
-                return Ok(());
-            }
-            self.journal_held(&mut writer.unflushed);
-        }
-        self.cancel_cleaning(&mut writer)?;
-        // Other replicas may have removed tombstones and markers that apply to the records before the damage.
-        let offset = if is_closed || self.is_compacted() { start } else { offset.max(start) };
-        let every = self.config().index_interval_bytes;
-        let segment = self.segments.read().iter().rfind(|segment| segment.base <= offset).cloned();
-        let place = match segment {
-            None => (start, start, 0),
-            Some(segment) => {
-                let place = segment.place_before(offset, every);
-                let (end, position) =
-                    place.map_err(|error| LogError::io("truncate", segment.path(), error))?;
-                (end.max(start), segment.base, position)
-            }
-        };
-        self.cut_at(&mut writer, place)?;
-        if is_closed {
-            *self.core.failed.lock() = None;
-        }
-        Ok(())
-    }
-
     fn cut_at(&self, writer: &mut Writer, place: (Offset, Offset, u64)) -> Result<(), LogError> {
         let (end, segment, position) = place;
-        assert!(end >= self.log_start(), "{}: a cut at {end} lies before the log start", self.id());
+        assert!(
+            segment <= end && end <= self.log_end(),
+            "{}: a truncation at {end} extends the log",
+            self.id()
+        );
         let lsn =
             self.commit.change(entry::change(&self.core.id, &Change::Truncate { end, segment, position }))?;
         writer.unflushed.reset(lsn, end);
         self.compaction.truncated(end);
+        self.core.start.fetch_min(end.raw(), Ordering::AcqRel);
         self.cut(end, segment, position)?;
         writer.epochs.truncate(end);
         self.producer_files.lock().truncate(end);
@@ -96,19 +63,26 @@ impl Log {
     }
 
     /// Where a cut before the batch that holds `offset` falls: the log's end after it, the last segment, its length.
+    /// A hole that reaches `offset` goes whole, too.
     pub(super) fn place_of_cut(&self, offset: Offset) -> Result<(Offset, Offset, u64), LogError> {
-        let every = self.config().index_interval_bytes;
-        let segments = self.segments.read();
-        let Some(last) = segments.iter().rfind(|segment| segment.base <= offset) else {
-            return Ok((offset, segments.first().map_or(offset, |first| first.base), 0));
+        let (every, start) = (self.config().index_interval_bytes, self.log_start());
+        let last = self.segments.read().iter().rfind(|segment| segment.base <= offset).cloned();
+        let Some(last) = last else { return Ok((offset, offset, 0)) };
+        let hole =
+            last.holes().into_iter().find(|hole| (hole.offsets.start..=hole.offsets.end).contains(&offset));
+        let (end, position) = if offset <= start.max(last.base) {
+            (offset, 0)
+        } else if let Some(hole) = hole {
+            (hole.offsets.start, hole.bytes.start)
+        } else {
+            let found = last.find(offset, last.len(), every).map_err(|error| walked(&last, error));
+            let missing = || LogError::Corrupt { path: last.path().to_owned(), position: last.len() };
+            let found = found.and_then(|found| found.ok_or_else(missing));
+            let placed = found.inspect_err(|error| self.report(error))?;
+            (placed.header.base_offset, placed.position)
         };
-        let found = last.find(offset, last.len(), every);
-        let found = found.map_err(|error| LogError::io("truncate", last.path(), error))?;
-        Ok(match found {
-            // Offsets before the log start were given out once: they are not given out again.
-            Some(placed) => (placed.header.base_offset.max(self.log_start()), last.base, placed.position),
-            None => (offset, last.base, last.len()),
-        })
+        // Offsets before the log start were given out once: they are not given out again.
+        Ok(if end <= start { (start, last.base, 0) } else { (end, last.base, position) })
     }
 
     /// Takes the bytes behind a cut out of the files.
@@ -128,7 +102,7 @@ impl Log {
         Ok(())
     }
 
-    /// Empties the log and lets it begin at `offset`, as a follower does whose leader has nothing older. Waits for
+    /// Empties the log and lets it begin at `offset`, as a follower does whose leader starts elsewhere. Waits for
     /// the disk.
     ///
     /// # Errors
@@ -136,12 +110,18 @@ impl Log {
     pub fn restart_at(&self, offset: Offset) -> Result<(), LogError> {
         self.truncate_to(self.log_start())?;
         let mut writer = self.writer.lock();
+        if offset < self.log_start() {
+            self.cancel_cleaning(&mut writer)?;
+            let first = self.segments.read().first().map_or(offset, |first| first.base.min(offset));
+            self.cut_at(&mut writer, (offset, first, 0))?;
+        }
         let lsn = self.commit.change(entry::change(&self.core.id, &Change::LogStart(offset)))?;
         writer.unflushed.reset(lsn, offset);
         self.core.start.store(offset.raw(), Ordering::Release);
         self.core.end.store(offset.raw(), Ordering::Release);
         self.core.flushed.store(offset.raw(), Ordering::Release);
         writer.epochs = Epochs::default();
+        self.tail.lock().clear();
         self.producer_files.lock().truncate(offset);
         *self.producers.lock() = Producers::default();
         writer.changes += 1;

@@ -78,12 +78,7 @@ impl Partition {
                 self.cleaning_failed("no checkpoint was written; the disk may be full".to_owned());
             }
             Ok(Ok(None)) => {}
-            Ok(Err(error)) => {
-                if matches!(error, LogError::Corrupt { .. }) {
-                    self.note_damage(self.log.log_start());
-                }
-                self.cleaning_failed(error.to_string());
-            }
+            Ok(Err(error)) => self.cleaning_failed(error.to_string()),
             Err(_) => self.cleaning_failed("the cleaner panicked".to_owned()),
         }
         false

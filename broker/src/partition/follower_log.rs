@@ -1,12 +1,12 @@
 //! A follower's operations on its log: append the leader's batches, truncate divergent ones, give the next
 //! fetch offset. Each is done in the turn of one leader's epoch: with the next leader it ends.
 //!
-//! Called by `follower` and, for damaged batches, by `repair`.
+//! Called by `follower` and `repair`.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use loggos_protocol::batch::Batch;
-use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, Timestamp};
+use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_registry::clock;
 use parking_lot::RwLockWriteGuard;
 use tokio::sync::oneshot;
@@ -36,7 +36,7 @@ impl Partition {
     }
 
     /// Holds the role of follower in `epoch` for as long as the guard lives.
-    fn follows(&self, epoch: LeaderEpoch) -> Result<RwLockWriteGuard<'_, ()>, LogError> {
+    pub(super) fn follows(&self, epoch: LeaderEpoch) -> Result<RwLockWriteGuard<'_, ()>, LogError> {
         let turn = self.turn.write();
         let replication = self.progress.replication.lock();
         if replication.leads() || replication.role().leader_epoch != epoch {
@@ -118,27 +118,7 @@ impl Partition {
         }
     }
 
-    /// Cuts a damaged batch and what is behind it, if another broker leads and nobody counts on this replica; whether
-    /// that was so. Waits for the disk.
-    ///
-    /// # Errors
-    /// The log's.
-    pub fn cut_damage(&self, offset: Offset) -> Result<bool, LogError> {
-        let _turn = self.turn.write();
-        {
-            let replication = self.progress.replication.lock();
-            let leader = replication.role().leader;
-            if replication.leads() || leader == BrokerId::NONE || replication.is_in_sync() {
-                return Ok(false);
-            }
-        }
-        self.log.cut_damage(offset)?;
-        self.settle_cut();
-        *self.damage.lock() = None;
-        Ok(true)
-    }
-
-    fn settle_cut(&self) {
+    pub(super) fn settle_cut(&self) {
         let end = self.log.log_end();
         self.progress.flushed.store(self.log.flushed_end().raw(), Ordering::Release);
         let mut replication = self.progress.replication.lock();

@@ -127,8 +127,8 @@ impl FollowerSession {
             self.backoffs.remove(&key);
             let told = self.members.remove(&key).and_then(|known| known.told);
             let (leader, epoch) = partition.leader();
-            let can_not = || partition.log().failure().is_some() || partition.damage().is_some();
-            if leader != self.leader || can_not() || !table.follows(&partition) {
+            let can_not = || partition.log().failure().is_some() || !partition.may_fetch_in(epoch);
+            if leader != self.leader || !table.follows(&partition) || can_not() {
                 self.left.extend(told.map(|_| key));
                 continue;
             }

@@ -16,6 +16,7 @@
 //! | `table`, `changes` | all partitions of this broker; which of them a new view changes |
 //! | `follower`, `follower_session` | copies from leaders elsewhere; what it asks them for |
 //! | `follower_log` | what that does to a partition: copied, cut, begun again |
+//! | `repair` | what a corrupt replica does |
 //! | `isr` | writes ISR changes to the registry |
 //!
 //! Calls go down to the log and never up; answers return through futures. Called by the api.
@@ -33,6 +34,7 @@ pub mod follower_session;
 pub mod isr;
 mod read;
 mod refusals;
+mod repair;
 pub mod replication;
 mod retention;
 pub mod table;
@@ -42,7 +44,7 @@ mod transactions;
 pub mod waiters;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, Ordering};
 
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{
@@ -64,6 +66,7 @@ use waiters::{Answer, FetchWatch, Goal, Waiters};
 
 pub use read::{Asker, Read, Wanted};
 pub(crate) use refusals::RETRY_WAIT_MS;
+pub use repair::{FetchFrom, Supplied};
 pub use table::Table;
 pub use transactions::{RETRY_BATCH, TransactionalBatch, Verify};
 
@@ -125,11 +128,11 @@ pub struct Partition {
     turn: RwLock<()>,
     progress: Arc<Progress>,
     config: RwLock<Arc<TopicConfig>>,
-    /// Where a damaged batch was found.
-    damage: Mutex<Option<Offset>>,
     refusals: Mutex<Refusals>,
     parked: Mutex<Parked<transactions::Pending>>,
     is_closed: AtomicBool,
+    /// The last leader epoch in which this replica has fetched.
+    fetched_in: AtomicI32,
     cleaner: Mutex<compaction::CleanerState>,
     pub(crate) traffic: traffic::TrafficCounters,
 }
@@ -222,11 +225,11 @@ impl Partition {
             turn: RwLock::new(()),
             progress,
             config: RwLock::new(Arc::clone(&config)),
-            damage: Mutex::new(None),
             refusals: Mutex::default(),
             parked: Mutex::new(Parked::new()),
             traffic: traffic::TrafficCounters::default(),
             is_closed: AtomicBool::new(false),
+            fetched_in: AtomicI32::new(i32::MIN),
             cleaner: Mutex::default(),
             log,
         };
@@ -507,19 +510,6 @@ impl Partition {
         self.progress.replication.lock().role().clone()
     }
 
-    /// A damaged batch was found, that begins at `offset` or holds it: from now on nothing is copied here until it is
-    /// cut.
-    pub fn note_damage(&self, offset: Offset) {
-        let mut damage = self.damage.lock();
-        *damage = Some(damage.map_or(offset, |known| known.min(offset)));
-    }
-
-    /// Where a damaged batch was found; the log start if the log is closed for damage.
-    pub fn damage(&self) -> Option<Offset> {
-        let found = *self.damage.lock();
-        found.or_else(|| self.log.is_damaged().then(|| self.log.log_start()))
-    }
-
     /// Whether this replica is one of those in sync.
     pub fn is_in_sync(&self) -> bool {
         self.progress.replication.lock().is_in_sync()
@@ -562,7 +552,7 @@ fn check_epoch(ours: LeaderEpoch, believed: LeaderEpoch) -> Result<(), ErrorCode
 pub fn code_of(error: &LogError) -> ErrorCode {
     match error {
         LogError::Full { .. } | LogError::Io { .. } | LogError::Journal(_) => ErrorCode::KAFKA_STORAGE_ERROR,
-        LogError::Corrupt { .. } => ErrorCode::CORRUPT_MESSAGE,
+        LogError::Corrupt { .. } | LogError::Missing { .. } => ErrorCode::CORRUPT_MESSAGE,
         LogError::OutOfRange { .. } => ErrorCode::OFFSET_OUT_OF_RANGE,
         LogError::Sequence(SequenceError::OutOfOrder { .. } | SequenceError::Overtaking { .. }) => {
             ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER

@@ -11,7 +11,7 @@ use loggos_registry::clock;
 use super::divergence::{self, Asked, Ends, Verdict};
 use super::replication::Fetched;
 use super::{Partition, check_epoch, code_of};
-use crate::log::{AbortedTransaction, Log, LogError, LogSlice};
+use crate::log::{AbortedTransaction, Log, LogSlice};
 
 /// The result of a read.
 #[derive(Debug)]
@@ -37,6 +37,8 @@ pub enum Asker {
     Consumer,
     /// A consumer that may be served by any replica (KIP-392).
     NearConsumer,
+    /// A broker that repairs its log, from a replica in any role.
+    Repairer,
     /// A broker that follows.
     Follower(BrokerId, loggos_protocol::ids::BrokerEpoch),
 }
@@ -83,6 +85,7 @@ impl Partition {
         // No role changes and nothing is cut between the look at the role and what is told.
         let _turn = self.turn.read();
         let leads = match wanted.asker {
+            Asker::Repairer => return self.read_flushed(wanted),
             Asker::NearConsumer => self.check_replica(believed)?,
             Asker::Consumer | Asker::Follower(..) => self.check_committed(believed).map(|_| true)?,
         };
@@ -138,16 +141,16 @@ impl Partition {
         } else {
             self.log.read_records(wanted.offset, read.high_watermark, limit).map(|slice| (slice, Vec::new()))
         };
-        let (slice, aborted) = found.map_err(|error| {
-            if matches!(error, LogError::Corrupt { .. }) {
-                self.note_damage(wanted.offset);
-            }
-            code_of(&error)
-        })?;
+        let (slice, aborted) = found.map_err(|error| self.read_error(&error))?;
         if !leads && slice.is_some() {
             metrics::counter!("loggos_broker_near_fetches").increment(1);
         }
         Ok(Read { slice, aborted, ..read })
+    }
+
+    fn read_flushed(&self, wanted: Wanted) -> Result<Read, ErrorCode> {
+        let slice = self.log.read(wanted.offset, self.log.flushed_end(), (wanted.max_bytes, true));
+        Ok(Read { slice: slice.map_err(|error| code_of(&error))?, ..self.empty_read() })
     }
 
     /// The partition's offsets, without records.

@@ -180,6 +180,11 @@ impl Replication {
         self.role.isr.contains(&self.me)
     }
 
+    /// Whether this replica is in sync or eligible.
+    pub fn is_electable(&self) -> bool {
+        self.is_in_sync() || self.role.elr.replicas.contains(&self.me)
+    }
+
     /// The least log start of the replicas in sync, ours being `own`.
     pub fn low_watermark(&self, own: Offset) -> Offset {
         self.in_sync_followers()

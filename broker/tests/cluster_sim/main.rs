@@ -56,6 +56,7 @@ pub(crate) enum Bug {
     ForgetsEligibleReplicas,
     IgnoresFollowersWithoutLease,
     StaysWithSickDisk,
+    TrustsCorruptLogs,
 }
 
 const BUGS: &[(Bug, Scenario)] = &[
@@ -71,10 +72,8 @@ const BUGS: &[(Bug, Scenario)] = &[
     (Bug::ForgetsEligibleReplicas, Scenario::Network),
     (Bug::IgnoresFollowersWithoutLease, Scenario::Network),
     (Bug::StaysWithSickDisk, Scenario::SickDisk),
+    (Bug::TrustsCorruptLogs, Scenario::Corruption),
 ];
-
-/// The scenarios that run only when they are named.
-const SWITCHED_OFF: &[Scenario] = &[Scenario::Corruption];
 
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
@@ -95,10 +94,8 @@ fn acknowledged_records_stay_and_one_faulty_server_stops_nothing() {
         return;
     }
     let only = variable("LOGGOS_REPLICA_SCENARIO");
-    let is_chosen = |seed: &u64| match (&only, Scenario::of(*seed)) {
-        (Some(only), scenario) => format!("{scenario:?}") == *only,
-        (None, scenario) => !SWITCHED_OFF.contains(&scenario),
-    };
+    let is_chosen =
+        |seed: &u64| only.as_ref().is_none_or(|only| format!("{:?}", Scenario::of(*seed)) == *only);
     let (mut counts, mut failed) = (Counts::new(), Vec::new());
     for seed in seeds().filter(is_chosen) {
         match catch_unwind(|| World::new(seed, None).run()) {

@@ -11,9 +11,10 @@ use loggos_broker::controller::{election, reassignment};
 use loggos_broker::log::{CleanerResources, LogDir, LogDirOptions, Scrubbed};
 use loggos_broker::metadata::View;
 use loggos_broker::partition::{Partition, Table, isr};
+use loggos_broker::replaced_directory::{Distrusted, running_state};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, PartitionId};
 use loggos_registry::lease::Moment;
-use loggos_registry::{Fate, clock};
+use loggos_registry::{Fate, NewState, clock};
 use rand::RngExt;
 
 use crate::Bug;
@@ -42,6 +43,8 @@ pub struct Process {
     /// The version of its lives node after it has fenced its earlier lives, and after it has left the ISRs.
     fenced: Option<i32>,
     disowned: Option<i32>,
+    /// What it has to leave before its first registration.
+    corrupt: Distrusted,
     is_flush_scheduled: bool,
 }
 
@@ -86,6 +89,7 @@ impl World {
         dir.step_journal();
         let process = Process {
             address,
+            corrupt: Distrusted::at_start(&dir),
             table: Arc::new(Table::new(
                 broker,
                 Arc::new(dir),
@@ -231,25 +235,33 @@ impl World {
         }
         let process = self.running.get_mut(&broker).unwrap();
         let epoch = self.registry.register(broker, process.session, self.directories[&broker].lives.names());
-        process.is_registered = true;
+        (process.is_registered, process.corrupt) = (true, Distrusted::default());
+        let _ = process.table.dir().clear_suspicion();
         process.table.set_epoch(epoch);
         let view = process.view.clone().unwrap_or_else(|| Arc::clone(&self.registry.view));
         self.apply(broker, view);
     }
 
-    /// Takes the next step out of the ISRs if the directory is not that of the last life; true once there is none.
+    /// Takes the next step out of the ISRs if the directory is corrupt or not that of the last life; true once there is none.
     fn has_disowned(&mut self, broker: BrokerId) -> bool {
         let (version, life) = self.registry.lives(broker);
         let process = self.running.get_mut(&broker).unwrap();
         let is_trusted =
             self.directories[&broker].lives.hold(&life) || self.bug == Some(Bug::TrustsAnyDirectory);
-        if is_trusted || process.disowned == Some(version) {
+        let is_sound = process.corrupt.is_empty() || self.bug == Some(Bug::TrustsCorruptLogs);
+        if (is_trusted && is_sound) || process.disowned == Some(version) {
             return true;
         }
         if process.fenced == Some(version) {
             process.disowned = Some(version);
-            self.registry.rewrite(|_, state, view| {
-                election::disown(state, (broker, &life), |other| view.brokers.contains_key(&other))
+            self.registry.rewrite(|id, state, view| {
+                let is_alive = |other| view.brokers.contains_key(&other);
+                if is_trusted {
+                    election::distrust(state, broker, is_alive)
+                        .filter(|_| process.corrupt.contains(&topic(view).name, TOPIC_ID, id))
+                } else {
+                    election::disown(state, (broker, &life), is_alive)
+                }
             });
         } else {
             process.fenced = Some(self.registry.fence_lives(broker));
@@ -313,17 +325,31 @@ impl World {
         }
     }
 
-    /// As `repair::repair_one`.
+    /// As a round of `Repairer::run`.
     fn repair(&mut self, broker: BrokerId, partition: &Arc<Partition>) {
-        let Some(offset) = partition.damage() else { return };
-        if partition.is_in_sync() {
-            if let Some(write) = self.departure(broker, partition.id()) {
-                self.request(broker, Some(write));
-            }
-        } else if partition.cut_damage(offset).is_ok_and(|is_cut| is_cut) {
-            self.count("repaired");
-            self.process(broker).table.look_again();
+        let (id, log, table) = (partition.id(), partition.log(), Arc::clone(&self.process(broker).table));
+        if !log.needs_repair() || log.failure().is_some() {
+            return;
         }
+        let _ = log.survey();
+        let view = Arc::clone(&self.registry.view);
+        if partition.must_leave()
+            && let Some(state) =
+                running_state(&self.registry.states[&id], broker, &|other| view.brokers.contains_key(&other))
+        {
+            let (name, version) =
+                (topic(&view).name.clone(), self.registry.partition(id).state_version.unwrap());
+            let state = NewState { topic: name, topic_id: TOPIC_ID, partition: id, state, version };
+            self.request(broker, Some(Write::State(Due { state, checks: Vec::new() }, None)));
+        }
+        let holes = log.holes();
+        let repaired = partition
+            .repair(broker, table.dir(), &mut |source, offset| self.supply((broker, source), id, offset));
+        self.trace(format_args!("broker {broker} repairs {log:?}, holes {holes:?}: {repaired:?}"));
+        if repaired.is_ok_and(|has_changed| has_changed) {
+            self.count("repaired");
+        }
+        table.look_again();
     }
 
     /// As `Admin::leave`: the write with which a broker leaves a partition's ISR, if another replica can lead.
@@ -340,7 +366,6 @@ fn scrub(partition: &Partition) {
     loop {
         match partition.log().scrub(from, 1 << 20) {
             Ok(Scrubbed::Whole { next, .. }) if next > from => from = next,
-            Ok(Scrubbed::Damaged(offset)) => return partition.note_damage(offset),
             _ => return,
         }
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use loggos_broker::partition::changes::Subscription;
 use loggos_broker::partition::follower_session::FollowerSession;
-use loggos_broker::partition::{self, Asker, Partition, Read, Wanted, follower};
+use loggos_broker::partition::{Asker, Partition, Read, Supplied, Wanted, follower};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_request::FetchPartition;
@@ -52,14 +52,8 @@ fn instant(now: i64) -> Instant {
 pub fn read(partition: &Partition, wanted: Wanted, epoch: LeaderEpoch) -> Result<(Read, Bytes), ErrorCode> {
     let mut read = partition.read(wanted, epoch)?;
     let Some(slice) = &mut read.slice else { return Ok((read, Bytes::new())) };
-    if !slice.is_checked()
-        && let Err(error) = slice.check()
-    {
-        let code = partition::code_of(&error);
-        if code == ErrorCode::CORRUPT_MESSAGE {
-            partition.note_damage(wanted.offset);
-        }
-        return Err(code);
+    if !slice.is_checked() {
+        partition.check(slice)?;
     }
     let bytes = slice.read().map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR)?;
     Ok((read, bytes))
@@ -147,6 +141,33 @@ impl World {
         {
             self.respond(leader, connection, true);
         }
+    }
+
+    /// As `Repairer::fetch`, without a delay.
+    pub fn supply(
+        &self,
+        (broker, source): (BrokerId, BrokerId),
+        id: PartitionId,
+        offset: Offset,
+    ) -> Supplied {
+        let process = self.running.get(&source).filter(|_| !self.faults.cuts.contains(&(broker, source)));
+        let Some(partition) = process.and_then(|process| process.partition(id)) else {
+            return Supplied::failed(ErrorCode::NETWORK_EXCEPTION);
+        };
+        let wanted = Wanted {
+            offset,
+            last_epoch: LeaderEpoch::NONE,
+            log_start: Offset::ZERO,
+            max_bytes: 500,
+            at_least_one: true,
+            asker: Asker::Repairer,
+            read_committed: false,
+        };
+        let (error, records) = match read(&partition, wanted, LeaderEpoch::NONE) {
+            Ok((_, records)) => (ErrorCode::NONE, records),
+            Err(error) => (error, Bytes::new()),
+        };
+        Supplied { error, log_start: partition.log().log_start(), records }
     }
 
     /// Responds to the waiting requests after an append.

@@ -42,6 +42,7 @@ pub const EXPECTED: &[&str] = &[
     "read",
     "reassigned",
     "recovered",
+    "repaired",
     "truncated",
 ];
 

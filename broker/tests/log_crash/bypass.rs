@@ -136,8 +136,7 @@ fn a_segment_that_lost_a_flushed_batch_is_reported() {
     assert!(world.produce(0, LARGE));
     let file = world.disk.open(Path::new(SEGMENT), OpenMode::default()).expect("opens");
     file.set_len(4096).and_then(|()| file.sync_data()).expect("cut");
-    let failure = world.after_crash(0).log.failure();
-    assert!(matches!(failure, Some(LogError::Corrupt { position: 4096, .. })), "{failure:?}");
+    assert_eq!(world.after_crash(0).log.holes().pop(), Some(Offset::ZERO..Offset::new(LARGE as i64)));
 }
 
 #[test]

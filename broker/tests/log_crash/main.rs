@@ -8,6 +8,7 @@
 
 mod bypass;
 mod compaction;
+mod corruption;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -141,6 +142,9 @@ fn matches(log: Option<&Arc<Log>>, expected: &mut Expected) -> Result<(), String
         let is_no_loss = expected.optional || expected.values.is_empty() || expected.acked == 0;
         return if is_no_loss { Ok(()) } else { Err(format!("topic {} is gone", expected.topic)) };
     };
+    if log.needs_repair() {
+        return Err(format!("topic {}: a crash is taken for corruption: {:?}", expected.topic, log.holes()));
+    }
     if let Some(failure) = log.failure() {
         return Err(format!("topic {}: {failure}", expected.topic));
     }

@@ -7,6 +7,7 @@
 //! | [`consumer_protocol`] | subscriptions and assignments inside JoinGroup and SyncGroup |
 //! | [`compaction`] | a replica's compaction status inside DescribeLogDirs |
 //! | [`disk_health`] | a disk's health inside DescribeLogDirs |
+//! | [`corruption`] | repairs inside Fetch, and missing offsets inside DescribeLogDirs |
 //! | `refusal` | answers to requests in versions that are not served |
 //! | `guard` | lengths that an attacker sends, told from lengths that are true, before memory is spent |
 //! | [`fetch_response`] | a fetch's answer around slices of files |
@@ -21,6 +22,7 @@ pub mod api;
 mod codec;
 pub mod compaction;
 pub mod consumer_protocol;
+pub mod corruption;
 pub mod disk_health;
 pub mod error_code;
 pub mod fetch_response;

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_client::admin::ConfigOwner;
 use loggos_protocol::facts::Query;
 use loggos_protocol::ids::{BrokerId, TopicName};
-use loggos_protocol::kafka::messages::DescribeQuorumRequest;
+use loggos_protocol::kafka::corruption::{MISSING_TAG, MissingOffsets};
 use loggos_protocol::kafka::messages::describe_quorum_request::{PartitionData, TopicData};
+use loggos_protocol::kafka::messages::{DescribeLogDirsRequest, DescribeQuorumRequest};
 use loggos_registry::clock;
 use serde::Serialize;
 
@@ -34,6 +35,7 @@ pub struct Survey {
     broker_configs: BTreeMap<BrokerId, Changed>,
     topics: BTreeMap<TopicName, Topic>,
     voters: Option<usize>,
+    missing: Vec<(BrokerId, MissingOffsets)>,
 }
 
 #[derive(Serialize)]
@@ -53,13 +55,23 @@ impl Survey {
     pub async fn take(bootstrap: &Bootstrap) -> Result<Self, Failure> {
         let collect = async |inspector: &Inspector| {
             let (mut clock_skews_ms, mut broker_configs) = (BTreeMap::new(), BTreeMap::new());
+            let mut missing = Vec::new();
             for &id in inspector.metadata.brokers.keys() {
+                missing
+                    .extend(missing_offsets(inspector, id).await.into_iter().flatten().map(|one| (id, one)));
                 broker_configs
                     .insert(id, config::changed(&inspector.all_configs(ConfigOwner::Broker(id)).await));
                 clock_skews_ms.extend(clock_skew_ms(inspector, id).await.map(|skew| (id, skew)));
             }
             let (topics, voters) = (topics(inspector).await, voters(inspector).await);
-            Ok(Self { overview: inspector.overview().await, clock_skews_ms, broker_configs, topics, voters })
+            Ok(Self {
+                overview: inspector.overview().await,
+                clock_skews_ms,
+                broker_configs,
+                topics,
+                voters,
+                missing,
+            })
         };
         Ok(Inspector::settled(&bootstrap.cluster().await?, collect).await?)
     }
@@ -72,7 +84,25 @@ impl Survey {
                 .warn_if(finding.severity == Severity::Warning, &finding.remedy)
                 .fail_if(finding.severity == Severity::Critical, &finding.remedy)
         });
-        findings.chain(self.server_checks()).chain(self.topic_checks()).collect()
+        findings
+            .chain(self.server_checks())
+            .chain(self.topic_checks())
+            .chain(self.corruption_checks())
+            .collect()
+    }
+
+    fn corruption_checks(&self) -> impl Iterator<Item = Check> {
+        self.missing.iter().map(|(broker, MissingOffsets { topic, partition, first, next, .. })| {
+            let last = next.plus(-1);
+            Check::error(
+                "corruption",
+                format!("offsets {first} to {last} of {topic}-{partition} are corrupt or missing on broker {broker}"),
+                &format!(
+                    "start a broker that has them; or move consumers to offset {next}; or give them up: \
+                     loggos topic alter {topic} --config unclean.leader.election.enable=true"
+                ),
+            )
+        })
     }
 
     fn server_checks(&self) -> Vec<Check> {
@@ -152,6 +182,14 @@ async fn clock_skew_ms(inspector: &Inspector, broker: BrokerId) -> Option<i64> {
     let before = clock::now().raw();
     let theirs = inspector.facts(broker, &Query::default()).await?.now.raw();
     Some(before.saturating_sub(theirs).max(theirs.saturating_sub(clock::now().raw())).max(0))
+}
+
+async fn missing_offsets(inspector: &Inspector, broker: BrokerId) -> Option<Vec<MissingOffsets>> {
+    let request = DescribeLogDirsRequest::default()
+        .with_topics(Some(Vec::new()))
+        .with_unknown_tagged_field(MISSING_TAG, bytes::Bytes::new());
+    let response = inspector.ask(broker, &request).await?;
+    MissingOffsets::decode(response.results.first()?.unknown_tagged_fields.get(&MISSING_TAG)?)
 }
 
 async fn topics(inspector: &Inspector) -> BTreeMap<TopicName, Topic> {

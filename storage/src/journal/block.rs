@@ -187,6 +187,45 @@ pub(super) fn decode(bytes: &[u8], journal_id: u32, last: Lsn, position: u64) ->
     }
 }
 
+/// Reads a group whose checksum fits although a sector's head or the text's length is wrong. The checksum leaves both out,
+/// and a flipped bit in them must not pass for a torn write. Gives the group before it too.
+pub(super) fn decode_by_checksum(
+    bytes: &[u8],
+    journal_id: u32,
+    last: Lsn,
+    position: u64,
+) -> Option<(u64, Found)> {
+    let numbers = [0, SECTOR]
+        .map(|at| sector_number(bytes.get(at..)?, journal_id).filter(|number| *number > last.group));
+    numbers.iter().flatten().next()?;
+    let previous = previous_of(bytes).filter(|previous| *previous >= last.group)?;
+    let room = bytes.len() / SECTOR * SECTOR_TEXT;
+    let word = |at: usize| text(bytes, at, 4).iter().fold(0usize, |sum, byte| sum << 8 | usize::from(*byte));
+    let (count, mut text_len) = (word(12), TEXT_HEAD);
+    for _ in 0..count {
+        (text_len + ENTRY_HEAD <= room).then_some(())?;
+        text_len += ENTRY_HEAD + word(text_len) + word(text_len + 4);
+    }
+    let total = disk_len(text_len - TEXT_HEAD);
+    let entries = Bytes::from((total <= bytes.len()).then(|| text(bytes, TEXT_HEAD, text_len - TEXT_HEAD))?);
+    let number = numbers.into_iter().flatten().find(|number| {
+        let mut crc = crc32fast::Hasher::new();
+        crc.update(&entries);
+        [*number, previous, position].iter().for_each(|field| crc.update(&field.to_be_bytes()));
+        crc.finalize() as usize == word(8)
+    })?;
+    Some((
+        previous,
+        Found::Group { number, disk_len: total, entries: split_entries(&entries, count as u32)? },
+    ))
+}
+
+/// Whether a sector can be what was in its position before group `number` was written: zeros, or an older group's.
+pub(super) fn is_older(sector: &[u8], journal_id: u32, number: u64) -> bool {
+    sector.iter().all(|byte| *byte == 0)
+        || sector_number(sector, journal_id).is_some_and(|older| older < number)
+}
+
 /// The group that the sector at the beginning of `bytes` belongs to, if it is one of this journal's.
 pub(super) fn sector_number(bytes: &[u8], journal_id: u32) -> Option<u64> {
     let head: &[u8; SECTOR_HEAD] = bytes.first_chunk()?;
@@ -298,11 +337,27 @@ mod tests {
         }
 
         #[test]
+        fn a_flipped_bit_never_passes_for_a_torn_write(
+            entries in entries(),
+            sector in 0..8usize,
+            within in 0..SECTOR_HEAD + TEXT_HEAD + ENTRY_HEAD,
+            bit in 0..8,
+        ) {
+            let mut bytes = group(&entries);
+            let intact = decode(&bytes, 7, LAST, 8192);
+            bytes[sector * SECTOR + within] ^= 1 << bit;
+            if matches!(decode(&bytes, 7, LAST, 8192), Found::Nothing | Found::Torn { .. }) {
+                prop_assert_eq!(decode_by_checksum(&bytes, 7, LAST, 8192), Some((4, intact)));
+            }
+        }
+
+        #[test]
         fn any_bytes_are_read_without_harm(mut bytes in proptest::collection::vec(any::<u8>(), 0..9000)) {
             if bytes.len() >= SECTOR {
                 bytes[..4].copy_from_slice(&7u32.to_be_bytes());
             }
             decode(&bytes, 7, LAST, 8192);
+            decode_by_checksum(&bytes, 7, LAST, 8192);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The journal's files: what they are called, which may be reused, and how the next one is made ready before it is
 //! needed. A *prepared* file has all its blocks written once, so that a write into it changes no metadata of the
-//! file system; it is written directly. A *plain* file grows by buffered writes, each followed by fdatasync: a
+//! file system; it is written directly. A *plain* file is filled by buffered writes, each followed by fdatasync: a
 //! first start waits for nothing, and a small server writes little.
 //!
 //! Called by `writer` and `replay`.
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use memmap2::MmapMut;
 
-use super::{JournalError, JournalOptions, Space, block};
+use super::{JournalError, JournalOptions, Space, block, newest};
 use crate::disk::{DIRECT_ALIGNMENT, Disk, DiskFile, OpenMode, is_full, is_unreadable, read_past_damage};
 
 /// The name of the file with the journal's id.
@@ -27,6 +27,8 @@ const ZEROS: usize = 256 << 10;
 const PAUSE: Duration = Duration::from_millis(1);
 /// The most released files that a chain keeps for reuse.
 const SPARE_FILES: usize = 2;
+/// A ring's plain file is longer than a prepared one by so much, which tells them apart.
+const PLAIN_EXCESS: u64 = 512;
 /// A ring of fewer files could not be written while it is checkpointed.
 const RING_FILES_MIN: u64 = 3;
 
@@ -166,11 +168,53 @@ impl Files {
 
     /// Opens the file in which writing goes on, if there is one of that number. Files behind it hold nothing.
     pub(super) fn resume_at(&mut self, number: u64) -> Result<Option<JournalFile>, JournalError> {
+        if !self.is_chain() {
+            let kept = || self.live.iter().copied().filter(|live| *live <= number);
+            let extend =
+                |number| self.extend(self.disk.open(&self.path(number), OpenMode::default())?.as_ref());
+            let noted = kept()
+                .try_for_each(extend)
+                .and_then(|()| newest::write(self.disk.as_ref(), &self.dir, kept().next_back()));
+            // A start on a full disk goes without the check that this allows.
+            noted
+                .or_else(|error| {
+                    if is_full(&error) {
+                        newest::write(self.disk.as_ref(), &self.dir, None)
+                    } else {
+                        Err(error)
+                    }
+                })
+                .map_err(|source| self.failed("resume", number, source))?;
+        }
         while let Some(later) = self.live.pop_if(|last| *last > number) {
             let path = self.path(later);
             self.disk.remove_file(&path).map_err(|source| self.failed("remove", later, source))?;
         }
         if self.live.contains(&number) { self.reopen(number).map(Some) } else { Ok(None) }
+    }
+
+    /// Gives a ring's plain file its length, without writing it.
+    fn extend(&self, file: &dyn DiskFile) -> io::Result<()> {
+        if self.is_chain() || file.len()? >= self.options.file_bytes {
+            return Ok(());
+        }
+        file.set_len(self.options.file_bytes + PLAIN_EXCESS).and_then(|()| file.sync_data())
+    }
+
+    /// The number of the newest file that there has to be, if that is recorded.
+    pub(super) fn newest(&self) -> Result<Option<u64>, JournalError> {
+        newest::read(self.disk.as_ref(), &self.dir)
+            .map_err(|source| JournalError::io("list", &self.dir, source))
+    }
+
+    /// Adds a durable file to the row.
+    fn add(&mut self, number: u64) -> Result<(), JournalError> {
+        if !self.is_chain() {
+            let noted = newest::write(self.disk.as_ref(), &self.dir, Some(number));
+            noted.map_err(|source| self.failed("record", number, source))?;
+        }
+        self.live.push(number);
+        Ok(())
     }
 
     /// Whether a prepared file stands by.
@@ -208,9 +252,11 @@ impl Files {
             return;
         }
         let (disk, dir, path) = (Arc::clone(&self.disk), self.dir.clone(), self.path(number));
+        let is_chain = self.is_chain();
         let naming = self.beside("journal-name", move || {
             disk.rename(&dir.join(PREPARED), &path)?;
-            disk.sync_dir(&dir)
+            disk.sync_dir(&dir)?;
+            if is_chain { Ok(()) } else { newest::write(disk.as_ref(), &dir, Some(number)) }
         });
         if let Some(waiting) = naming {
             self.preparation = Preparation::Naming(number, waiting);
@@ -260,16 +306,21 @@ impl Files {
             Preparation::Ready => {
                 self.disk.rename(&self.dir.join(PREPARED), &path).map_err(failed)?;
                 self.disk.sync_dir(&self.dir).map_err(failed)?;
-                self.live.push(number);
+                self.add(number)?;
                 return self.reopen(number).map(Some);
             }
             Preparation::None if self.is_full() => return self.recycle(number, released),
             other => self.preparation = other,
         }
+        if self.newest()? >= Some(number) {
+            // An earlier attempt has recorded the file that is emptied now.
+            newest::write(self.disk.as_ref(), &self.dir, self.live.last().copied()).map_err(failed)?;
+        }
         let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
         let file = self.disk.open(&path, mode).map_err(failed)?;
         // A full disk shows now, when waiting for space is still possible, and not in the middle of a write.
-        if let Err(error) = file.reserve(0, self.options.file_bytes) {
+        if let Err(error) = file.reserve(0, self.options.file_bytes).and_then(|()| self.extend(file.as_ref()))
+        {
             self.disk.remove_file(&path).map_err(failed)?;
             return match is_full(&error) {
                 true => self.recycle(number, released),
@@ -277,7 +328,7 @@ impl Files {
             };
         }
         self.disk.sync_dir(&self.dir).map_err(failed)?;
-        self.live.push(number);
+        self.add(number)?;
         Ok(Some(JournalFile { number, file, durable_writes: false, prepared: false, path }))
     }
 
@@ -290,7 +341,7 @@ impl Files {
         prepare(self.disk.as_ref(), &dir, Some(&from), self.preparing(false)).map_err(failed)?;
         self.disk.rename(&dir.join(PREPARED), &path).map_err(failed)?;
         self.disk.sync_dir(&dir).map_err(failed)?;
-        self.live.push(number);
+        self.add(number)?;
         self.reopen(number).map(Some)
     }
 

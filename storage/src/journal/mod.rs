@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `block` | how a group of entries stands in sectors; torn told from damaged |
 //! | `files` | the journal's files: names, numbers, preparing them ahead |
+//! | `newest` | which file of a ring is the last, so that its loss shows |
 //! | `writer` | one thread, one write in flight, the next group forms meanwhile |
 //! | `replay` | from a position to the end |
 //! | `scrub` | the same again while the journal is in use |
@@ -15,6 +16,7 @@
 
 mod block;
 mod files;
+mod newest;
 mod replay;
 mod scrub;
 mod writer;

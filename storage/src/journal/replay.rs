@@ -52,13 +52,38 @@ pub(super) fn replay(
     // A chain that was never released begins with its first group; a ring may have been written over.
     let known = from.is_some() || files.is_chain();
     let mut scan = Scan::new(files.id(), last, known, visit);
+    // In a ring, the file with the last released group stays until all of it is released.
+    let (mut anchor, within) = (Some(last.position / file_bytes), (last.position % file_bytes) as usize);
+    anchor.take_if(|_| within == 0 || files.is_chain());
+    if let Some(number) = anchor.filter(|number| !files.numbers().contains(number)) {
+        (scan.visit)(Replayed::Damage { path: files.path(number), position: 0 });
+    }
+    let (newest, mut expected) = (files.newest()?, last.position / file_bytes);
+    let lost = |number| Replayed::Damage { path: files.path(number), position: 0 };
     for &number in files.numbers() {
         let start = number * file_bytes;
         if start + file_bytes <= scan.last.position {
             continue;
         }
+        if expected < number && Some(expected) <= newest {
+            (scan.visit)(lost(expected));
+        }
+        expected = number + 1;
         let content = files.read(number)?;
+        // Without this, an emptied file would pass for one in which nothing more was written.
+        let released =
+            || content.bytes.get(within.saturating_sub(DIRECT_ALIGNMENT)..within).unwrap_or_default();
+        let is_released = |sector| block::sector_number(sector, files.id()) == Some(last.group);
+        if anchor == Some(number) && !released().chunks_exact(SECTOR).any(is_released) {
+            (scan.visit)(Replayed::Damage { path: files.path(number), position: within as u64 });
+        }
         scan.file(&content, start, &files.path(number));
+        if Some(number) <= newest && (content.bytes.len() as u64) < file_bytes {
+            (scan.visit)(Replayed::Damage { path: files.path(number), position: content.bytes.len() as u64 });
+        }
+    }
+    if Some(expected) <= newest {
+        (scan.visit)(lost(expected));
     }
     if let Some(Suspect { path, position, certain: true }) = scan.suspect.take() {
         (scan.visit)(Replayed::Damage { path, position });
@@ -80,6 +105,8 @@ pub(super) struct Scan<'a> {
     highest: u64,
     /// Whether `last.group` is really the group before: not so at the beginning of a replay of a whole ring.
     known: bool,
+    /// Whether a group counts as corrupt if only the heads of its sectors are, although its entries can be read.
+    pub is_strict: bool,
     suspect: Option<Suspect>,
     visit: &'a mut dyn FnMut(Replayed),
 }
@@ -87,7 +114,7 @@ pub(super) struct Scan<'a> {
 impl<'a> Scan<'a> {
     /// From behind `last` on; `known` is whether its group is really the one before.
     pub(super) fn new(journal_id: u32, last: Lsn, known: bool, visit: &'a mut dyn FnMut(Replayed)) -> Self {
-        Self { journal_id, last, highest: last.group, known, suspect: None, visit }
+        Self { journal_id, last, highest: last.group, known, is_strict: false, suspect: None, visit }
     }
 
     /// The last whole group met.
@@ -135,6 +162,19 @@ impl<'a> Scan<'a> {
 
     /// The whole group that begins here and is newer than the last one, whatever it follows.
     fn group_at(&self, rest: &[u8], position: u64) -> Option<(u64, Found)> {
+        self.intact_group_at(rest, position).or_else(|| {
+            let (previous, found) = block::decode_by_checksum(rest, self.journal_id, self.last, position)?;
+            let Found::Group { number, disk_len, .. } = found else { return None };
+            // The last group before a crash can be complete but for its padding.
+            let is_own = |sector| block::sector_number(sector, self.journal_id) == Some(number);
+            let sectors = || rest[..disk_len].chunks_exact(SECTOR);
+            let is_torn = !sectors().all(is_own)
+                && sectors().all(|sector| is_own(sector) || block::is_older(sector, self.journal_id, number));
+            (is_torn || !self.is_strict).then_some((previous, found))
+        })
+    }
+
+    fn intact_group_at(&self, rest: &[u8], position: u64) -> Option<(u64, Found)> {
         block::sector_number(rest, self.journal_id).filter(|number| *number > self.last.group)?;
         let previous = block::previous_of(rest).filter(|previous| *previous >= self.last.group)?;
         let found = block::decode(rest, self.journal_id, Lsn { group: previous, position }, position);

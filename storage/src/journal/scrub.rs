@@ -51,7 +51,7 @@ impl Journal {
     /// # Errors
     /// The disk can't be read: that is damage too, of all that the file holds.
     pub fn scrub(&self, from: Option<Lsn>) -> Result<Scrubbed, JournalError> {
-        self.read_again(from, &mut |_| {})
+        self.read_file(from, true, &mut |_| {})
     }
 
     /// The same, and gives what the file holds to `visit`: for whoever lost what he had made of it.
@@ -61,6 +61,15 @@ impl Journal {
     pub fn read_again(
         &self,
         from: Option<Lsn>,
+        visit: &mut dyn FnMut(Replayed),
+    ) -> Result<Scrubbed, JournalError> {
+        self.read_file(from, false, visit)
+    }
+
+    fn read_file(
+        &self,
+        from: Option<Lsn>,
+        is_strict: bool,
         visit: &mut dyn FnMut(Replayed),
     ) -> Result<Scrubbed, JournalError> {
         let reader = &self.reader;
@@ -97,6 +106,7 @@ impl Journal {
         };
         // All unreleased groups must be present, from the first one on.
         let mut scan = Scan::new(reader.journal_id, last, true, &mut visit);
+        scan.is_strict = is_strict;
         scan.file(&content, start, &path);
         let (reached, read) = (scan.end(), content.bytes.len() as u64);
         if end.position <= start + reader.options.file_bytes {

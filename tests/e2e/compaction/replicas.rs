@@ -36,7 +36,7 @@ fn an_absent_replica_misses_no_tombstone_and_a_corrupt_one_is_repaired() {
     file.write_all_at(b"?", bytes.len() as u64 - 2).expect("writable");
     cluster.brokers[1].restart();
     write(&cluster.brokers[0], "b=1");
-    cluster.brokers[1].logs(&["truncated the log before a corrupt batch"]);
+    cluster.brokers[1].logs(&["truncated a corrupt log"]);
     eventually("it is in sync again", || cluster.in_sync(TOPIC) == Some(2));
     cluster.brokers[0].stop();
     wait_for_records(&cluster.brokers[1], "5:a=4 6:b=1");

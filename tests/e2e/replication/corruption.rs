@@ -1,13 +1,20 @@
-//! Corruption that a reader meets before any scrubber: the leader's own bytes are wrong, and are never served.
+//! Corruption on one broker is never served, never reaches another replica, and is repaired.
 
+use std::path::Path;
+
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::FetchRequest;
+use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::Message;
 use rdkafka::{Offset, TopicPartitionList};
 
 use crate::support::broker_cluster::{Cluster, segments};
-use crate::support::process::{DEADLINE, Server, eventually, http_get};
+use crate::support::process::{DEADLINE, STEADY, Server, eventually, http_get, loggos, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad};
+use crate::support::scratch::records;
+use crate::support::wire::{Client, batch, name};
 
 /// One led by each broker.
 const PARTITIONS: i32 = 3;
@@ -36,7 +43,7 @@ fn read_past_rot(topic: &str, segment: impl Fn(usize) -> usize, place: usize) {
     let folder = format!("{topic}-{led}");
     eventually("everybody has everything", || {
         let [a, b] = [0, 1].map(|at| contents(&cluster.brokers[at], &folder));
-        a.len() > 1 && a == b
+        a.len() > 1 << 20 && a == b
     });
     assert_eq!(cluster.brokers[0].stop(), Some(0));
     let mut files = segments(&cluster.brokers[0], &folder);
@@ -61,8 +68,8 @@ fn read_past_rot(topic: &str, segment: impl Fn(usize) -> usize, place: usize) {
     });
 }
 
-fn contents(server: &Server, folder: &str) -> Vec<Vec<u8>> {
-    segments(server, folder).into_iter().map(|(_, bytes)| bytes).collect()
+fn contents(server: &Server, folder: &str) -> Vec<u8> {
+    segments(server, folder).into_iter().flat_map(|(_, bytes)| bytes).collect()
 }
 
 /// The first `count` numbers of a partition, by a consumer that believes whatever it is given.
@@ -101,11 +108,123 @@ fn a_damaged_length_hides_nothing_from_who_reads() {
 }
 
 #[test]
-fn a_batch_whose_header_makes_no_sense_is_cut_and_copied_anew() {
-    read_past_rot("rotten-header", |_| 0, 16);
+fn a_flipped_base_offset_moves_no_record() {
+    read_past_rot("rotten-offset", |_| 0, 7);
 }
 
 #[test]
-fn a_log_that_can_t_go_on_where_it_ended_is_copied_anew() {
+fn a_corrupt_header_in_the_active_segment_is_repaired() {
     read_past_rot("rotten-end", |segments| segments - 1, 16);
+}
+
+/// Five batches of one record fill a segment.
+const SMALL: (&str, &str) = ("segment.bytes", "400");
+const BATCHES: usize = 18;
+
+fn fill(leader: &Server, topic: &str, replicas: &[i32], min_in_sync: &str) {
+    let mut client = Client::connect(leader);
+    client.create(topic, replicas, &[SMALL, ("min.insync.replicas", min_in_sync)]);
+    for _ in 0..BATCHES {
+        eventually("a batch is written", || client.produce(topic, batch().to_bytes()).is_none());
+    }
+}
+
+fn flip(path: &Path, position: usize) {
+    let mut bytes = std::fs::read(path).expect("a file");
+    bytes[position] ^= 1;
+    std::fs::write(path, bytes).expect("written");
+}
+
+/// Flips a bit in the record at `offset`.
+fn flip_record(server: &Server, topic: &str, offset: usize) {
+    flip(&segments(server, topic)[offset / 5].0, (offset % 5 + 1) * batch().len() - 3);
+}
+
+fn fetch_error(server: &Server, topic: &str, offset: usize) -> ErrorCode {
+    let wanted = FetchPartition::default().with_fetch_offset(offset as i64).with_partition_max_bytes(1000);
+    let topic = FetchTopic::default().with_topic(name(topic)).with_partitions(vec![wanted]);
+    let request = FetchRequest::default().with_max_bytes(1000).with_topics(vec![topic]);
+    let data = Client::connect(server).call(11, &request).responses.remove(0).partitions.remove(0);
+    assert!(
+        data.error_code != 0 || data.records.is_some_and(|records| !records.is_empty()),
+        "nothing at {offset}"
+    );
+    ErrorCode::new(data.error_code)
+}
+
+#[test]
+fn a_broker_that_comes_back_short_waits_for_a_healthy_one_that_is_down() {
+    let mut cluster = Cluster::combined(&STEADY);
+    let topics = ["tail", "emptied", "gone", "first"];
+    topics.iter().for_each(|topic| fill(&cluster.brokers[0], topic, &[11, 12], "2"));
+    // A start writes a checkpoint, and with it the journal has nothing more to give.
+    cluster.brokers[0].kill();
+    cluster.brokers[0].restart();
+    eventually("both are in sync", || topics.iter().all(|topic| cluster.in_sync(topic) == Some(2)));
+    let healthy = topics.map(|topic| contents(&cluster.brokers[1], topic));
+    cluster.brokers.iter_mut().for_each(Server::kill);
+    let (corrupt, dir) = (&cluster.brokers[0], cluster.brokers[0].data_dir().join("broker"));
+    flip(&dir.join("checkpoint"), 30);
+    flip_record(corrupt, "tail", 2);
+    std::fs::remove_file(&segments(corrupt, "tail")[3].0).expect("removed");
+    std::fs::write(&segments(corrupt, "emptied")[1].0, "").expect("emptied");
+    std::fs::remove_dir_all(dir.join("gone-0")).expect("removed");
+    std::fs::remove_file(&segments(corrupt, "first")[0].0).expect("removed");
+    // The second start finds a checkpoint and a journal without a fault.
+    cluster.brokers[0].restart();
+    cluster.brokers[0].kill();
+    cluster.brokers[0].restart();
+    assert!(topics.iter().all(|topic| !cluster.leaders(topic).contains("11")));
+    cluster.brokers[1].restart();
+    for (topic, healthy) in topics.into_iter().zip(healthy) {
+        eventually("it is repaired", || {
+            cluster.in_sync(topic) == Some(2) && contents(&cluster.brokers[0], topic) == healthy
+        });
+        assert_eq!(records(&cluster.bootstrap(), topic, BATCHES).len(), BATCHES);
+    }
+}
+
+#[test]
+fn two_replicas_that_are_corrupt_at_different_offsets_repair_each_other() {
+    let cluster = Cluster::combined(&STEADY);
+    fill(&cluster.brokers[0], "both", &[11, 12], "2");
+    let healthy = contents(&cluster.brokers[0], "both");
+    // Bytes that the running brokers have written themselves: only the scrubber reads them again.
+    flip_record(&cluster.brokers[0], "both", 1);
+    flip_record(&cluster.brokers[1], "both", 16);
+    eventually("both are repaired", || {
+        // A repair renames the files that are read here.
+        let is_repaired = |broker: &Server| broker.said().contains("repaired a corrupt log");
+        cluster.brokers.iter().all(is_repaired) && cluster.in_sync("both") == Some(2)
+    });
+    assert!(cluster.brokers.iter().all(|broker| contents(broker, "both") == healthy));
+}
+
+#[test]
+fn a_lone_server_serves_what_is_intact_and_names_the_rest() {
+    let mut server = Server::start(&STEADY);
+    fill(&server, "lone", &[1001], "1");
+    server.stop();
+    flip(&segments(&server, "lone")[0].0, batch().len() + 25);
+    flip_record(&server, "lone", 17);
+    std::fs::remove_file(&segments(&server, "lone")[2].0).expect("removed");
+    std::fs::write(server.data_dir().join("broker/broker.json"), "").expect("emptied");
+    server.restart();
+    for offset in (0..BATCHES).rev() {
+        let is_missing = matches!(offset, 1 | 10..15 | 17);
+        let expected = if is_missing { ErrorCode::CORRUPT_MESSAGE } else { ErrorCode::NONE };
+        assert_eq!(fetch_error(&server, "lone", offset), expected, "offset {offset}");
+    }
+    server.logs(&["are missing", "first=10", "next=15"]);
+    let doctor = loggos(&["doctor", "--bootstrap", &server.bootstrap()]);
+    let said = String::from_utf8_lossy(&doctor.stdout);
+    assert!(doctor.status.code() == Some(2) && said.contains("offsets 10 to 14 of lone-0"), "{said}");
+
+    assert!(Client::connect(&server).produce("lone", batch().to_bytes()).is_none());
+    let accept = "unclean.leader.election.enable=true";
+    loggos_ok(&["topic", "alter", "lone", "--config", accept, "--bootstrap", &server.bootstrap()]);
+    server.logs(&["repaired a corrupt log"]);
+    let offsets: Vec<_> =
+        records(&server.bootstrap(), "lone", 12).iter().map(|record| record["offset"].as_i64()).collect();
+    assert_eq!(offsets, [0, 2, 3, 4, 5, 6, 7, 8, 9, 15, 16, 18].map(Some));
 }

@@ -27,7 +27,8 @@ use loggos_storage::journal::Lsn;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::segment::Segment;
-use super::{Log, LogError, Recorded, Writer, swap};
+use super::{Log, LogError, Recorded, Writer, replay_fence, swap};
+pub(super) use output::Output;
 use pass::Pass;
 pub use plan::CleaningBounds;
 use plan::Planner;
@@ -62,9 +63,11 @@ impl Cleaned {
     }
 }
 
-/// A log's compaction state. Lock order: the log's writer, `swap`, the log's segments, `state`.
+/// A log's compaction state. Lock order: `rewriting`, the log's writer, `swap`, the log's segments, `state`.
 #[derive(Default)]
 pub(super) struct Compaction {
+    /// Held by a pass or a repair, which write the same temporary files.
+    pub rewriting: Mutex<()>,
     state: Mutex<State>,
     /// Locked while segment files are replaced. Holds a swap that is committed but failed to complete.
     swap: Mutex<Option<Swap>>,
@@ -91,9 +94,9 @@ struct Checkpointed {
 
 /// Consecutive segments and their replacement.
 pub(super) struct Swap {
-    old: Vec<Arc<Segment>>,
-    new: Arc<Segment>,
-    offsets: Range<Offset>,
+    pub old: Vec<Arc<Segment>>,
+    pub new: Arc<Segment>,
+    pub offsets: Range<Offset>,
 }
 
 impl Compaction {
@@ -184,6 +187,10 @@ impl Log {
         bounds: CleaningBounds,
         resources: CleanerResources<'_>,
     ) -> Result<Option<Cleaned>, LogError> {
+        let Some(_rewriting) = self.compaction.rewriting.try_lock() else { return Ok(None) };
+        if let Some(hole) = self.holes().first() {
+            return Err(LogError::Missing { first: hole.start, next: hole.end });
+        }
         drop(self.lock_segment_files()?);
         let (state, start) = (*self.compaction.state.lock(), self.log_start());
         let Some(planner) = self.planner() else { return Ok(None) };
@@ -194,9 +201,10 @@ impl Log {
             // The files were cut or removed under the pass.
             Err(_) if self.check_cleanable(state.truncated_at).is_err() => Ok(None),
             Err(LogError::Io { .. }) if self.log_start() != start => Ok(None),
-            outcome => {
-                outcome.inspect(|cleaned| self.record_pass(cleaned.progress, state.truncated_at)).map(Some)
-            }
+            outcome => outcome
+                .inspect(|cleaned| self.record_pass(cleaned.progress, state.truncated_at))
+                .inspect_err(|error| self.report(error))
+                .map(Some),
         }
     }
 
@@ -212,10 +220,25 @@ impl Log {
 
     /// Fails if a pass that began after the truncation `truncated_at` must stop.
     fn check_cleanable(&self, truncated_at: u64) -> Result<(), LogError> {
+        self.check_not_truncated(truncated_at)?;
+        self.config().compaction.map(drop).ok_or(LogError::Closed)
+    }
+
+    /// Fails if the log was closed, or truncated after the truncation `truncated_at`.
+    pub(super) fn check_not_truncated(&self, truncated_at: u64) -> Result<(), LogError> {
         self.core.check()?;
-        let is_valid =
-            self.config().compaction.is_some() && self.compaction.state.lock().truncated_at == truncated_at;
-        if is_valid { Ok(()) } else { Err(LogError::Closed) }
+        if self.compaction.state.lock().truncated_at == truncated_at { Ok(()) } else { Err(LogError::Closed) }
+    }
+
+    /// Makes sure that no replay touches the segments before `end`, and returns the last truncation, for a swap.
+    pub(super) fn allow_swap_before(&self, end: Offset) -> Result<u64, LogError> {
+        let State { checkpointed, truncated_at, .. } = *self.compaction.state.lock();
+        if checkpointed.sealed_before < end {
+            return Err(LogError::Closed);
+        }
+        replay_fence::write(self.files.disk().as_ref(), &self.dir, checkpointed.journal)
+            .map_err(|error| LogError::io("write the replay fence in", &self.dir, error))?;
+        Ok(truncated_at)
     }
 
     /// Cancels the current pass before a truncation. No segment is replaced until a checkpoint has followed.
@@ -238,10 +261,10 @@ impl Log {
     }
 
     /// Replaces segments by the durable file `cleaned`, unless they have changed since the pass began.
-    fn commit_swap(&self, cleaned: &Path, swap: Swap, truncated_at: u64) -> Result<(), LogError> {
+    pub(super) fn commit_swap(&self, cleaned: &Path, swap: Swap, truncated_at: u64) -> Result<(), LogError> {
         let failed = |error| LogError::io("replace segments by", cleaned, error);
         let mut pending = self.lock_segment_files()?;
-        self.check_cleanable(truncated_at)?;
+        self.check_not_truncated(truncated_at)?;
         if !self.segments.read().iter().any(|segment| Arc::ptr_eq(segment, &swap.old[0])) {
             return Err(LogError::Closed);
         }

@@ -1,24 +1,25 @@
-//! Writes one cleaned segment beside the log. Each run of removed batches becomes one placeholder, a batch without
+//! Writes one cleaned or repaired segment beside the log. Each run of removed batches becomes one placeholder, a batch without
 //! records, so that offsets stay contiguous.
 
 use std::io::{self, IoSlice};
-use std::path::{Path, PathBuf};
+use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use loggos_protocol::batch::{Batch, BatchHeader};
 use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::{DiskFile, OpenMode};
 
-use crate::log::open_files::OpenFiles;
+use crate::log::Log;
 use crate::log::policy::SegmentFacts;
-use crate::log::segment::{Placed, Segment, file_name};
+use crate::log::segment::{Hole, Placed, Segment, file_name};
 use crate::log::swap::CLEANED_SUFFIX;
 
 /// Bytes that are written at once. The journal's writes wait behind at most so many.
 const WRITE_BYTES: usize = 256 << 10;
 
 /// A cleaned segment under its temporary name, which is removed when this is dropped.
-pub(super) struct Output {
+pub(in crate::log) struct Output {
     pub path: PathBuf,
     /// The segment as it will be after the swap. Its files must not be used before.
     pub segment: Arc<Segment>,
@@ -31,28 +32,30 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn create(
-        files: &Arc<OpenFiles>,
-        dir: &Path,
-        base: Offset,
-        index_interval: u64,
-    ) -> io::Result<Self> {
-        let path = dir.join(file_name(base, CLEANED_SUFFIX));
+    pub(in crate::log) fn create(log: &Log, base: Offset) -> io::Result<Self> {
+        let (path, index_interval) =
+            (log.dir.join(file_name(base, CLEANED_SUFFIX)), log.config().index_interval_bytes);
         let file =
-            files.disk().open(&path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-        let segment = Arc::new(Segment::bare(files, dir, base, 0));
+            log.files.disk().open(&path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
+        let segment = Arc::new(Segment::bare(&log.files, &log.dir, base, 0));
+        segment.allow_gaps_before(log.log_start());
         Ok(Self { path, segment, file, index_interval, written: 0, buffer: Vec::new(), removed: None })
     }
 
-    fn len(&self) -> u64 {
+    pub(in crate::log) fn len(&self) -> u64 {
         self.written + self.buffer.len() as u64
+    }
+
+    /// Leaves out offsets that a repair could not fill.
+    pub(in crate::log) fn leave_hole(&self, offsets: Range<Offset>) {
+        self.segment.holes.lock().push(Hole { offsets, bytes: self.len()..self.len() });
     }
 
     pub(super) fn facts(&self) -> SegmentFacts {
         SegmentFacts { len: self.len(), ..self.segment.facts() }
     }
 
-    pub(super) fn keep(&mut self, batch: &Batch) -> io::Result<()> {
+    pub(in crate::log) fn keep(&mut self, batch: &Batch) -> io::Result<()> {
         self.end_run();
         self.push(batch);
         if self.buffer.len() >= WRITE_BYTES { self.write() } else { Ok(()) }
@@ -93,7 +96,7 @@ impl Output {
     }
 
     /// Makes the file durable. Records without timestamps count as appended at `changed`.
-    pub(super) fn finish(&mut self, changed: Timestamp) -> io::Result<()> {
+    pub(in crate::log) fn finish(&mut self, changed: Timestamp) -> io::Result<()> {
         self.end_run();
         self.write()?;
         self.file.sync_data()?;

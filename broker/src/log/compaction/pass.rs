@@ -18,7 +18,7 @@ use super::{Cleaned, CleanerResources, State, Swap};
 use crate::log::policy::CompactionConfig;
 use crate::log::reader::walked;
 use crate::log::segment::Segment;
-use crate::log::{Log, LogError, replay_fence};
+use crate::log::{Log, LogError};
 
 /// Bytes that are read at once.
 const READ_BYTES: usize = 256 << 10;
@@ -49,8 +49,7 @@ impl Pass<'_, '_> {
         let invisible = self.invisible(planned)?;
         let (map, upto) = self.map_keys(before.first_dirty..planned, &invisible)?;
         let mut filter = Filter::new(map.finish(), invisible, log.last_batches(), self.expiry());
-        replay_fence::write(log.files.disk().as_ref(), &log.dir, self.state.checkpointed.journal)
-            .map_err(|error| LogError::io("write the replay fence in", &log.dir, error))?;
+        log.allow_swap_before(upto)?;
         let sources = self.sources(&(Offset::ZERO..upto));
         let (mut rest, mut bytes_after) = (&sources[..], 0);
         while !rest.is_empty() {
@@ -131,8 +130,7 @@ impl Pass<'_, '_> {
     ) -> Result<u64, LogError> {
         let (log, config, base) = (self.log, self.log.config(), sources[0].segment.base);
         let failed = |error| LogError::io("write a cleaned segment in", &log.dir, error);
-        let mut output =
-            Output::create(&log.files, &log.dir, base, config.index_interval_bytes).map_err(failed)?;
+        let mut output = Output::create(log, base).map_err(failed)?;
         let mut swap = Swap { old: Vec::new(), new: Arc::clone(&output.segment), offsets: base..base };
         let mut changed = Timestamp::NONE;
         for source in sources.iter().take(MERGED_MAX) {
@@ -153,6 +151,7 @@ impl Pass<'_, '_> {
         }
         *sources = &sources[swap.old.len()..];
         output.finish(changed).map_err(failed)?;
+        log.check_cleanable(self.state.truncated_at)?;
         log.commit_swap(&output.path, swap, self.state.truncated_at)?;
         Ok(output.segment.len())
     }
@@ -162,13 +161,17 @@ impl Pass<'_, '_> {
         let segment = source.segment.as_ref();
         let corrupt = |position| LogError::Corrupt { path: segment.path().to_owned(), position };
         let (mut buffer, mut position, mut next) = (BytesMut::new(), 0, segment.base);
+        let epochs = self.log.writer.lock().epochs.clone();
         while position < segment.len() {
             self.fill(&mut buffer, segment, position, HEADER_LEN)?;
             let header = BatchHeader::decode(&buffer).map_err(|_| corrupt(position))?;
             self.fill(&mut buffer, segment, position, header.total_len())?;
             let batch =
                 Batch { header, payload: buffer.split_to(header.total_len()).freeze().slice(HEADER_LEN..) };
-            if !self.follows(next, header.base_offset) || batch.check_crc().is_err() {
+            if !segment.follows(next, header.base_offset)
+                || !epochs.admits(&header)
+                || batch.check_crc().is_err()
+            {
                 return Err(corrupt(position));
             }
             if visit(&batch)?.is_break() {
@@ -176,12 +179,7 @@ impl Pass<'_, '_> {
             }
             (position, next) = (position + batch.len() as u64, header.next_offset());
         }
-        if self.follows(next, source.end) { Ok(()) } else { Err(corrupt(position)) }
-    }
-
-    /// Offsets are contiguous, except that a truncation can leave a hole before the log start.
-    fn follows(&self, expected: Offset, found: Offset) -> bool {
-        (expected..=expected.max(self.log.log_start())).contains(&found)
+        if segment.follows(next, source.end) { Ok(()) } else { Err(corrupt(position)) }
     }
 
     /// Reads until `buffer`, which begins at `position` of `segment`, has `needed` bytes.

@@ -13,6 +13,7 @@ mod checkpointing;
 mod probing;
 mod rewrite;
 mod strays;
+mod suspicion;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,7 @@ use std::time::Duration;
 
 use loggos_protocol::ids::{PartitionId, Timestamp, TopicId, TopicName};
 use loggos_storage::disk::Disk;
-use loggos_storage::journal::{Journal, JournalOptions, Lsn, Replayed, Space};
+use loggos_storage::journal::{Journal, JournalError, JournalOptions, Lsn, Replayed, Space};
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use super::checkpoint::{self, Checkpoint};
@@ -37,6 +38,7 @@ use super::recovery::{Found, Recovered, Recovery};
 use super::segment::is_damage;
 use super::{Log, LogConfig, LogError, LogId, Recorded, replay_fence};
 pub use probing::DiskSigns;
+pub use suspicion::ScrubPosition;
 
 /// The journal's folder.
 const JOURNAL: &str = "journal";
@@ -127,10 +129,10 @@ impl LogDir {
             fence => fence.map_err(failed("list the journal of"))?,
         };
         let checkpoint = match Checkpoint::read(disk.as_ref(), path) {
-            Ok(Some(checkpoint)) => Found::Whole(checkpoint),
+            Ok(Some(checkpoint)) if Some(checkpoint.lsn) >= fence => Found::Whole(checkpoint),
             Ok(None) if fence.is_none() => Found::Nothing,
-            Ok(None) => {
-                tracing::error!(path = %path.display(), "the checkpoint is missing; scanning all logs");
+            Ok(_) => {
+                tracing::error!(path = %path.display(), "the checkpoint is missing or outdated; scanning all logs");
                 Found::Damaged
             }
             Err(error) if is_damage(&error) => {
@@ -141,12 +143,27 @@ impl LogDir {
         };
         let from = match &checkpoint {
             Found::Whole(checkpoint) => Some(checkpoint.lsn),
-            Found::Nothing | Found::Damaged => None,
+            Found::Nothing => Some(Lsn::default()),
+            Found::Damaged => None,
         };
         let fence = fence.unwrap_or_default();
         let files = OpenFiles::new(Arc::clone(&disk), options.open_files);
         let mut recovery = Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock())?;
-        let journal = open_journal(&disk, path, options, from, &mut |replayed| recovery.replay(replayed))?;
+        let journal = match open_journal(&disk, path, options, from, &mut |replayed| {
+            recovery.replay(replayed)
+        }) {
+            Err(LogError::Journal(error @ JournalError::Id { .. })) => {
+                tracing::error!(%error, "the journal is unreadable; setting it aside and recovering from the segments");
+                recovery.lose_entries()?;
+                folders::move_aside(disk.as_ref(), &path.join(JOURNAL))
+                    .map_err(failed("set aside the journal of"))?;
+                open_journal(&disk, path, options, from, &mut |replayed| recovery.replay(replayed))?
+            }
+            opened => opened?,
+        };
+        if journal.durable_end() < fence {
+            recovery.lose_entries()?;
+        }
         let commit = Arc::new(Commit::new(journal, fence, &options)?);
         let Recovered { logs, untouched, changed, needs_checkpoint } = recovery.finish(&commit)?;
         let inner = Arc::new(Inner {

@@ -58,7 +58,7 @@ impl Inner {
                 // Neither the journal nor the page cache has it.
                 Ok(Some(position)) => {
                     let path = segment.path().to_owned();
-                    log.core.fail(&LogError::Corrupt { path, position });
+                    log.report(&LogError::Corrupt { path, position });
                 }
                 Err(error) => return Err(LogError::io("write again", segment.path(), error)),
             }

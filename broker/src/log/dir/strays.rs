@@ -6,10 +6,9 @@
 use std::sync::Arc;
 
 use super::LogDir;
+use crate::log::folders::STRAYS;
 use crate::log::{Log, LogError};
 
-/// The folder in the log directory.
-const FOLDER: &str = "stray";
 /// How long a stray replica is kept: seven days.
 const KEPT_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 
@@ -23,7 +22,7 @@ impl LogDir {
         if strays.is_empty() {
             return Ok(());
         }
-        let (disk, all) = (&self.inner.disk, self.path().join(FOLDER));
+        let (disk, all) = (&self.inner.disk, self.path().join(STRAYS));
         let folder = all.join((self.inner.clock)().to_string());
         // Afterwards the segments hold everything, and no replay looks for them.
         let mut ready = self.checkpoint().map_err(|error| error.to_string());
@@ -57,7 +56,7 @@ impl LogDir {
 
     /// Deletes the stray replicas whose week is over. Waits for the disk.
     pub fn expire_strays(&self) {
-        let (disk, all) = (&self.inner.disk, self.path().join(FOLDER));
+        let (disk, all) = (&self.inner.disk, self.path().join(STRAYS));
         let oldest = (self.inner.clock)().raw().saturating_sub(KEPT_MS);
         let folders = disk.list(&all).unwrap_or_default().into_iter();
         for old in folders.filter(|entry| entry.name.parse().is_ok_and(|time: i64| time < oldest)) {

@@ -73,7 +73,7 @@ impl Indexed {
     pub(in crate::log) fn note(&mut self, base: Offset, placed: &Placed, time: Timestamp, every: u64) {
         let Placed { position, header } = placed;
         if *position == 0 || self.since_entry >= every {
-            let relative = header.base_offset.raw() - base.raw();
+            let relative = header.base_offset.raw().wrapping_sub(base.raw());
             if let (Ok(relative), Ok(position)) = (u32::try_from(relative), u32::try_from(*position)) {
                 let max_before = if position == 0 { i64::MIN } else { self.max_timestamp.raw() };
                 self.index.push(IndexEntry { relative, position, max_before });
@@ -105,7 +105,9 @@ impl Segment {
         let from = self.hint(every, self.is_upto(offset))?;
         self.first_where(u64::from(from.position), self.len(), |placed| {
             let header = &placed.header;
-            if header.last_offset() < offset || header.record_count == 0 {
+            // The length confirms the count, whose checksum isn't read here.
+            if header.last_offset() < offset || (header.record_count == 0 && header.total_len() == HEADER_LEN)
+            {
                 return Ok(false);
             }
             if header.base_offset >= offset || !header.is_sparse() {
@@ -198,38 +200,29 @@ impl Segment {
         Ok(found)
     }
 
-    /// Where to cut so that neither the batch that holds `offset` stays nor one that can't be told from its neighbours:
-    /// the offset that is next then, and the place.
-    pub(in crate::log) fn place_before(&self, offset: Offset, every: u64) -> io::Result<(Offset, u64)> {
-        let from = match self.hint(every, self.is_upto(offset)) {
-            Err(error) if is_damage(&error) => IndexEntry::default(),
-            from => from?,
-        };
-        let mut cut = (Offset::new(self.base.raw() + i64::from(from.relative)), u64::from(from.position));
-        let walked = self.walk(cut.1, self.len(), &mut |placed| {
-            let is_before = placed.header.last_offset() < offset;
-            if is_before {
-                cut = (placed.header.next_offset(), placed.end());
-            }
-            is_before
-        });
-        match walked {
-            Err(error) if !is_damage(&error) => Err(error),
-            _ => Ok(cut),
+    /// Whether the last batch, or a known hole, ends with the file and with offset `end`.
+    pub(in crate::log) fn ends_at(&self, end: Offset, every: u64) -> io::Result<bool> {
+        let len = self.len();
+        if self.holes().last().is_some_and(|hole| hole.bytes.end == len && hole.offsets.end == end) {
+            return Ok(true);
         }
+        let last = self.find_ending_at(len, every)?;
+        Ok(self.follows(last.map_or(self.base, |last| last.header.next_offset()), end))
     }
 
     /// From where to walk. An index that can't be read, or points at another batch, is made anew.
     fn hint(&self, every: u64, before: impl Fn(&IndexEntry) -> bool) -> io::Result<IndexEntry> {
         let look = || {
             let found = self.index.lock().index.last_where(self.disk(), self.len(), &before)?;
-            let entry = found.unwrap_or_default();
+            let Some(entry) = found.filter(|entry| entry.position > 0) else {
+                return Ok(found.unwrap_or_default());
+            };
             let mut head = [0; HEADER_LEN];
             let read = self.file()?.read_exact_at(&mut head, entry.position.into());
             // Where the segment itself is damaged, the walk tells.
             let base =
                 read.ok().and_then(|()| BatchHeader::decode(&head).ok()).map(|header| header.base_offset);
-            let fits = base.is_none_or(|base| base.raw() - self.base.raw() == i64::from(entry.relative));
+            let fits = base.is_none_or(|base| base == self.base.plus(entry.relative.into()));
             if fits { Ok(entry) } else { Err(damaged("it points at another batch")) }
         };
         look().or_else(|error: io::Error| {
@@ -245,7 +238,7 @@ impl Segment {
     }
 
     /// Visits the headers of the whole batches in `from..end` until `visit` says false; gives where it stopped.
-    /// Something that can't be a header is `InvalidData`.
+    /// Known holes are passed over. Something that can't be a header, or doesn't continue the offsets, is `InvalidData`.
     pub(in crate::log) fn walk(
         &self,
         from: u64,
@@ -255,7 +248,15 @@ impl Segment {
         let file = self.file()?;
         let mut buffer = vec![0; WALK_BYTES.min((end.saturating_sub(from)) as usize).max(HEADER_LEN)];
         let (mut at, mut start, mut held) = (from, from, 0usize);
-        while at + HEADER_LEN as u64 <= end {
+        let mut holes = self.holes().into_iter().skip_while(|hole| hole.bytes.start < from).peekable();
+        let mut expected = (from == 0).then_some(self.base);
+        loop {
+            while let Some(hole) = holes.next_if(|hole| hole.bytes.start == at) {
+                (at, expected) = (hole.bytes.end.min(end), Some(hole.offsets.end));
+            }
+            if at + HEADER_LEN as u64 > end {
+                break;
+            }
             let within = (at - start) as usize;
             if at < start || within + HEADER_LEN > held {
                 (start, held) = (at, 0);
@@ -276,6 +277,10 @@ impl Segment {
                 continue;
             }
             let header = BatchHeader::decode(&buffer[within..held]).map_err(damaged)?;
+            if expected.is_some_and(|expected| !self.follows(expected, header.base_offset)) {
+                return Err(damaged("a batch doesn't continue the offsets"));
+            }
+            expected = Some(header.next_offset());
             let placed = Placed { position: at, header };
             if placed.end() > end || !visit(placed) {
                 break;
@@ -309,7 +314,7 @@ impl Segment {
     }
 
     /// The same, beside appends; it's closed again if it was and `stays_sealed`.
-    fn rebuild(&self, every: u64, stays_sealed: bool) -> io::Result<()> {
+    pub(in crate::log) fn rebuild(&self, every: u64, stays_sealed: bool) -> io::Result<()> {
         let cuts = self.index.lock().cuts;
         let mut fresh = Indexed::new(self.index_path.clone());
         let walked = self.index_from(0, &mut fresh, every)?;
@@ -375,7 +380,7 @@ impl Segment {
         let mut failed = Ok(());
         let walked = self.walk(u64::from(last.position), self.len(), &mut |placed| {
             if placed.position == u64::from(last.position) {
-                fits = placed.header.base_offset.raw() - self.base.raw() == i64::from(last.relative);
+                fits = placed.header.base_offset == self.base.plus(last.relative.into());
             }
             match self.time_of(&placed) {
                 Ok(time) => behind.push((placed, time)),

@@ -5,13 +5,14 @@
 //! `lookup`'s. Called by `log`, `reader` and `recovery`.
 
 mod cleaned;
+mod holes;
 mod lookup;
 
 use std::fmt;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use loggos_protocol::batch::Batch;
@@ -23,6 +24,7 @@ use super::index::Index;
 use super::open_files::{OpenFiles, SegmentFile};
 use super::policy::SegmentFacts;
 pub(super) use cleaned::EmptyPairs;
+pub(super) use holes::{Hole, Scanner};
 use lookup::Indexed;
 pub(super) use lookup::{Placed, is_damage};
 
@@ -50,6 +52,9 @@ pub(super) struct Segment {
     /// Bytes before this were there at the start, and are checked at their first read; then up to where they were.
     pub unchecked: Mutex<Unchecked>,
     pub empty_pairs: Mutex<EmptyPairs>,
+    /// What a survey has found corrupt or missing, in order. Lookups and reads pass over it.
+    pub holes: Mutex<Vec<Hole>>,
+    gaps_before: AtomicI64,
 }
 
 /// Which of the bytes from before this start were checked.
@@ -144,6 +149,8 @@ impl Segment {
             index_path,
             unchecked: Mutex::new(Unchecked::default()),
             empty_pairs: Mutex::default(),
+            holes: Mutex::default(),
+            gaps_before: AtomicI64::new(0),
         }
     }
 
@@ -161,6 +168,14 @@ impl Segment {
 
     pub(super) fn file(&self) -> io::Result<Arc<dyn DiskFile>> {
         Ok(self.file.open()?)
+    }
+
+    /// Replaces a file that somebody has removed by an empty one.
+    pub(super) fn create_if_removed(&self) -> io::Result<()> {
+        match self.file.open() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.file.make(),
+            opened => opened.map(drop),
+        }
     }
 
     /// Appends one batch, header and payload side by side, at the end. On an error the file is as it was.
@@ -280,6 +295,11 @@ impl Segment {
         self.name_changes_synced.load(Ordering::Acquire) == self.name_changes.load(Ordering::Acquire)
     }
 
+    /// Whether the byte at `position` is synced, so that the page cache may drop it.
+    pub(super) fn is_synced_at(&self, position: u64) -> bool {
+        position < self.file.synced_len()
+    }
+
     pub(super) fn is_dirty(&self) -> bool {
         !self.is_named() || self.file.is_unsynced()
     }
@@ -340,17 +360,24 @@ impl Segment {
         });
         match walked.and(failed) {
             Err(error) if !is_damage(&error) => return Err(error),
-            _ if at < self.len() => return Ok(Some(at)),
             _ => {}
         }
+        self.unchecked.lock().doubt(from, self.len());
         self.file.refilled();
-        Ok(None)
+        Ok((at < self.len()).then_some(at))
     }
 
     /// Cuts the file at `position`; what is before it is indexed anew.
     pub(super) fn cut(&self, position: u64, every: u64) -> io::Result<()> {
         self.shorten(position)?;
-        self.rebuild_index(every)
+        match self.rebuild_index(every) {
+            // Lookups walk from the start until a survey has found the corruption.
+            Err(error) if is_damage(&error) => {
+                self.index.lock().index = Index::new(self.index_path.clone());
+                Ok(())
+            }
+            rebuilt => rebuilt,
+        }
     }
 
     /// Cuts the file at `position`, and leaves the index to be looked at later.
@@ -358,6 +385,7 @@ impl Segment {
         self.index.lock().cuts += 1;
         self.file.shorten(position)?;
         self.empty_pairs.lock().truncate(position);
+        self.holes.lock().retain(|hole| hole.bytes.start < position);
         self.reserved.store(0, Ordering::Relaxed);
         let mut unchecked = self.unchecked.lock();
         unchecked.end = unchecked.end.min(position);

@@ -75,7 +75,7 @@ fn deliberate_bugs_are_found() {
         assert!((0..60).any(finds), "{bug:?} is not found");
     }
     let error = crash_at_each_step(Some(Bug::SwapNotSynced)).expect_err("a loss");
-    assert!(error.to_string().contains("offsets are missing"), "{error}");
+    assert!(error.to_string().contains("missing"), "{error}");
 }
 
 #[test]

@@ -54,10 +54,7 @@ impl World {
             82..94 => self.follow()?,
             94..96 => self.catch_up()?,
             96..99 => self.change_leader()?,
-            _ => {
-                let damaged = self.rng.random_range(0..=self.follower.log.log_end().raw());
-                self.follower.log.cut_damage(Offset::new(damaged))?;
-            }
+            _ => self.follower.log.truncate_to(Offset::ZERO)?,
         }
         Ok(())
     }
@@ -127,12 +124,10 @@ impl World {
             if loses_checkpoint {
                 replica.disk.rot(&Path::new(DIR).join("checkpoint"), 5);
             }
-            let is_behind = replica.log.log_end() < self.model.end;
             *replica = replica.after_crash(self.rng.random())?;
-            // Without a checkpoint, appends from before a repair may not fit the emptied log. It is repaired again.
-            if loses_checkpoint && is_behind && replica.log.is_damaged() {
-                replica.log.cut_damage(Offset::ZERO)?;
-            }
+            ensure(replica.log.holes().is_empty(), "a crash is taken for corruption")?;
+            replica.dir.clear_suspicion()?;
+            replica.log.trust();
         } else if !matches!(cleaned, Err(LogError::Full { .. })) {
             cleaned?;
         }
