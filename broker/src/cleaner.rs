@@ -1,17 +1,20 @@
-//! The log cleaner: compacts this broker's replicas, the most urgent first, on one thread of low priority.
+//! The log cleaner: compacts this broker's replicas, the most urgent first, on one thread of low priority. It also erases
+//! deleted records from the segments that have them.
 //!
 //! Run as a task by `broker`.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use loggos_protocol::ids::{Offset, PartitionId, TopicId};
 use loggos_registry::clock;
 use tokio::sync::oneshot;
 
 use crate::config::BrokerConfigs;
 use crate::features;
-use crate::log::CleanerResources;
+use crate::log::{CleanerResources, LogError};
 use crate::metadata::{Metadata, View};
 use crate::partition::{Partition, Table};
 
@@ -25,16 +28,37 @@ const THROTTLE_MAX: Duration = Duration::from_secs(10);
 /// How much the cleaner's thread yields to the threads that serve clients.
 const NICENESS: i32 = 5;
 
+/// The first segments that have deleted records, each with the time since when.
+#[derive(Default)]
+struct PartlyDeleted(HashMap<(TopicId, PartitionId, Offset), Instant>);
+
+impl PartlyDeleted {
+    /// Those that have lasted for `delay`. A segment that retention is about to delete isn't worth rewriting.
+    fn due(&mut self, partitions: &[Arc<Partition>], delay: Duration) -> Vec<Arc<Partition>> {
+        let (before, mut due) = (std::mem::take(&mut self.0), Vec::new());
+        for partition in partitions {
+            let Some(base) = partition.log().partly_deleted_segment() else { continue };
+            let key = (partition.topic_id(), partition.id(), base);
+            let since = before.get(&key).copied().unwrap_or_else(Instant::now);
+            self.0.insert(key, since);
+            due.extend((since.elapsed() >= delay).then(|| Arc::clone(partition)));
+        }
+        due
+    }
+}
+
 /// Runs a round every `log.cleaner.backoff.ms`.
 pub async fn run(metadata: Metadata, table: Arc<Table>) {
-    let mut has_backlog = false;
+    let (mut has_backlog, mut partly_deleted) = (false, PartlyDeleted::default());
     loop {
         if !std::mem::take(&mut has_backlog) {
             tokio::time::sleep(table.configs().duration("log.cleaner.backoff.ms").max(BACKOFF_MIN)).await;
         }
         let mut partitions = table.all();
+        let erased =
+            partly_deleted.due(&partitions, table.configs().duration("loggos.checkpoint.interval.ms") / 2);
         partitions.retain(|partition| partition.config().log.compaction.is_some());
-        if partitions.is_empty() {
+        if partitions.is_empty() && erased.is_empty() {
             continue;
         }
         let paused = pause_reason(&table.configs(), &metadata.view());
@@ -44,6 +68,7 @@ pub async fn run(metadata: Metadata, table: Arc<Table>) {
             if cfg!(target_os = "linux") {
                 let _ = rustix::process::nice(NICENESS);
             }
+            erase(&table, erased);
             let _ = done.send(round(&table, &partitions, paused));
         });
         match spawned {
@@ -75,19 +100,44 @@ fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static s
         while partition.log().awaits_checkpoint() && Instant::now() < deadline {
             thread::sleep(CHECKPOINT_POLL);
         }
-        let mut last_read = Instant::now();
         has_backlog |= partition.clean(CleanerResources {
             offset_map_bytes: usize::try_from(table.configs().number("log.cleaner.dedupe.buffer.size"))
                 .unwrap_or(0),
             hash_secret: rand::random(),
-            throttle: &mut |bytes| {
-                metrics::counter!("loggos_compaction_read_bytes_total").increment(bytes as u64);
-                thread::sleep(read_time(&table.configs(), bytes).saturating_sub(last_read.elapsed()));
-                last_read = Instant::now();
-            },
+            throttle: &mut throttle(table),
         });
     }
     has_backlog
+}
+
+/// Rewrites first segments without their deleted records.
+fn erase(table: &Table, mut partitions: Vec<Arc<Partition>>) {
+    let deadline = Instant::now() + CHECKPOINT_DEADLINE;
+    loop {
+        partitions.retain(|partition| match partition.log().erase_deleted(&mut throttle(table)) {
+            Ok(is_done) => !is_done,
+            // A hole is reported by the repairer.
+            Err(LogError::Closed | LogError::Missing { .. }) => false,
+            Err(error) => {
+                tracing::warn!(topic = %partition.topic(), partition = %partition.id(), %error, "can't erase deleted records; retrying");
+                false
+            }
+        });
+        if partitions.is_empty() || Instant::now() >= deadline {
+            return;
+        }
+        thread::sleep(BACKOFF_MIN);
+    }
+}
+
+/// Counts each read, and sleeps to keep to `log.cleaner.io.max.bytes.per.second`.
+fn throttle(table: &Table) -> impl FnMut(usize) {
+    let mut last_read = Instant::now();
+    move |bytes| {
+        metrics::counter!("loggos_compaction_read_bytes_total").increment(bytes as u64);
+        thread::sleep(read_time(&table.configs(), bytes).saturating_sub(last_read.elapsed()));
+        last_read = Instant::now();
+    }
 }
 
 /// How long a read of `bytes` must take.

@@ -30,6 +30,8 @@ use crate::security::{Access, Throttle};
 const TOPIC_IDS: i16 = 13;
 /// The first version in which consumers say where they are (KIP-392).
 const RACKS: i16 = 11;
+/// The last version of kafka-go's reader, which can't parse two empty batches in a row.
+const KAFKA_GO: i16 = 10;
 /// The epoch of a request that ends its session, or has none.
 const FINAL_EPOCH: i32 = -1;
 /// The replica id of a consumer that reads every replica to compare them (kafka-replica-verification).
@@ -136,6 +138,7 @@ async fn handle(
         rack,
         tells_marks: session.follows && context.has_rack(),
         is_full,
+        avoids_empty_pairs: header.version <= KAFKA_GO && !session.follows,
         is_over_quota: allowance.is_none(),
         access: access.clone(),
     };
@@ -175,6 +178,7 @@ struct Limits {
     tells_marks: bool,
     /// Whether every partition is answered for, and not only those with news.
     is_full: bool,
+    avoids_empty_pairs: bool,
     /// Whether the client is throttled, and so gets no records.
     is_over_quota: bool,
     access: Access,
@@ -462,6 +466,11 @@ fn read(
             found.log_start = read.log_start;
             found.diverging = read.diverging;
             found.records = read.slice;
+            found
+                .records
+                .iter_mut()
+                .filter(|_| limits.avoids_empty_pairs)
+                .for_each(LogSlice::avoid_empty_pairs);
             let aborted = read.aborted.iter().map(|aborted| (aborted.producer_id, aborted.first_offset));
             found.transactions.aborted = limits.read_committed.then(|| aborted.collect());
             found.transactions.last_stable_offset = read.last_stable_offset;

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::break_even::BreakEven;
 use super::entry::Written;
+use super::journal_erasure::JournalErasure;
 use super::sync_pool::{self, SyncPool};
 use super::{Core, Log, LogDirOptions, LogError};
 
@@ -32,6 +33,7 @@ pub(super) struct Commit {
     journal: Journal,
     syncs: Arc<SyncPool>,
     pub break_even: BreakEven,
+    pub erasure: JournalErasure,
     /// No replay undoes anything by an entry before this place.
     fence: Mutex<Lsn>,
     /// Bytes that have bypassed the journal since the last checkpoint.
@@ -76,6 +78,7 @@ impl Commit {
             journal,
             syncs,
             break_even: BreakEven::new(fixed),
+            erasure: JournalErasure::default(),
             fence: Mutex::new(fence),
             bypassed: AtomicUsize::new(0),
             journalled_total: metrics::counter!("loggos_flushed_bytes_total", "route" => "journal"),

@@ -185,6 +185,9 @@ impl Log {
         if integrity.is_start_unknown && leader_start < start && starts_with_segment {
             return Uncertain::Start;
         }
+        if self.is_truncated_into_cleaned() {
+            return Uncertain::From(start);
+        }
         // One leader writes each offset once, so only records of two epochs can be mixed up.
         match integrity.certain_end.map(|end| end.max(start)).filter(|end| *end < self.log_end()) {
             Some(end) if !self.writer.lock().epochs.is_one_epoch_from(end) => Uncertain::From(end),

@@ -9,6 +9,7 @@
 //! | `truncation` | cuts at the end |
 //! | `retention` | expired and deleted records at the start |
 //! | `compaction`, `swap`, `replay_fence` | keeping the latest record of each key; replacing segment files |
+//! | `erasure`, `journal_erasure` | removing deleted records from the first segment, and from the journal |
 //! | `aside` | what is kept of a truncation |
 //! | `scrub`, `integrity`, `repair` | scanning for corruption; what is known of it; filling holes |
 //! | `reader` | what the log gives to read: slices of files, bytes not read |
@@ -31,11 +32,13 @@ mod compaction;
 mod dir;
 mod entry;
 mod epochs;
+mod erasure;
 mod error;
 mod flush;
 mod folders;
 mod index;
 mod integrity;
+mod journal_erasure;
 mod open_files;
 mod policy;
 mod producer_files;
@@ -417,6 +420,9 @@ impl Log {
             appended.map_err(|error| LogError::io("append to", segment.path(), error)).inspect_err(failed)?;
         writer.epochs.appended(header);
         self.producers.lock().appended(batch, now);
+        if header.is_sparse() {
+            self.compaction.copied_sparse(header.next_offset());
+        }
         writer.changes += 1;
         self.tail.lock().push(header, segment.base, position);
         let written = Written { segment: segment.base, position, batch: batch.clone(), time };

@@ -95,7 +95,7 @@ pub struct LogSlice {
     has_more: bool,
     /// Whether its first batch has offsets without a record.
     starts_sparse: bool,
-    is_for_consumer: bool,
+    avoids_empty_pairs: bool,
 }
 
 impl LogSlice {
@@ -220,9 +220,17 @@ impl LogSlice {
         Ok(next)
     }
 
+    /// Ends the slice before two empty batches in a row, also those that a later check finds.
+    pub fn avoid_empty_pairs(&mut self) {
+        self.avoids_empty_pairs = true;
+        self.end_before_empty_pair();
+    }
+
     fn end_before_empty_pair(&mut self) {
         let pair = self.segment.empty_pairs.lock().first_after(self.position);
-        if let Some(end) = pair.filter(|end| self.is_for_consumer && *end < self.position + self.len as u64) {
+        if let Some(end) =
+            pair.filter(|end| self.avoids_empty_pairs && *end < self.position + self.len as u64)
+        {
             (self.len, self.has_more) = ((end - self.position) as usize, true);
         }
     }
@@ -303,7 +311,7 @@ impl Log {
             base,
             has_more,
             starts_sparse,
-            is_for_consumer: false,
+            avoids_empty_pairs: false,
         }))
     }
 
@@ -324,10 +332,6 @@ impl Log {
             && let Some(next) = next.filter(|next| *next < upto)
         {
             found = self.read(next, upto, limit)?;
-        }
-        if let Some(slice) = &mut found {
-            slice.is_for_consumer = true;
-            slice.end_before_empty_pair();
         }
         Ok(found)
     }

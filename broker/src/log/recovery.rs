@@ -191,11 +191,17 @@ impl Recovery {
             .map(|(base, ..)| *base)
             .zip(lengths)
             .filter(|(base, _)| *base < record.active);
+        let mut compaction = record.compaction;
+        if record.exact_epochs_from.is_none() {
+            // An earlier version wrote the checkpoint, and kept neither offset.
+            (compaction.cleaned_before, compaction.removed_before) =
+                (compaction.first_dirty, compaction.first_dirty);
+        }
         let mut epochs = Epochs::new(record.epochs);
         epochs.inexact_before(record.exact_epochs_from.unwrap_or(record.end));
         let log = Recovering {
             end: record.end,
-            compaction: record.compaction,
+            compaction,
             place: (record.active, record.active_len),
             epochs,
             producers,

@@ -54,9 +54,14 @@ impl Log {
 
     /// Those first of another replica's `batches` that are certainly the ones that this log had at `missing`.
     pub fn fitting(&self, missing: Range<Offset>, mut batches: Vec<Batch>) -> Vec<Batch> {
-        // The other replica may have compacted what this one hasn't, or the other way round.
+        // Where either replica has cleaned, the other's batches can lack a tombstone or bring back what one has deleted.
         if self.is_compacted() {
-            return Vec::new();
+            if missing.start < self.compaction.progress().cleaned_before
+                || self.has_removed_from(missing.start)
+            {
+                return Vec::new();
+            }
+            batches.truncate(batches.iter().take_while(|batch| !batch.header.is_sparse()).count());
         }
         if let Some(first) = batches.first_mut()
             && first.header.base_offset < missing.start

@@ -254,6 +254,9 @@ impl Recovering {
             self.epochs.inexact_before(header.base_offset);
         }
         self.epochs.appended(header);
+        if header.is_sparse() {
+            self.compaction.copied_sparse(header.next_offset());
+        }
         self.producers.appended(batch, now);
         self.end = header.next_offset();
         self.place = (place.0, place.1 + header.total_len() as u64);
@@ -271,7 +274,7 @@ impl Recovering {
         if self.end < end {
             return Ok(());
         }
-        self.compaction.truncate(end);
+        self.compaction.truncate(end, self.start);
         // The missing bytes were truncated since: that may have reached the disk before the crash.
         self.missing.retain(|missing| (missing.segment, missing.from) < place);
         self.missing.iter_mut().for_each(|missing| missing.upto = missing.upto.min(end));
@@ -398,6 +401,10 @@ impl Recovering {
             self.integrity.reported.extend(corrupt);
             self.survey(every).map_err(&failed)?;
             has_changed = true;
+        }
+        if start < self.end && self.end < self.compaction.cleaned_before {
+            // The crash came between a truncation and the emptying that it needs.
+            self.integrity.suspect_from(start);
         }
         assert!(start <= self.end, "{}: the log start lies behind the recovered end", self.id);
         Ok(has_changed)

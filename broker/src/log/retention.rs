@@ -33,6 +33,7 @@ impl Log {
         self.core.advance(offset);
         self.core.start.store(offset.raw(), Ordering::Release);
         writer.epochs.start_from(offset);
+        self.commit.erasure.request();
         writer.changes += 1;
         drop(writer);
         self.drop_before(offset)?;
@@ -40,7 +41,7 @@ impl Log {
     }
 
     /// Removes the segments that lie before `offset` as a whole.
-    fn drop_before(&self, offset: Offset) -> Result<(), LogError> {
+    pub(super) fn drop_before(&self, offset: Offset) -> Result<(), LogError> {
         let _files = self.lock_segment_files()?;
         let gone: Vec<Arc<Segment>> = {
             let mut segments = self.segments.write();

@@ -48,7 +48,7 @@ impl Log {
         let lsn =
             self.commit.change(entry::change(&self.core.id, &Change::Truncate { end, segment, position }))?;
         writer.unflushed.reset(lsn, end);
-        self.compaction.truncated(end);
+        self.compaction.truncated(end, self.log_start());
         self.core.start.fetch_min(end.raw(), Ordering::AcqRel);
         self.cut(end, segment, position)?;
         writer.epochs.truncate(end);

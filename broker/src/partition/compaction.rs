@@ -1,12 +1,16 @@
-//! Compacts one replica: how far it may be cleaned, and what follows a failure. Called by `cleaner`.
+//! Compacts one replica: how far it may be cleaned, what follows a failure, and which followers can't continue from it.
+//! Called by `cleaner` and `read`.
 
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
+use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::compaction::CompactionStatus;
 use loggos_registry::clock;
 
 use super::Partition;
+use super::replication::Fetched;
 use crate::log::{CleanerResources, CleaningBounds, LogError};
 
 /// The pause after a failed pass doubles between these bounds.
@@ -18,6 +22,8 @@ const RETRY_MAX: Duration = Duration::from_secs(600);
 pub(super) struct CleanerState {
     activity: Option<&'static str>,
     failure: Option<Failure>,
+    /// The followers that have copied their whole log from this leader, with the leader epoch of their last fetch.
+    first_copies: BTreeMap<BrokerId, (BrokerEpoch, LeaderEpoch)>,
 }
 
 struct Failure {
@@ -32,6 +38,25 @@ impl Partition {
         let (stable, role) = (self.last_stable_offset(), self.role());
         let fully_replicated = role.replicas.iter().all(|replica| role.isr.contains(replica));
         CleaningBounds { stable, fully_replicated, now: clock::now() }
+    }
+
+    /// Whether a follower whose log starts at `start` would continue it across a removed tombstone or marker. One that began
+    /// empty with this leader has none of the records that those applied to.
+    pub(super) fn must_copy_anew(&self, by: Fetched, start: Offset) -> bool {
+        if !self.log.has_removed_from(by.end) {
+            return false;
+        }
+        let (role, mut cleaner) = (self.role(), self.cleaner.lock());
+        // With consecutive epochs, no other broker has led in between.
+        let continues = |(life, epoch): &(BrokerEpoch, LeaderEpoch)| {
+            *life == by.life && role.leader_epoch <= epoch.next()
+        };
+        if by.end <= start || cleaner.first_copies.get(&by.broker).is_some_and(continues) {
+            cleaner.first_copies.insert(by.broker, (by.life, role.leader_epoch));
+            return false;
+        }
+        // An electable replica has all that was cleaned. It can lack only a batch that a mirror has written with gaps.
+        !role.isr.contains(&by.broker) && !role.elr.replicas.contains(&by.broker)
     }
 
     /// How far this replica is compacted; `None` if its policy has no `compact`.

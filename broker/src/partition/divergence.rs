@@ -41,6 +41,10 @@ pub enum Verdict {
     OutOfRange,
 }
 
+/// The end of a divergence that tells a follower to empty its log, although it agrees with the leader's: it would miss removed
+/// tombstones or markers. An earlier version truncates to its log start for it.
+pub const COPY_ANEW: Offset = Offset::new(-1);
+
 /// Judges a fetch on the leader.
 pub fn judge(asked: Asked, log: &impl Ends) -> Verdict {
     if asked.last_epoch != LeaderEpoch::NONE {
@@ -61,6 +65,8 @@ pub enum Remedy {
     Ignore,
     /// Cut everything from there on, and the epochs that have no record before it.
     TruncateTo(Offset),
+    /// Give up everything, of which the leader has what counts.
+    CopyAnew,
     /// Give up everything and go on there.
     RestartAt(Offset),
 }
@@ -80,6 +86,7 @@ pub fn remedy(
         Verdict::Serve => Remedy::Append,
         // An offset that was given up once is not filled again: its file begins behind it.
         Verdict::OutOfRange => Remedy::RestartAt(leader_start.max(log.start())),
+        Verdict::Diverging { end: COPY_ANEW, .. } => Remedy::CopyAnew,
         Verdict::Diverging { epoch, end } => {
             // Our own log may end that epoch, or the one before it, earlier than the leader's.
             let ours = log.epoch_end(epoch).map_or(log.start(), |(_, ours)| ours);
@@ -145,6 +152,7 @@ mod tests {
         assert_eq!(cut(told(1, 5)), Remedy::TruncateTo(Offset::new(5)));
         assert_eq!(cut(told(0, 3)), Remedy::TruncateTo(Offset::ZERO), "nothing in common");
         assert_eq!(cut(Verdict::Serve), Remedy::Append);
+        assert_eq!(cut(told(2, -1)), Remedy::CopyAnew);
         assert_eq!(does(asked(12, 2), Verdict::OutOfRange, 20), Remedy::RestartAt(Offset::new(20)));
         assert_eq!(does(asked(14, 2), told(1, 5), 0), Remedy::Ignore, "about a log that is no more");
         assert_eq!(does(asked(12, 3), told(1, 5), 0), Remedy::Ignore);

@@ -81,6 +81,14 @@ impl Partition {
                 }
                 self.put_aside(offset)?;
                 self.log.truncate_to(offset)?;
+                if self.log.is_truncated_into_cleaned() {
+                    tracing::warn!(%topic, %partition, %offset, "the truncated records had replaced earlier ones; copying the compacted log anew");
+                    self.log.restart_at(self.log.log_start())?;
+                }
+            }
+            Remedy::CopyAnew => {
+                tracing::warn!(%topic, %partition, %end, "the leader has removed tombstones or markers that this replica lacks; copying the log anew");
+                self.log.restart_at(self.log.log_start())?;
             }
             Remedy::RestartAt(offset) => {
                 tracing::warn!(%topic, %partition, %offset, %end, "replica is out of the leader's range; restarting its log at the leader's log start");
@@ -134,6 +142,7 @@ impl Partition {
         let _turn = self.follows(epoch)?;
         self.progress.change(|replication| replication.leader_says(high_watermark));
         self.log.replicated(self.high_watermark());
+        self.log.leader_cleans_before(high_watermark);
         Ok(())
     }
 }

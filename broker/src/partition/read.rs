@@ -126,6 +126,10 @@ impl Partition {
         }
         if let Asker::Follower(broker, life) = wanted.asker {
             let by = Fetched { broker, life, end: wanted.offset };
+            if self.must_copy_anew(by, wanted.log_start) {
+                let epoch = wanted.last_epoch.max(LeaderEpoch::new(0));
+                return Ok(Read { diverging: Some((epoch, divergence::COPY_ANEW)), ..self.empty_read() });
+            }
             self.progress.change(|replication| {
                 replication.fetched(by, clock::moment());
                 replication.starts_at(by, wanted.log_start);

@@ -57,6 +57,7 @@ pub(crate) enum Bug {
     IgnoresFollowersWithoutLease,
     StaysWithSickDisk,
     TrustsCorruptLogs,
+    ContinuesAcrossRemovals,
 }
 
 const BUGS: &[(Bug, Scenario)] = &[
@@ -73,6 +74,7 @@ const BUGS: &[(Bug, Scenario)] = &[
     (Bug::IgnoresFollowersWithoutLease, Scenario::Network),
     (Bug::StaysWithSickDisk, Scenario::SickDisk),
     (Bug::TrustsCorruptLogs, Scenario::Corruption),
+    (Bug::ContinuesAcrossRemovals, Scenario::Storm),
 ];
 
 fn variable(name: &str) -> Option<String> {

@@ -301,10 +301,16 @@ impl World {
         if table.dir().failure().is_none() && (self.rng.random_bool(0.04) || table.dir().journal_used() > 0.5)
         {
             let _ = table.dir().checkpoint();
+            if self.rng.random_bool(0.2) {
+                let _ = table.dir().erase_journal();
+            }
         }
         for partition in partitions {
             if self.is_compacted && self.rng.random_bool(0.06) {
                 self.compact(&table, &partition);
+            }
+            if partition.log().partly_deleted_segment().is_some() && self.rng.random_bool(0.05) {
+                let _ = partition.log().erase_deleted(&mut |_| {});
             }
             if self.faults.corrupted == Some(broker) && self.rng.random_bool(0.05) {
                 scrub(&partition);

@@ -194,7 +194,12 @@ impl World {
                 } else {
                     LeaderEpoch::new(request.last_fetched_epoch)
                 },
-                log_start: Offset::new(request.log_start_offset),
+                // The leader takes a log that starts at its end for an empty one.
+                log_start: Offset::new(if self.bug == Some(Bug::ContinuesAcrossRemovals) {
+                    request.fetch_offset
+                } else {
+                    request.log_start_offset
+                }),
                 max_bytes,
                 at_least_one: true,
                 asker: Asker::Follower(session.from.broker, session.life),

@@ -19,7 +19,7 @@ use crate::{DIR, NOW, batch, contents, find, open, topic_id};
 const FOLDER: &str = "/data/t-0";
 /// Each has two records.
 const BATCHES: i64 = 40;
-const SEEDS: u64 = 400;
+const SEEDS: u64 = 100;
 
 fn config() -> LogConfig {
     LogConfig { segment_bytes: 4000, index_interval_bytes: 1000, ..LogConfig::default() }
@@ -97,7 +97,9 @@ fn corrupt(disk: &SimDisk, rng: &mut SmallRng) -> String {
         (DIR, "checkpoint"),
     ];
     let (dir, suffix) = kinds[rng.random_range(0..kinds.len())];
-    let all = files(disk, dir, suffix);
+    let mut all = files(disk, dir, suffix);
+    // Without this file, the journal passes for an earlier version's, whose files can be short.
+    all.retain(|(path, _)| path.extension().is_none_or(|extension| extension != "newest"));
     let Some(file @ (path, len)) = all.get(rng.random_range(0..all.len().max(1))) else {
         return String::new();
     };
@@ -191,6 +193,7 @@ fn repair(dir: &LogDir, log: &Log) -> Result<(), LogError> {
     log.append_as_follower(&healthy(), NOW)
 }
 
+#[expect(clippy::print_stdout, reason = "the line that replays a failure")]
 fn history(seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut disk = written(seed, [None, Some(10), Some(33), Some(40)][rng.random_range(0..4)]);

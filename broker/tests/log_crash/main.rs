@@ -206,6 +206,8 @@ fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> 
         None => return Err("a log vanished".to_owned()),
     };
     match rng.random_range(0..36) {
+        35 if rng.random_bool(0.5) => drop(dir.erase_journal()),
+        34 if rng.random_bool(0.7) => drop(log.erase_deleted(&mut |_| {})),
         21..=30 => drop(dir.step_sync()),
         31 => log.set_config(draw_config(model.may_be_full, rng)),
         32 if rng.random_bool(0.3) => log.note_fetch(),

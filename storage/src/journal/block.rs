@@ -341,11 +341,11 @@ mod tests {
             entries in entries(),
             sector in 0..8usize,
             within in 0..SECTOR_HEAD + TEXT_HEAD + ENTRY_HEAD,
-            bit in 0..8,
+            bit in 0..8u8,
         ) {
             let mut bytes = group(&entries);
             let intact = decode(&bytes, 7, LAST, 8192);
-            bytes[sector * SECTOR + within] ^= 1 << bit;
+            bytes[sector * SECTOR + within] ^= 1u8 << bit;
             if matches!(decode(&bytes, 7, LAST, 8192), Found::Nothing | Found::Torn { .. }) {
                 prop_assert_eq!(decode_by_checksum(&bytes, 7, LAST, 8192), Some((4, intact)));
             }

@@ -57,6 +57,8 @@ pub(super) struct Files {
     id: u32,
     direct: bool,
     preparation: Preparation,
+    /// The files before this one are removed when they are released.
+    erased_before: u64,
 }
 
 /// The file that is made ready for what comes next. It gets its number when it is ready, and under that its name, so
@@ -110,7 +112,16 @@ impl Files {
             }
         };
         let direct = options.direct && can_go_direct(disk.as_ref(), dir);
-        Ok(Self { disk, dir: dir.to_owned(), options, live, id, direct, preparation: Preparation::None })
+        Ok(Self {
+            disk,
+            dir: dir.to_owned(),
+            options,
+            live,
+            id,
+            direct,
+            preparation: Preparation::None,
+            erased_before: 0,
+        })
     }
 
     pub(super) const fn id(&self) -> u32 {
@@ -312,6 +323,45 @@ impl Files {
             Preparation::None if self.is_full() => return self.recycle(number, released),
             other => self.preparation = other,
         }
+        match self.make_plain(number) {
+            Err(error) if error.is_full() => self.recycle(number, released),
+            made => made.map(Some),
+        }
+    }
+
+    /// A plain file as file `number`. Neither the prepared file nor any before it is used again.
+    pub(super) fn erase_before(&mut self, number: u64) -> Result<JournalFile, JournalError> {
+        self.await_preparation();
+        // One that has its name already is emptied.
+        self.preparation = Preparation::None;
+        match self.disk.remove_file(&self.dir.join(PREPARED)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(self.failed("erase", number, error));
+            }
+            _ => {}
+        }
+        let file = self.make_plain(number)?;
+        self.erased_before = number;
+        Ok(file)
+    }
+
+    /// Removes the erased files before file `released`, in the background.
+    pub(super) fn remove_erased(&mut self, released: u64) {
+        let count = self.live.partition_point(|number| *number < released.min(self.erased_before));
+        if count == 0 {
+            return;
+        }
+        let paths: Vec<_> = self.live.drain(..count).map(|number| path(&self.dir, number)).collect();
+        let (disk, dir) = (Arc::clone(&self.disk), self.dir.clone());
+        self.beside("journal-erase", move || {
+            let removed = paths.iter().try_for_each(|path| disk.remove_file(path)).and_then(|()| disk.sync_dir(&dir));
+            removed.inspect_err(|error| tracing::warn!(%error, "can't remove an erased journal file; it stays until a restart"))
+        });
+    }
+
+    fn make_plain(&mut self, number: u64) -> Result<JournalFile, JournalError> {
+        let (dir, path) = (self.dir.clone(), self.path(number));
+        let failed = |source| JournalError::io("make", &dir, source);
         if self.newest()? >= Some(number) {
             // An earlier attempt has recorded the file that is emptied now.
             newest::write(self.disk.as_ref(), &self.dir, self.live.last().copied()).map_err(failed)?;
@@ -322,14 +372,11 @@ impl Files {
         if let Err(error) = file.reserve(0, self.options.file_bytes).and_then(|()| self.extend(file.as_ref()))
         {
             self.disk.remove_file(&path).map_err(failed)?;
-            return match is_full(&error) {
-                true => self.recycle(number, released),
-                false => Err(failed(error)),
-            };
+            return Err(failed(error));
         }
         self.disk.sync_dir(&self.dir).map_err(failed)?;
         self.add(number)?;
-        Ok(Some(JournalFile { number, file, durable_writes: false, prepared: false, path }))
+        Ok(JournalFile { number, file, durable_writes: false, prepared: false, path })
     }
 
     /// The oldest file as file `number`, if nothing in it is needed any more.

@@ -234,6 +234,8 @@ struct Append {
     entries: Vec<Entry>,
     bytes: usize,
     done: Done,
+    /// Set by the writer if this erasure could begin a new file.
+    has_moved: Option<Arc<AtomicBool>>,
 }
 
 impl Journal {
@@ -301,7 +303,20 @@ impl Journal {
         if bytes > self.limit {
             return Err(JournalError::TooLarge { length: bytes, limit: self.limit });
         }
-        let append = Append { entries, bytes, done };
+        self.enqueue(Append { entries, bytes, done, has_moved: None });
+        Ok(())
+    }
+
+    /// Continues in a new file. The older ones are not reused: the first write after their release removes them. `done` gets
+    /// the end of the new file's first group, or `None` if there was no space for it.
+    pub fn erase(&self, done: impl FnOnce(Option<Lsn>) + Send + 'static) {
+        let has_moved = Arc::new(AtomicBool::new(false));
+        let theirs = Arc::clone(&has_moved);
+        let done: Done = Box::new(move |end| done(end.ok().filter(|_| theirs.load(Ordering::Relaxed))));
+        self.enqueue(Append { entries: Vec::new(), bytes: 0, done, has_moved: Some(has_moved) });
+    }
+
+    fn enqueue(&self, append: Append) {
         if let Some(writer) = self.inline.as_ref().filter(|_| !self.is_deferred.load(Ordering::Relaxed)) {
             let released = self.shared.queue.lock().released;
             let mut writer = writer.lock();
@@ -322,15 +337,13 @@ impl Journal {
                 Err(JournalError::Closed) => {}
                 Err(error) => self.shared.queue.lock().failed = Some(error.clone()),
             }
-            (append.done)(result);
-            return Ok(());
+            return (append.done)(result);
         }
         let mut queue = self.shared.queue.lock();
         let refusal = queue.failed.clone().or(queue.closed.then_some(JournalError::Closed));
         if let Some(refusal) = refusal {
             drop(queue);
-            (append.done)(Err(refusal));
-            return Ok(());
+            return (append.done)(Err(refusal));
         }
         queue.bytes += append.bytes;
         self.shared.crowded.store(queue.bytes > self.shared.pending_bytes_max, Ordering::Relaxed);
@@ -340,7 +353,6 @@ impl Journal {
         if first {
             self.shared.wake.notify_one();
         }
-        Ok(())
     }
 
     /// Makes an inline journal queue its appends as any other does, so that a simulation decides when they are written.

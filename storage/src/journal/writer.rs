@@ -2,6 +2,7 @@
 //! next. Called by the journal's handle.
 
 use std::io::IoSlice;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use memmap2::MmapMut;
@@ -112,6 +113,12 @@ impl Writer {
     pub(super) fn write(&mut self, group: &[Append], released: Lsn) -> Result<Option<Lsn>, JournalError> {
         let entries_len = group.iter().map(|append| append.bytes).sum();
         let len = block::disk_len(entries_len);
+        self.files.remove_erased(released.position / self.files.file_bytes() as u64);
+        for has_moved in group.iter().filter_map(|append| append.has_moved.as_ref()) {
+            if !has_moved.load(Ordering::Relaxed) {
+                has_moved.store(self.move_to_new_file()?, Ordering::Relaxed);
+            }
+        }
         if !self.make_way(len as u64, released)? {
             return Ok(None);
         }
@@ -153,6 +160,22 @@ impl Writer {
         self.next_group += 1;
     }
 
+    /// Leaves the current file for one without old contents; false if there is no space for that.
+    fn move_to_new_file(&mut self) -> Result<bool, JournalError> {
+        let (file_bytes, number) = (self.files.file_bytes() as u64, self.next_number());
+        match self.files.erase_before(number) {
+            Ok(file) => (self.last.position, self.current) = (number * file_bytes, Some(file)),
+            Err(error) if error.is_full() => return Ok(false),
+            Err(error) => return Err(error),
+        }
+        Ok(true)
+    }
+
+    fn next_number(&self) -> u64 {
+        let first = self.last.position.div_ceil(self.files.file_bytes() as u64);
+        self.current.as_ref().map_or(first, |file| file.number + 1)
+    }
+
     /// Sees to it that the current file has room for `len` bytes; false when the ring is full.
     fn make_way(&mut self, len: u64, released: Lsn) -> Result<bool, JournalError> {
         let file_bytes = self.files.file_bytes() as u64;
@@ -163,9 +186,7 @@ impl Writer {
                 return Ok(true);
             }
         }
-        let number =
-            self.current.as_ref().map_or(self.last.position.div_ceil(file_bytes), |file| file.number + 1);
-        let file = match self.files.next(number, released.position / file_bytes) {
+        let file = match self.files.next(self.next_number(), released.position / file_bytes) {
             Ok(Some(file)) => file,
             Ok(None) => return Ok(false),
             // Names take space, too.
@@ -212,7 +233,7 @@ impl Writer {
             }
         }
         let crowded = queue.bytes > shared.pending_bytes_max;
-        shared.crowded.store(crowded, std::sync::atomic::Ordering::Relaxed);
+        shared.crowded.store(crowded, Ordering::Relaxed);
         let waiters = if crowded { Vec::new() } else { std::mem::take(&mut queue.room_waiters) };
         drop(queue);
         for append in group {

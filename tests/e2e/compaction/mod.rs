@@ -1,6 +1,7 @@
 //! Compacted topics: their policies, replicas and readers, and the frameworks that depend on them.
 
 mod connect;
+mod erasure;
 mod jvm;
 mod policies;
 mod readers;

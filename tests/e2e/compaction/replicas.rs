@@ -41,3 +41,43 @@ fn an_absent_replica_misses_no_tombstone_and_a_corrupt_one_is_repaired() {
     cluster.brokers[0].stop();
     wait_for_records(&cluster.brokers[1], "5:a=4 6:b=1");
 }
+
+#[test]
+fn a_restored_replica_revives_no_deleted_key() {
+    let mut cluster = Cluster::combined(&EAGER);
+    Client::connect(&cluster.brokers[0]).create(TOPIC, &[11, 12], &COMPACT);
+    write(&cluster.brokers[0], "kept=1 deleted=1");
+    let dir = cluster.brokers[1].data_dir().join("broker");
+    let backup = dir.with_extension("backup");
+    cluster.brokers[1].stop();
+    assert!(std::process::Command::new("cp").arg("-a").args([&dir, &backup]).status().expect("cp").success());
+    cluster.brokers[1].restart();
+    write(&cluster.brokers[0], "deleted= last=1");
+    wait_for_records(&cluster.brokers[0], "0:kept=1 3:last=1");
+
+    cluster.brokers[1].stop();
+    std::fs::remove_dir_all(&dir).and_then(|()| std::fs::rename(&backup, &dir)).expect("restored");
+    cluster.brokers[1].restart();
+    eventually("it is in sync again", || cluster.in_sync(TOPIC) == Some(2));
+    cluster.brokers[0].stop();
+    wait_for_records(&cluster.brokers[1], "0:kept=1 3:last=1");
+}
+
+#[test]
+fn a_replica_that_is_truncated_into_its_cleaned_part_gets_the_old_value_back() {
+    let mut cluster = Cluster::combined(&EAGER);
+    let unclean = [("unclean.leader.election.enable", "true"), ("min.insync.replicas", "1")];
+    Client::connect(&cluster.brokers[0]).create(TOPIC, &[11, 12], &[&COMPACT[..], &unclean].concat());
+    write(&cluster.brokers[0], "k=old");
+    write(&cluster.brokers[0], "other=1");
+    cluster.brokers[1].stop();
+    write(&cluster.brokers[0], "k=new");
+    wait_for_records(&cluster.brokers[0], "1:other=1 2:k=new");
+    cluster.brokers[0].stop();
+    cluster.brokers[1].restart();
+    write(&cluster.brokers[1], "after=1");
+    cluster.brokers[0].restart();
+    eventually("both are in sync", || cluster.in_sync(TOPIC) == Some(2));
+    cluster.brokers[1].stop();
+    wait_for_records(&cluster.brokers[0], "0:k=old 1:other=1 2:after=1");
+}

@@ -5,17 +5,20 @@
 //! | With a later committed record of its key, or aborted | At once |
 //! | Tombstone | After the delete horizon, which its first pass sets |
 //! | Transaction marker | After the delete horizon, which is set once its transaction has no records left |
-//! | Without a key, or undecodable | Never |
+//! | Without a key, or undecodable | Never; nor is a later tombstone for a key of an undecodable batch |
 //!
 //! Each known producer keeps the header of its last batch and its last marker, from which a new replica learns its
 //! sequence and epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use loggos_protocol::batch::{Batch, BatchHeader, Decompressed, RawRecord};
+use loggos_protocol::batch::{self, Batch, BatchHeader, Decompressed, RawRecord};
 use loggos_protocol::ids::{Offset, ProducerId, Timestamp};
 
 use super::offset_map::LatestOffsets;
+
+/// With more keys in undecodable batches, all later tombstones stay.
+const PINNED_KEYS_MAX: usize = 100_000;
 
 /// The batches that no `read_committed` consumer sees.
 pub(super) struct Invisible {
@@ -64,6 +67,8 @@ pub(super) struct Filter {
     expiry: Expiry,
     /// The producers whose current transaction has records left.
     with_records: BTreeSet<ProducerId>,
+    /// The keys of the batches that can't be rewritten, whose tombstones must stay; `None` stands for any key.
+    pinned: Option<BTreeSet<Vec<u8>>>,
     /// The earliest horizon among the batches that remain.
     pub next_horizon: Option<Timestamp>,
 }
@@ -75,7 +80,15 @@ impl Filter {
         last_batches: BTreeSet<Offset>,
         expiry: Expiry,
     ) -> Self {
-        Self { latest, invisible, last_batches, expiry, with_records: BTreeSet::new(), next_horizon: None }
+        Self {
+            latest,
+            invisible,
+            last_batches,
+            expiry,
+            with_records: BTreeSet::new(),
+            pinned: Some(BTreeSet::new()),
+            next_horizon: None,
+        }
     }
 
     pub(super) fn judge(&mut self, batch: &Batch) -> Verdict {
@@ -98,20 +111,31 @@ impl Filter {
         }
     }
 
+    /// Keeps a batch that can't be rewritten. Consumers may still read it.
+    fn pin(&mut self, batch: &Batch) -> Verdict {
+        let records = batch::records(batch).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        self.pinned = self.pinned.take().zip(records.ok()).and_then(|(mut pinned, records)| {
+            pinned.extend(records.into_iter().filter_map(|record| Some(record.key?.to_vec())));
+            (pinned.len() <= PINNED_KEYS_MAX).then_some(pinned)
+        });
+        Verdict::Keep
+    }
+
     /// Filters committed records, or a marker that nothing needs, which expires like a tombstone.
     fn filter_records(&mut self, batch: &Batch) -> Verdict {
         let (header, expiry) = (&batch.header, self.expiry);
-        let Ok(decompressed) = Decompressed::new(batch) else { return Verdict::Keep };
+        let Ok(decompressed) = Decompressed::new(batch) else { return self.pin(batch) };
         let Ok(mut records) = decompressed.records().collect::<Result<Vec<_>, _>>() else {
-            return Verdict::Keep;
+            return self.pin(batch);
         };
         if !header.is_control() {
             records.retain(|record| {
                 !record.key.is_some_and(|key| self.latest.is_superseded(key, record.offset))
             });
         }
+        let is_free = |key: &[u8]| self.pinned.as_ref().is_some_and(|pinned| !pinned.contains(key));
         let expires = |record: &RawRecord<'_>| {
-            (header.is_control() || (record.is_tombstone && record.key.is_some()))
+            (header.is_control() || (record.is_tombstone && record.key.is_some_and(is_free)))
                 && record.offset != expiry.last_visible
         };
         let horizon = header.delete_horizon().filter(|_| header.base_offset < expiry.first_dirty);
@@ -130,5 +154,46 @@ impl Filter {
         } else {
             Verdict::Replace(decompressed.rewrite(&records, horizon))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+
+    use super::super::offset_map::OffsetMap;
+    use super::*;
+
+    fn batch(offset: i64, key: &[u8], value: Option<&[u8]>) -> Batch {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.push(&RecordView { key: Some(key), value, headers: &[], timestamp: Timestamp::new(1) });
+        let mut batch = builder.build();
+        batch.header.base_offset = Offset::new(offset);
+        batch
+    }
+
+    #[test]
+    fn a_tombstone_outlives_an_undecodable_batch_with_its_key() {
+        let (now, end) = (Timestamp::new(9), Offset::new(9));
+        let expiry = Expiry {
+            now,
+            delete_retention_ms: 0,
+            first_dirty: end,
+            removable_before: end,
+            last_visible: end,
+        };
+        let invisible = Invisible { log_start: Offset::ZERO, aborted: BTreeMap::new() };
+        let mut filter =
+            Filter::new(OffsetMap::new(1000, [0; 16]).finish(), invisible, BTreeSet::new(), expiry);
+        // Two records with the same offset delta.
+        let mut twice = batch(0, b"pinned", Some(b"value"));
+        twice.payload = twice.payload.repeat(2).into();
+        (twice.header.record_count, twice.header.last_offset_delta) = (2, 1);
+        assert!(matches!(filter.judge(&twice), Verdict::Keep));
+        assert!(matches!(filter.judge(&batch(2, b"pinned", None)), Verdict::Keep));
+        let Verdict::Replace(expiring) = filter.judge(&batch(3, b"other", None)) else {
+            panic!("no horizon is set")
+        };
+        assert!(matches!(filter.judge(&expiring), Verdict::Remove));
     }
 }

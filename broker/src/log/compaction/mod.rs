@@ -81,6 +81,10 @@ struct State {
     truncated_at: u64,
     /// The writer's change count when the cleaner last asked for a checkpoint.
     requested_at: u64,
+    /// Whether a sparse batch was copied since the leader last told its high watermark.
+    has_copied_sparse: bool,
+    /// How far the leader may have cleaned the batches that were copied from it.
+    leader_cleaned_before: Offset,
 }
 
 /// What the last durable checkpoint says of the log.
@@ -90,6 +94,7 @@ struct Checkpointed {
     /// Recovery uses no file position in the segments before this offset, so they can be rewritten.
     sealed_before: Offset,
     journal: Lsn,
+    progress: Progress,
 }
 
 /// Consecutive segments and their replacement.
@@ -108,8 +113,16 @@ impl Compaction {
         self.state.lock().progress = progress;
     }
 
-    pub(super) fn truncated(&self, end: Offset) {
-        self.state.lock().progress.truncate(end);
+    pub(super) fn truncated(&self, end: Offset, start: Offset) {
+        let mut state = self.state.lock();
+        state.progress.truncate(end, start);
+        state.leader_cleaned_before = state.leader_cleaned_before.min(end);
+    }
+
+    pub(super) fn copied_sparse(&self, next: Offset) {
+        let mut state = self.state.lock();
+        state.progress.copied_sparse(next);
+        state.has_copied_sparse = true;
     }
 
     /// Notes that a checkpoint has become durable.
@@ -120,6 +133,7 @@ impl Compaction {
                 changes: recorded.changes,
                 sealed_before: record.active,
                 journal: record.since,
+                progress: record.compaction,
             };
         }
     }
@@ -147,7 +161,34 @@ impl Log {
 
     /// Whether the log is or was compacted, so that its replicas can differ.
     pub fn is_compacted(&self) -> bool {
-        self.config().compaction.is_some() || !self.compaction.progress().is_initial()
+        let progress = self.compaction.progress();
+        self.config().compaction.is_some()
+            || progress.last_cleaned.is_some()
+            || progress.cleaned_before > Offset::ZERO
+    }
+
+    /// Whether a replica that has the records before `offset` may miss a tombstone or marker if it continues from this log.
+    pub fn has_removed_from(&self, offset: Offset) -> bool {
+        offset < self.compaction.progress().removed_before && self.is_compacted()
+    }
+
+    /// Whether a truncation has taken records for which earlier ones were removed, so that the log must be copied anew.
+    pub fn is_truncated_into_cleaned(&self) -> bool {
+        let end = self.log_end();
+        self.log_start() < end && end < self.compaction.progress().cleaned_before
+    }
+
+    /// Notes the leader's high watermark, which bounds its cleaning of the batches that were copied from it.
+    pub fn leader_cleans_before(&self, high_watermark: Offset) {
+        if self.config().compaction.is_none() {
+            return;
+        }
+        let mut state = self.compaction.state.lock();
+        if std::mem::take(&mut state.has_copied_sparse) {
+            state.leader_cleaned_before = high_watermark;
+        }
+        let copied = state.leader_cleaned_before.min(self.log_end());
+        state.progress.cleaned_before = state.progress.cleaned_before.max(copied);
     }
 
     /// Closes the active segment if it is due. If a pass is due, requests the checkpoint that must precede it and returns
@@ -166,7 +207,13 @@ impl Log {
         };
         let mut writer = self.writer.lock();
         writer.changes += 1;
-        self.compaction.state.lock().requested_at = writer.changes;
+        let mut state = self.compaction.state.lock();
+        state.requested_at = writer.changes;
+        let progress = &mut state.progress;
+        progress.cleaned_before = progress.cleaned_before.max(plan.upto.min(self.log_end()));
+        if bounds.fully_replicated && progress.next_horizon.is_some_and(|horizon| horizon <= bounds.now) {
+            progress.removed_before = progress.removed_before.max(progress.first_dirty);
+        }
         self.commit.want_checkpoint();
         Ok(Some(plan.urgency))
     }
@@ -194,7 +241,10 @@ impl Log {
         drop(self.lock_segment_files()?);
         let (state, start) = (*self.compaction.state.lock(), self.log_start());
         let Some(planner) = self.planner() else { return Ok(None) };
-        let Some(plan) = planner.plan(bounds, state.checkpointed.sealed_before) else { return Ok(None) };
+        let Checkpointed { sealed_before, progress, .. } = state.checkpointed;
+        let Some(plan) = planner.plan(bounds, sealed_before.min(progress.cleaned_before)) else {
+            return Ok(None);
+        };
         let mut pass = Pass { log: self, state, config: planner.config, bounds, resources };
         match pass.run(plan.upto) {
             Err(LogError::Closed) => Ok(None),
@@ -213,7 +263,8 @@ impl Log {
         let mut writer = self.writer.lock();
         if self.check_cleanable(truncated_at).is_ok() {
             self.producers.lock().forget_aborted_before(progress.first_dirty);
-            self.compaction.restore(progress);
+            let Progress { cleaned_before, removed_before, .. } = self.compaction.progress();
+            self.compaction.restore(Progress { cleaned_before, removed_before, ..progress });
             writer.changes += 1;
         }
     }
@@ -289,6 +340,7 @@ impl Log {
         let first = segments.partition_point(|segment| segment.base < swap.offsets.start);
         segments.splice(first..first + swap.old.len(), [Arc::clone(&swap.new)]);
         self.tail.lock().forget_before(swap.offsets.end);
+        self.commit.erasure.request();
         Ok(())
     }
 }

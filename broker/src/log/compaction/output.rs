@@ -61,7 +61,7 @@ impl Output {
         if self.buffer.len() >= WRITE_BYTES { self.write() } else { Ok(()) }
     }
 
-    pub(super) fn remove(&mut self, header: &BatchHeader) {
+    pub(in crate::log) fn remove(&mut self, header: &BatchHeader) {
         // A run ends with its leader epoch, because followers learn the epochs from the batches.
         if let Some(run) = self.removed.as_mut().filter(|run| run.leader_epoch == header.leader_epoch)
             && let Ok(count) = i32::try_from(header.next_offset().raw() - run.base_offset.raw())

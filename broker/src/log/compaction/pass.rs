@@ -60,6 +60,7 @@ impl Pass<'_, '_> {
             next_horizon: filter.next_horizon,
             has_backlog: upto < planned,
             last_cleaned: Some(self.bounds.now),
+            ..before
         };
         let bytes_before = sources.iter().map(|source| source.segment.len()).sum();
         Ok(Cleaned { bytes_before, bytes_after, progress })
@@ -75,7 +76,8 @@ impl Pass<'_, '_> {
 
     fn expiry(&self) -> Expiry {
         // An abort marker must outlive its entry in the aborted index, which is gone for good only with a checkpoint.
-        let checkpointed = self.log.abort_markers_removable_before();
+        let checkpointed =
+            self.log.abort_markers_removable_before().min(self.state.checkpointed.progress.removed_before);
         Expiry {
             now: self.bounds.now,
             delete_retention_ms: self.config.delete_retention_ms,

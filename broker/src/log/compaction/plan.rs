@@ -9,7 +9,7 @@ use crate::log::policy::{CompactionConfig, LogConfig, SegmentFacts};
 const ROLL_BYTES_MIN: u64 = 1 << 20;
 const ROLL_AGE_MIN_MS: i64 = 60_000;
 
-/// How far a log is cleaned. The checkpoint stores it; an outdated copy only repeats work.
+/// How far a log is cleaned. The checkpoint stores it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::log) struct Progress {
     /// No aborted record and no key twice lies before it.
@@ -19,6 +19,13 @@ pub(in crate::log) struct Progress {
     /// Whether the last pass ended early because the offset map was full.
     pub has_backlog: bool,
     pub last_cleaned: Option<Timestamp>,
+    /// Records may have been removed for later ones before this offset. It is durable before the pass that does so.
+    #[serde(default)]
+    pub cleaned_before: Offset,
+    /// Tombstones and markers may have been removed before this offset, here or in the log that this one was copied from.
+    /// It is durable before the pass that does so.
+    #[serde(default)]
+    pub removed_before: Offset,
 }
 
 impl Progress {
@@ -26,9 +33,17 @@ impl Progress {
         *self == Self::default()
     }
 
-    /// What is appended from `end` on is dirty again.
-    pub(in crate::log) fn truncate(&mut self, end: Offset) {
-        self.first_dirty = self.first_dirty.min(end);
+    /// What is appended from `end` on is dirty again. A log that starts there has nothing cleaned left.
+    pub(in crate::log) fn truncate(&mut self, end: Offset, start: Offset) {
+        (self.first_dirty, self.removed_before) = (self.first_dirty.min(end), self.removed_before.min(end));
+        if end <= start {
+            (self.cleaned_before, self.removed_before) = (Offset::ZERO, Offset::ZERO);
+        }
+    }
+
+    /// Notes a batch that lacks records, which may have been tombstones or a marker.
+    pub(in crate::log) fn copied_sparse(&mut self, next: Offset) {
+        self.removed_before = self.removed_before.max(next);
     }
 }
 

@@ -165,6 +165,10 @@ impl LogDir {
             recovery.lose_entries()?;
         }
         let commit = Arc::new(Commit::new(journal, fence, &options)?);
+        if commit.journal().durable_end() > Lsn::default() {
+            // The last process may have ended before an erasure.
+            commit.erasure.request();
+        }
         let Recovered { logs, untouched, changed, needs_checkpoint } = recovery.finish(&commit)?;
         let inner = Arc::new(Inner {
             disk,
@@ -280,6 +284,21 @@ impl LogDir {
     /// Flushes what has waited for long enough; the upkeep's thread does that by itself.
     pub fn tick(&self, now: Timestamp) {
         self.inner.commit.tick(now);
+    }
+
+    /// For an inline directory: erases deleted records from the journal, as the upkeep does once per checkpoint interval.
+    ///
+    /// # Errors
+    /// As [`LogDir::checkpoint`].
+    pub fn erase_journal(&self) -> Result<(), LogError> {
+        let commit = &self.inner.commit;
+        commit.erasure.begin(commit.journal());
+        commit.journal().write_queued(true);
+        if commit.erasure.finish(commit.journal()) {
+            self.checkpoint()?;
+            commit.erasure.finish(commit.journal());
+        }
+        Ok(())
     }
 
     /// For an inline directory, which has no threads for it: does half of the next sync that bypasses the journal. False
@@ -411,6 +430,7 @@ impl Inner {
         // A swap in progress must not continue in the folder of a new topic of this name.
         drop(log.lock_segment_files()?);
         self.commit.change(entry::change(log.id(), &Change::Delete))?;
+        self.commit.erasure.request();
         self.logs.write().remove(&log.id().replica());
         self.recorded.lock().remove(&log.id().replica());
         self.leftovers.lock().extend(folders::remove(self.disk.as_ref(), &log.dir).unwrap_or_else(|error| {

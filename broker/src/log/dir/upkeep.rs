@@ -1,4 +1,4 @@
-//! A log directory's background thread: timed flushes, early writeback, disk measurements and checkpoints.
+//! A log directory's background thread: timed flushes, early writeback, disk measurements, checkpoints and erasure.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -36,11 +36,16 @@ impl Inner {
     fn keep_up(&self) {
         let mut schedule =
             Schedule { last: Instant::now(), rest: Duration::ZERO, is_requested: false, has_failed: false };
-        let mut pause = TICK_IDLE;
+        let (mut pause, mut erased_at) = (TICK_IDLE, Instant::now());
         while self.sleep(pause) {
             let is_waiting = self.commit.tick((self.clock)());
             let is_busy = self.commit.write_back();
             if self.commit.failure().is_none() {
+                let (erasure, journal) = (&self.commit.erasure, self.commit.journal());
+                if erased_at.elapsed() >= self.options.checkpoint_interval && erasure.begin(journal) {
+                    erased_at = Instant::now();
+                }
+                schedule.is_requested |= erasure.finish(journal);
                 self.checkpoint_if_due(&mut schedule);
                 self.commit.break_even.refresh(self.disk.as_ref(), &self.path);
             }

@@ -11,7 +11,7 @@ use loggos_protocol::ids::Timestamp;
 use super::{Placed, Segment};
 
 /// Where two empty batches follow each other, among the bytes that were written or checked since the start.
-/// kafka-go can't parse such a pair, so a consumer's slice ends before it.
+/// kafka-go can't parse such a pair, so a slice for its versions of Fetch ends before it.
 #[derive(Debug, Default)]
 pub(in crate::log) struct EmptyPairs {
     /// The bytes of the last empty batch that was noted.

@@ -55,6 +55,8 @@ pub(super) struct Segment {
     /// What a survey has found corrupt or missing, in order. Lookups and reads pass over it.
     pub holes: Mutex<Vec<Hole>>,
     gaps_before: AtomicI64,
+    /// It is known to have no records before this offset.
+    pub erased_before: AtomicI64,
 }
 
 /// Which of the bytes from before this start were checked.
@@ -151,6 +153,7 @@ impl Segment {
             empty_pairs: Mutex::default(),
             holes: Mutex::default(),
             gaps_before: AtomicI64::new(0),
+            erased_before: AtomicI64::new(0),
         }
     }
 

@@ -103,6 +103,7 @@ fn check_contiguous(log: &Log) -> Outcome {
 fn read_committed(log: &Log, stable: Offset) -> Outcome<Vec<Record>> {
     let (mut read, mut next) = (Vec::new(), log.log_start());
     while let (Some(mut slice), mut aborted) = log.read_committed(next, stable, (700, true))? {
+        slice.avoid_empty_pairs();
         if !slice.is_checked() {
             slice.check()?;
         }

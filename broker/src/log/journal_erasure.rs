@@ -1,0 +1,63 @@
+//! Erases deleted records from the journal, whose ring only new writes would overwrite: the journal moves to a new file, a
+//! checkpoint releases the older ones, and the next write removes them. Called by `dir`, whose upkeep must never wait for the
+//! journal.
+
+use std::sync::Arc;
+
+use loggos_storage::journal::{Journal, Lsn};
+use parking_lot::Mutex;
+
+/// The erasure of one journal.
+#[derive(Default)]
+pub(super) struct JournalErasure(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    is_requested: bool,
+    step: Step,
+}
+
+#[derive(Clone, Copy, Default)]
+enum Step {
+    #[default]
+    Idle,
+    Moving,
+    /// The first group of the new file ends here.
+    Moved(Lsn),
+}
+
+impl JournalErasure {
+    /// Notes that records were removed from the segments.
+    pub(super) fn request(&self) {
+        self.0.lock().is_requested = true;
+    }
+
+    /// Begins an erasure if one is requested and none is under way; returns whether it did.
+    pub(super) fn begin(&self, journal: &Journal) -> bool {
+        {
+            let mut state = self.0.lock();
+            if !matches!(*state, State { is_requested: true, step: Step::Idle }) {
+                return false;
+            }
+            *state = State { is_requested: false, step: Step::Moving };
+        }
+        let shared = Arc::clone(&self.0);
+        journal.erase(move |moved| {
+            let mut state = shared.lock();
+            state.is_requested |= moved.is_none();
+            state.step = moved.map_or(Step::Idle, Step::Moved);
+        });
+        true
+    }
+
+    /// Ends an erasure whose files are released; returns whether it waits for a checkpoint.
+    pub(super) fn finish(&self, journal: &Journal) -> bool {
+        let Step::Moved(end) = self.0.lock().step else { return false };
+        if journal.released() < end {
+            return true;
+        }
+        self.0.lock().step = Step::Idle;
+        let _ = journal.append(Vec::new(), Box::new(drop));
+        false
+    }
+}
