@@ -333,6 +333,7 @@ impl Files {
     pub(super) fn erase_before(&mut self, number: u64) -> Result<JournalFile, JournalError> {
         self.await_preparation();
         // One that has its name already is emptied.
+        self.live.pop_if(|last| *last == number);
         self.preparation = Preparation::None;
         match self.disk.remove_file(&self.dir.join(PREPARED)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -143,7 +143,8 @@ impl<'a> Scan<'a> {
                     (self.visit)(Replayed::Group { end: self.last, entries });
                 }
                 _ => {
-                    if self.suspect.is_none() {
+                    // The next group is behind the last one, or else at the beginning of a later file.
+                    if self.suspect.is_none() || at == 0 {
                         let found = block::decode(rest, self.journal_id, self.last, position);
                         let certain = match found {
                             Found::Damaged { .. } => true,
@@ -151,7 +152,10 @@ impl<'a> Scan<'a> {
                             Found::Torn { .. } => content.loses(at..bytes.len()),
                             _ => content.loses(at..at + DIRECT_ALIGNMENT),
                         };
-                        self.suspect = Some(Suspect { path: path.to_owned(), position: at as u64, certain });
+                        if self.suspect.as_ref().is_none_or(|earlier| certain && !earlier.certain) {
+                            self.suspect =
+                                Some(Suspect { path: path.to_owned(), position: at as u64, certain });
+                        }
                     }
                     self.note_highest(rest);
                     at += DIRECT_ALIGNMENT;

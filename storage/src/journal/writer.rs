@@ -165,7 +165,7 @@ impl Writer {
         let (file_bytes, number) = (self.files.file_bytes() as u64, self.next_number());
         match self.files.erase_before(number) {
             Ok(file) => (self.last.position, self.current) = (number * file_bytes, Some(file)),
-            Err(error) if error.is_full() => return Ok(false),
+            Err(error) if error.is_full() || error.is_out_of_descriptors() => return Ok(false),
             Err(error) => return Err(error),
         }
         Ok(true)
