@@ -155,7 +155,7 @@ async fn write(registry: &Registry, table: &Table, due: Vec<Due>) {
     for one in with(Fate::Written) {
         let (topic, partition, leader) = (&one.state.topic, one.state.partition, one.state.state.leader);
         if leader != one.unchanged.state.leader {
-            tracing::warn!(%topic, %partition, %leader, "no follower can fetch from this broker; an eligible replica leads instead");
+            tracing::warn!(%topic, %partition, %leader, "handed a partition over: its followers can't reach this broker, or one has a longer log");
         }
         let (before, after) = (&one.unchanged.state.isr, &one.state.state.isr);
         for (change, has, lacks) in [("shrink", before, after), ("expand", after, before)] {

@@ -354,7 +354,8 @@ impl Partition {
     /// As [`Partition::check_leader`], for an append that is acknowledged only when it is committed.
     fn check_writable(&self, believed: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
         let needs_lease = self.progress.needs_lease.load(Ordering::Relaxed);
-        self.check_role(believed, if needs_lease { self.has_lease() } else { self.is_confirmed() })
+        let is_confirmed = if needs_lease { self.has_lease() } else { self.is_confirmed() };
+        self.check_role(believed, is_confirmed && !self.awaits_comparison())
     }
 
     fn check_role(&self, believed: LeaderEpoch, may_act: bool) -> Result<LeaderEpoch, ErrorCode> {
@@ -367,6 +368,10 @@ impl Partition {
         }
         check_epoch(epoch, believed)?;
         Ok(epoch)
+    }
+
+    fn awaits_comparison(&self) -> bool {
+        self.progress.replication.lock().awaits_comparison()
     }
 
     fn has_lease(&self) -> bool {

@@ -103,14 +103,8 @@ impl Partition {
             asked.last_epoch = LeaderEpoch::NONE;
         }
         let verdict = divergence::judge(asked, self.log.as_ref());
-        if leads && !is_follower && !self.is_confirmed() {
-            if verdict != Verdict::Serve && wanted.offset >= self.log.log_start() {
-                // A successor may have these records, and the consumer would reset its position for nothing.
-                return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
-            }
-            if wanted.offset >= self.high_watermark() {
-                self.check_latest(believed)?;
-            }
+        if leads {
+            self.check_verdict(verdict, &wanted, believed)?;
         }
         match verdict {
             Verdict::Serve => {}
@@ -155,6 +149,31 @@ impl Partition {
     fn read_flushed(&self, wanted: Wanted) -> Result<Read, ErrorCode> {
         let slice = self.log.read(wanted.offset, self.log.flushed_end(), (wanted.max_bytes, true));
         Ok(Read { slice: slice.map_err(|error| code_of(&error))?, ..self.empty_read() })
+    }
+
+    /// Refuses a fetch whose response would tell where the log ends, if another replica may know better.
+    fn check_verdict(
+        &self,
+        verdict: Verdict,
+        wanted: &Wanted,
+        believed: LeaderEpoch,
+    ) -> Result<(), ErrorCode> {
+        let is_beyond = verdict != Verdict::Serve && wanted.offset >= self.log.log_start();
+        let is_refused = match wanted.asker {
+            Asker::Follower(broker, life) => {
+                is_beyond && self.yields_to(Fetched { broker, life, end: wanted.offset }, wanted.last_epoch)
+            }
+            // The consumer would reset a position that a successor can serve.
+            _ if is_beyond => !self.is_confirmed() || self.awaits_comparison(),
+            _ => wanted.offset >= self.high_watermark() && self.check_latest(believed).is_err(),
+        };
+        if is_refused { Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) } else { Ok(()) }
+    }
+
+    fn yields_to(&self, by: Fetched, last_epoch: LeaderEpoch) -> bool {
+        let end = self.progress.replication.lock().inherited_end();
+        let inherited = (self.log.epoch_of(end.plus(-1)).unwrap_or(LeaderEpoch::NONE), end);
+        (last_epoch, by.end) > inherited && self.progress.replication.lock().yields_to(by)
     }
 
     /// The partition's offsets, without records.

@@ -13,7 +13,7 @@ use loggos_protocol::registry::record::Elr;
 use loggos_registry::lease::Moment;
 
 /// How long a new leader without enough replicas waits for an eligible one, before it commits its log without them.
-const ELR_WAIT_MS: i64 = 2_000;
+const ELR_WAIT_MS: i64 = 5_000;
 
 /// The role that the registry gives a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ struct Follower {
 /// An ISR change to write to the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrChange {
-    /// The leader: another broker only if no follower can reach this one.
+    /// The leader: another broker if no follower can reach this one, or if that one has a longer log.
     pub leader: BrokerId,
     /// The new ISR.
     pub isr: BTreeSet<BrokerId>,
@@ -120,6 +120,8 @@ pub struct Replication {
     inherited_end: Offset,
     /// The end of the last batch that a producer sent us with `acks=1`.
     leader_acknowledged: Offset,
+    /// Whether another replica has shown, since this process started, that our log has every committed record.
+    is_compared: bool,
     /// When any follower fetched last.
     fetched_at: Moment,
     policy: Policy,
@@ -149,6 +151,7 @@ impl Replication {
             led_since: Moment::new(0),
             inherited_end: Offset::ZERO,
             leader_acknowledged: Offset::ZERO,
+            is_compared: false,
             fetched_at: Moment::new(0),
             policy: Policy::default(),
         }
@@ -173,6 +176,36 @@ impl Replication {
     /// anybody where the log ends (KIP-207).
     pub fn knows_its_end(&self) -> bool {
         self.high_watermark >= self.role.elr.high_watermark.unwrap_or(self.inherited_end)
+    }
+
+    /// Whether we lead with a recovered log that may have lost its end without a trace, as on a restored snapshot.
+    pub fn awaits_comparison(&self) -> bool {
+        !self.is_compared && self.leads() && !self.knows_its_end()
+    }
+
+    /// Where our log ended when we took over from another leader.
+    pub const fn inherited_end(&self) -> Offset {
+        self.inherited_end
+    }
+
+    fn is_candidate(&self, broker: BrokerId) -> bool {
+        self.role.isr.contains(&broker) || self.role.elr.replicas.contains(&broker)
+    }
+
+    /// A follower's log goes further than the one that we inherited. Returns whether it is to lead instead of truncating:
+    /// it has every committed record, and nothing has shown that we do.
+    pub fn yields_to(&mut self, by: Fetched) -> bool {
+        let has_acknowledged = self.leader_acknowledged > self.high_watermark;
+        if self.is_compared || has_acknowledged || !self.leads() || !self.is_candidate(by.broker) {
+            return false;
+        }
+        if self.pending.is_none() {
+            let isr: BTreeSet<BrokerId> = self.in_sync_followers().chain([by.broker]).collect();
+            let elr = self.role.elr.filtered(|broker| *broker != by.broker && isr.len() < self.min_in_sync());
+            let (joining, version) = (vec![(by.broker, by.life)], self.role.version);
+            self.pending = Some(IsrChange { leader: by.broker, isr, elr, joining, version });
+        }
+        true
     }
 
     /// Whether this replica is one of those in sync.
@@ -281,6 +314,8 @@ impl Replication {
         if !self.leads() || by.broker == self.me || !self.role.replicas.contains(&by.broker) {
             return;
         }
+        // Its log is a prefix of ours.
+        self.is_compared |= self.is_candidate(by.broker);
         let fresh =
             Follower { life: by.life, flushed: by.end, start: Offset::ZERO, caught_up: self.led_since };
         let known = self.followers.entry(by.broker).or_insert(fresh);
@@ -377,6 +412,7 @@ impl Replication {
     /// As a follower we are told by the leader of our epoch how far its high watermark is.
     pub fn leader_says(&mut self, high_watermark: Offset) {
         if !self.leads() {
+            self.is_compared |= high_watermark > Offset::ZERO && self.own_end >= high_watermark;
             self.announced = self.announced.max(high_watermark.min(self.own_end));
             self.advance_high_watermark();
         }
@@ -429,6 +465,8 @@ impl Replication {
                 least
             };
             self.high_watermark = self.high_watermark.max(committed);
+            // What we commit ourselves, no other log can replace.
+            self.is_compared |= self.high_watermark > self.inherited_end;
         } else {
             self.high_watermark = self.high_watermark.max(self.announced.min(self.exposable()));
         }

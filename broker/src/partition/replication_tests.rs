@@ -90,6 +90,24 @@ fn a_leader_that_nobody_reaches_resigns_unless_that_truncates_acknowledged_recor
 }
 
 #[test]
+fn a_restarted_leader_yields_to_a_longer_log_until_a_candidate_has_followed_it() {
+    let restarted = || {
+        let mut replica = replica(10, 10);
+        replica.set_role(role(1, 3, &[1, 2], 0), AT);
+        replica
+    };
+    let longer = |broker| Fetched { broker, life: LIFE, end: Offset::new(12) };
+    let mut replica = restarted();
+    assert!(replica.awaits_comparison());
+    assert!(!replica.yields_to(longer(THREE)), "it may lack committed records");
+    assert!(replica.yields_to(longer(TWO)));
+    assert_eq!(replica.pending_change().map(|change| (change.leader, change.isr.len())), Some((TWO, 1)));
+    let mut replica = restarted();
+    fetched(&mut replica, TWO, 8, 1000);
+    assert!(!replica.awaits_comparison() && !replica.yields_to(longer(TWO)));
+}
+
+#[test]
 fn a_lone_successor_serves_what_may_have_been_acknowledged() {
     let elected = |high_watermark| {
         let mut replica = replica(12, 12);
