@@ -238,11 +238,13 @@ impl ProducerState {
 
     /// Undoes the data batches from `end` on; whether anything is left.
     pub(super) fn truncate(&mut self, end: Offset) -> bool {
+        // A producer that loses all of its batches in flight sends them again, and none may overtake the first.
+        let has_full_window = self.batches.len() == BATCHES_KEPT;
         if let Some(first_cut) = self.batches.iter().position(|batch| batch.last_offset >= end) {
             self.next_sequence = self.batches[first_cut].first;
             self.batches.truncate(first_cut);
         }
         self.transaction.take_if(|open| open.first_offset >= end);
-        !self.batches.is_empty() || self.transaction.is_some() || self.last_marker.is_some()
+        has_full_window || !self.batches.is_empty() || self.transaction.is_some() || self.last_marker.is_some()
     }
 }

@@ -42,6 +42,17 @@ fn a_repeated_batch_is_answered_with_the_offset_it_got() {
 }
 
 #[test]
+fn a_producer_whose_batches_in_flight_are_all_truncated_resumes_at_the_first() {
+    let mut producers = Producers::default();
+    for n in 0..7 {
+        producers.appended(&bare(header(0, n * 10, 10, i64::from(n) * 10)), Timestamp::new(0));
+    }
+    producers.truncate(Offset::new(20));
+    assert!(matches!(producers.check(&header(0, 30, 10, 0)), Err(SequenceError::OutOfOrder { .. })));
+    assert_eq!(producers.check(&header(0, 20, 10, 0)), Ok(Verdict::Append));
+}
+
+#[test]
 fn sequences_wrap() {
     let mut producers = Producers::default();
     let last = header(0, i32::MAX - 1, 3, 0);
