@@ -7,6 +7,7 @@ use loggos_protocol::ids::BrokerId;
 use loggos_storage::disk_sim::{Faults, SimDisk};
 use rand::RngExt;
 
+use crate::faults::Scenario;
 use crate::world::{Event, World};
 
 /// A data directory, with what its identity file says.
@@ -47,6 +48,23 @@ impl World {
         self.shelf.push((broker, self.directories[&broker].copy()));
     }
 
+    /// Takes a block-level snapshot of a directory in use. Nothing tells it from the original in the same life.
+    pub fn take_snapshot(&mut self, broker: BrokerId) {
+        if self.running.contains_key(&broker) {
+            self.shelf = vec![(broker, Directory { is_copy: false, ..self.directories[&broker].copy() })];
+        }
+    }
+
+    /// Puts a broker that is down back on its snapshot.
+    pub fn restore_snapshot(&mut self) {
+        if let Some((broker, snapshot)) = self.shelf.pop() {
+            self.trace(format_args!("broker {broker} is restored from a snapshot"));
+            self.count("snapshot restored");
+            self.faults.corrupted = Some(broker);
+            self.directories.insert(broker, snapshot);
+        }
+    }
+
     /// Restarts a broker on another directory. The one that it had is kept, as it may have the only copy of a record.
     pub fn replace_directory(&mut self, broker: BrokerId) {
         let other = self.any(&self.brokers());
@@ -82,6 +100,9 @@ impl World {
         let delay = if self.is_peace { 600 } else { self.rng.random_range(300..1_200) };
         self.after(delay, Event::Operate);
         self.brokers().into_iter().for_each(|broker| self.recover(broker));
+        if self.scenario == Scenario::Corruption {
+            self.take_snapshot(self.faults.victim);
+        }
         let mut states = self.registry.states.values();
         let Some(state) = states.find(|state| state.isr.is_empty() && state.elr.is_empty()) else { return };
         if state.awaited.iter().any(|(broker, life)| self.directories[broker].holds(life)) {

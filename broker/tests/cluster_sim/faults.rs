@@ -20,7 +20,7 @@ pub enum Scenario {
     Network,
     /// Its disk hangs, is slow, is full or fails.
     SickDisk,
-    /// Its files are corrupted while it is down, also after a power cut of all brokers.
+    /// Its files are corrupted or rolled back while it is down, also after a power cut of all brokers.
     Corruption,
 }
 
@@ -61,7 +61,7 @@ pub enum Disease {
 #[derive(Debug)]
 pub struct Faults {
     /// The one faulty broker, outside a storm.
-    victim: BrokerId,
+    pub victim: BrokerId,
     pub changed_at: i64,
     pub is_lossy: bool,
     pub has_quorum: bool,
@@ -178,6 +178,9 @@ impl World {
             0..3 => self.cut_all_power(),
             3 => self.stop(victim, downtime),
             _ => self.crash(victim, is_power_cut, downtime),
+        }
+        if self.rng.random_bool(0.2) && !self.running.contains_key(&victim) {
+            self.restore_snapshot();
         }
         // A second restart must not make the broker forget what the first one found.
         if self.faults.corrupted.is_none() || self.rng.random() {

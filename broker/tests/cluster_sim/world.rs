@@ -43,6 +43,7 @@ pub const EXPECTED: &[&str] = &[
     "reassigned",
     "recovered",
     "repaired",
+    "snapshot restored",
     "truncated",
 ];
 

@@ -245,6 +245,9 @@ impl ProducerState {
             self.batches.truncate(first_cut);
         }
         self.transaction.take_if(|open| open.first_offset >= end);
-        has_full_window || !self.batches.is_empty() || self.transaction.is_some() || self.last_marker.is_some()
+        has_full_window
+            || !self.batches.is_empty()
+            || self.transaction.is_some()
+            || self.last_marker.is_some()
     }
 }
