@@ -100,8 +100,10 @@ pub struct PartitionView {
 pub struct View {
     /// Counts the views.
     pub version: u64,
-    /// The session in which all of it was read, if there is one. Within one session the registry never goes back.
+    /// The session in which all of it was read, if there is one.
     pub session: Option<i64>,
+    /// The version of the view that was last read whole, as after a reconnect. The registry may have gone back before it.
+    pub read_whole_at: u64,
     /// The cluster's id.
     pub cluster_id: String,
     /// The controller.
@@ -317,6 +319,7 @@ async fn read_all(registry: &Registry, before: &View) -> Result<View, RegistryEr
     let mut view = View {
         version: before.version + 1,
         session,
+        read_whole_at: before.version + 1,
         cluster_id: before.cluster_id.clone(),
         static_min_in_sync: before.static_min_in_sync,
         ..View::default()

@@ -455,8 +455,9 @@ impl Table {
     }
 
     /// Removes the replicas that are no longer this broker's. Records are deleted only where this broker has seen the replica
-    /// go, between two views of one session; the others are set aside.
+    /// go, between two views of one connection; the others are set aside.
     fn drop_unwanted(&self, last: &View, view: &View) -> Result<(), LogError> {
+        let is_watched = is_continuous(last, view) && view.read_whole_at == last.read_whole_at;
         let assigns = |view: &View, log: &Log| self.is_assigned(view, log.id().topic_id, log.id().partition);
         let (mut strays, mut deleted) = (self.strays.lock(), Ok(()));
         for log in self.dir.logs().into_iter().filter(|log| !log.is_closed() && !assigns(view, log)) {
@@ -465,7 +466,7 @@ impl Table {
                 partition.close();
                 self.subscribers.publish(&[partition]);
             }
-            if (is_continuous(last, view) && assigns(last, &log)) || log.size() == 0 {
+            if (is_watched && assigns(last, &log)) || log.size() == 0 {
                 tracing::info!(%topic, %topic_id, %partition, "a replica is deleted");
                 // On a failed disk each of them is only closed, and the next attempt gives the others their roles.
                 deleted = deleted.and(self.dir.delete(&log));
@@ -508,7 +509,7 @@ impl Table {
     }
 }
 
-/// Whether two views are of one session, in which the registry never goes back.
+/// Whether two views are of one session.
 fn is_continuous(last: &View, view: &View) -> bool {
     view.session.is_some() && view.session == last.session
 }
@@ -591,6 +592,26 @@ mod tests {
         table.apply(&view(3, &[("b", 4)])).expect("given up");
         table.retry();
         assert!(has(&table, "b"));
+    }
+
+    #[test]
+    fn a_replica_that_vanishes_during_a_reconnect_is_set_aside() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let table = table(folder.path());
+        table.apply(&view(1, &[("a", 1)])).expect("made");
+        let mut builder = loggos_protocol::batch::BatchBuilder::new(Default::default());
+        builder.push(&loggos_protocol::batch::RecordView {
+            key: None,
+            value: None,
+            headers: &[],
+            timestamp: clock::now(),
+        });
+        table.all()[0]
+            .log()
+            .append_as_leader(builder.build(), loggos_protocol::ids::LeaderEpoch::new(0), clock::now())
+            .expect("appended");
+        table.apply(&Arc::new(View { read_whole_at: 2, ..View::clone(&view(2, &[])) })).expect("applied");
+        assert!(!has(&table, "a") && folder.path().join("stray").exists());
     }
 
     #[test]

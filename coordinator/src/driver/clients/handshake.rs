@@ -107,6 +107,8 @@ impl Clients {
             let timeout_ms = u32::try_from(client.timeout.as_millis()).unwrap_or(u32::MAX);
             Command::CreateSession { timeout_ms, password: rand::random(), fence }
         } else if replica.tree.session_password(session).is_some_and(|known| known == handshake.password[..])
+            // A restored backup knows the session too, and its zxids catch up with those of the lost history.
+            && !self.foreign.iter().any(|(foreign, ..)| *foreign == session)
         {
             self.outputs.push_back(Output::Touch(session));
             let before = replica.tree.attachment(session).unwrap_or_default().fence;
