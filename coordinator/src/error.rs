@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use loggos_storage::disk::is_out_of_descriptors;
 use loggos_storage::journal::JournalError;
 
 /// Why a coordination server can't start or had to stop.
@@ -105,13 +106,6 @@ pub enum LedgerError {
     },
 }
 
-fn is_out_of_descriptors(error: &io::Error) -> bool {
-    matches!(
-        rustix::io::Errno::from_io_error(error),
-        Some(rustix::io::Errno::MFILE | rustix::io::Errno::NFILE)
-    )
-}
-
 impl LedgerError {
     pub(crate) fn io(what: &'static str, path: &std::path::Path, source: &io::Error) -> Self {
         match is_out_of_descriptors(source) {
@@ -123,7 +117,7 @@ impl LedgerError {
     /// Whether it says nothing about the disk, and passes when a descriptor is free.
     pub(crate) fn is_out_of_descriptors(&self) -> bool {
         match self {
-            Self::Journal(JournalError::Io { source, .. }) => is_out_of_descriptors(source),
+            Self::Journal(error) => error.is_out_of_descriptors(),
             other => matches!(other, Self::OutOfDescriptors { .. }),
         }
     }
