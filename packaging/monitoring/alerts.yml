@@ -64,6 +64,13 @@ groups:
         annotations:
           summary: 'The disk of {{ $labels.instance }} is slow.'
           console: 'http://127.0.0.1:9644/ui/brokers'
+      - alert: LoggosLogCorrupt
+        expr: loggos_broker_corrupt_partitions > 0
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: '{{ $labels.instance }} has corrupt replicas that no other replica has repaired. loggos doctor names the offsets.'
+          console: 'http://127.0.0.1:9644/ui/brokers'
       - alert: LoggosCellWithoutLeader
         expr: sum by (job) (loggos_coordinator_leading) != 1
         for: 15s

@@ -14,6 +14,7 @@ tests:
       - {series: 'loggos_disk_fault{role="coordinator",cause="failed",job="loggos",instance="a"}', values: 0x9 1x120}
       - {series: 'loggos_disk_fault{role="broker",cause="hung",job="loggos",instance="b"}', values: 0x9 1x120}
       - {series: 'loggos_disk_fault{role="broker",cause="slow",job="loggos",instance="c"}', values: 0x9 1x120}
+      - {series: 'loggos_broker_corrupt_partitions{job="loggos",instance="b"}', values: 0x9 1x120}
       - {series: 'loggos_coordinator_leading{job="loggos",instance="a"}', values: 1x9 0x120}
       - {series: 'loggos_request_seconds_bucket{api="Produce",le="0.1",job="loggos",instance="a"}', values: 0+100x9 990+90x120}
       - {series: 'loggos_request_seconds_bucket{api="Produce",le="1",job="loggos",instance="a"}', values: 0+100x130}
@@ -90,6 +91,13 @@ tests:
           - exp_labels: {job: loggos, severity: ticket, instance: c, role: broker, cause: slow}
             exp_annotations:
               summary: The disk of c is slow.
+              console: http://127.0.0.1:9644/ui/brokers
+      - alertname: LoggosLogCorrupt
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: loggos, severity: page, instance: b}
+            exp_annotations:
+              summary: b has corrupt replicas that no other replica has repaired. loggos doctor names the offsets.
               console: http://127.0.0.1:9644/ui/brokers
       - alertname: LoggosCellWithoutLeader
         eval_time: 60m
