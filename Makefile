@@ -4,7 +4,7 @@ CARGO ?= cargo
 .PHONY: verify check dist fmt lint docs test fix build setup sim interop chaos compose bench fuzz
 
 # What CI runs, read-only.
-verify: setup fmt lint docs test
+verify: setup fmt lint lint-programs docs test
 
 # Programs that the tests talk to: Debian's kcat and ZooKeeper, pinned client libraries. Says what it can't get.
 setup:
@@ -15,6 +15,11 @@ fmt:
 
 lint:
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
+
+# The test programs in other languages.
+.PHONY: lint-programs
+lint-programs:
+	tests/lint
 
 docs:
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --quiet
@@ -89,7 +94,7 @@ chaos: setup build
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture transactional_copy
 	LOGGOS_GROUP_CHAOS_SECONDS=$${LOGGOS_GROUP_CHAOS_SECONDS:-600} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture --test-threads 1 \
-	  group_faults how_soon_groups
+	  group_faults how_soon_groups longest_gaps
 	LOGGOS_AGENT_SOAK_SECONDS=$${LOGGOS_AGENT_SOAK_SECONDS:-3600} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture agent_soak
 	LOGGOS_FAIL_OVERS=$${LOGGOS_FAIL_OVERS:-50} $(CARGO) test --release -p loggos --test e2e -- --nocapture --test-threads 1 fail_over_after
