@@ -1,7 +1,7 @@
 //! One of three servers has a failed, full, slow or hung disk: it steps aside, says why, and comes back by itself.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::metadata_response::MetadataResponsePartition;
@@ -16,10 +16,10 @@ use crate::support::requests::written;
 use crate::support::wire::{Client, name};
 
 const PARTITIONS: i32 = 3;
-/// Neither lag nor a busy machine changes an ISR, so only stepping aside does.
-const STEADY: [&str; 10] = [
-    "--session-timeout-ms",
-    "8000",
+/// With this session a busy machine changes no ISR.
+const LONG_SESSION_MS: &str = "8000";
+/// Lag changes no ISR either, so only stepping aside does.
+const STEADY: [&str; 8] = [
     "--set",
     "replica.lag.time.max.ms=600000",
     "--set",
@@ -40,6 +40,10 @@ struct Cluster {
 impl Cluster {
     /// The first server keeps its data in `first`, if that is given.
     fn start(first: Option<&Path>) -> Self {
+        Self::start_with(first, &["--session-timeout-ms", LONG_SESSION_MS])
+    }
+
+    fn start_with(first: Option<&Path>, extra: &[&str]) -> Self {
         let dir = TempDir::with_prefix("loggos-sick-").expect("a temporary directory");
         let peers: Vec<String> = (0..3).map(|_| format!("127.0.0.1:{}", free_port())).collect();
         let disks: Vec<FaultyDisk> = peers.iter().map(|_| FaultyDisk::new()).collect();
@@ -47,7 +51,11 @@ impl Cluster {
             let (id, all) = ((at + 1).to_string(), peers.join(","));
             let data: PathBuf = first.filter(|_| at == 0).unwrap_or(dir.path()).join(&id);
             let own = ["--broker-id", &id, "--servers", &all, "--peer-listen", &peers[at]];
-            disks[at].server(&data, &[], &[&own[..], &["--bulk-listen", "127.0.0.1:0"], &STEADY].concat())
+            disks[at].server(
+                &data,
+                &[],
+                &[&own[..], &["--bulk-listen", "127.0.0.1:0"], &STEADY, extra].concat(),
+            )
         };
         let mut servers: Vec<Server> = (0..3).map(server).collect();
         let logs: Vec<_> = servers.iter_mut().map(Server::spawn).collect();
@@ -149,10 +157,9 @@ impl Drop for Frozen<'_> {
 
 /// Waits until each partition has acknowledged another record.
 fn progresses(load: &ProduceLoad) {
-    let count = |partition| load.snapshot().get(&partition).map_or(0, Vec::len);
     for partition in 0..PARTITIONS {
-        let before = count(partition);
-        eventually("a partition takes records", || count(partition) > before);
+        let before = load.acknowledged_in(partition);
+        eventually("a partition takes records", || load.acknowledged_in(partition) > before);
     }
 }
 
@@ -171,6 +178,52 @@ fn survives(faults: &[(Fault, &str, &str)], victim: impl Fn(&Cluster) -> usize) 
         cluster.is_back(at);
     }
     check(&cluster.plan(), &load.end());
+}
+
+/// The longest time without an acknowledgement in any partition, during the next `period`.
+fn longest_gap(load: &ProduceLoad, period: Duration) -> Duration {
+    let (began, mut longest) = (Instant::now(), Duration::ZERO);
+    let mut last = [(0, began); PARTITIONS as usize];
+    while began.elapsed() < period {
+        for (partition, (count, since)) in (0..).zip(&mut last) {
+            longest = longest.max(since.elapsed());
+            if std::mem::replace(count, load.acknowledged_in(partition)) != *count {
+                *since = Instant::now();
+            }
+        }
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    longest
+}
+
+#[test]
+#[ignore = "figures for benches/RESULTS.md, which need a quiet machine"]
+fn longest_gaps_while_one_disk_is_sick() {
+    let faults = [
+        (Fault::Failed, "/broker/"),
+        (Fault::Failed, "/"),
+        (Fault::Full, "/"),
+        (Fault::Hung, "/broker/"),
+        (Fault::Hung, "/"),
+    ];
+    for (fault, part) in faults {
+        let cluster = Cluster::start_with(None, &[]);
+        let load = ProduceLoad::start(cluster.plan());
+        progresses(&load);
+        let calm = longest_gap(&load, Duration::from_secs(1));
+        let at = cluster.cell_leader();
+        cluster.disks[at].inject(fault, part);
+        let gap = longest_gap(&load, Duration::from_secs(6));
+        println!(
+            "{fault:?} {part} on the cell's leader: {} ms; before: {} ms",
+            gap.as_millis(),
+            calm.as_millis()
+        );
+        progresses(&load);
+        cluster.disks[at].heal();
+        cluster.is_back(at);
+        check(&cluster.plan(), &load.end());
+    }
 }
 
 #[test]

@@ -73,6 +73,11 @@ impl ProduceLoad {
         self.acknowledged.lock().expect("no panic holds it").values().map(Vec::len).sum()
     }
 
+    /// The same for one partition.
+    pub fn acknowledged_in(&self, partition: i32) -> usize {
+        self.acknowledged.lock().expect("no panic holds it").get(&partition).map_or(0, Vec::len)
+    }
+
     /// Waits until `count` more records are acknowledged.
     pub fn wait_for(&self, count: usize) {
         let goal = self.acknowledged() + count;
