@@ -295,6 +295,15 @@ impl Log {
         writer.changes += 1;
     }
 
+    /// Forgets an epoch without records, so that fetches name that of the last record. Skipped while the disk holds the writer,
+    /// because the next leader has it truncated too.
+    pub fn end_epoch(&self) {
+        let Some(mut writer) = self.writer.try_lock() else { return };
+        let latest = writer.epochs.latest();
+        writer.epochs.truncate(self.log_end());
+        writer.changes += u64::from(writer.epochs.latest() != latest);
+    }
+
     /// Appends a producer's batch as the leader of `epoch`: stamps its offsets and its epoch, and hands it to the
     /// disk. It is flushed when [`LogListener::flushed`] reaches [`Appended::end`].
     ///

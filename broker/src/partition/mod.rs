@@ -292,6 +292,8 @@ impl Partition {
         let leads = self.leads();
         if leads && epoch > before {
             self.log.begin_epoch(epoch);
+        } else if !leads && (led || before == LeaderEpoch::NONE) {
+            self.log.end_epoch();
         }
         drop(turn);
         if led && !leads {

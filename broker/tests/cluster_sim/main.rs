@@ -38,6 +38,8 @@ use world::{Counts, World};
 
 /// The seeds of `make test`.
 const SEEDS: u64 = 80;
+/// Seeds that have found bugs. `make test` runs them too.
+const FOUND: [u64; 2] = [1028, 1883];
 /// A deliberate bug that so many seeds of its scenario don't find counts as missed.
 const BUG_SEEDS: usize = 400;
 
@@ -99,7 +101,7 @@ fn acknowledged_records_stay_and_one_faulty_server_stops_nothing() {
     let is_chosen =
         |seed: &u64| only.as_ref().is_none_or(|only| format!("{:?}", Scenario::of(*seed)) == *only);
     let (mut counts, mut failed) = (Counts::new(), Vec::new());
-    for seed in seeds().filter(is_chosen) {
+    for seed in seeds().chain(FOUND).filter(is_chosen) {
         match catch_unwind(|| World::new(seed, None).run()) {
             Ok(run) => run.into_iter().for_each(|(name, count)| *counts.entry(name).or_default() += count),
             Err(_) => {
