@@ -205,8 +205,9 @@ pub fn keep_only(
         return Err(NotElected::NoneEligible);
     }
     let may_lead = |broker: &BrokerId| isr.contains(broker) && is_alive(*broker);
-    let keeps_elr = partition.elr.replicas.iter().all(|broker| kept.contains(broker));
-    if kept.contains(&partition.leader) && isr.len() == partition.isr.len() && keeps_elr {
+    // Also a replica outside the ISR: the leader may be about to add it, and that write must fail.
+    let keeps_all = partition.replicas.iter().all(|broker| kept.contains(broker));
+    if kept.contains(&partition.leader) && isr.len() == partition.isr.len() && keeps_all {
         return Ok(None);
     }
     let keeps = kept.contains(&partition.leader) && may_lead(&partition.leader);
