@@ -57,12 +57,14 @@ impl Listening {
         Member { id: ServerId::FIRST, ..self.member(advertised(&node, self.peer), token) }
     }
 
-    /// This server's description for its peers, before it belongs to a cell. A client address without a host is
+    /// This server's description for its peers, before it serves. A client address without a host is
     /// completed by whoever knows the host.
     pub fn info(&self, options: &CoordinatorOptions, identity: &Identity) -> ServerInfo {
         ServerInfo {
             boot: rand::random(),
             token: identity.token,
+            // A member that is still reading its ledger must not pass for a founder of a second cell.
+            cell: identity.cell,
             servers: options.servers.clone(),
             bulk_port: self.bulk.port(),
             client: self.client.map(|client| advertised("", client)).unwrap_or_default(),
@@ -354,6 +356,21 @@ mod tests {
         assert!(founding(&servers, &infos).is_err_and(|why| why.contains("b:2888")));
         infos[1] = info(&servers[..2], 2);
         assert!(founding(&servers, &infos).is_err_and(|why| why.contains("another list")));
+    }
+
+    #[test]
+    fn a_member_that_is_still_starting_is_no_founder() {
+        let any = SocketAddr::from(([127, 0, 0, 1], 0));
+        let listening = Listening { peer: any, bulk: any, client: Some(any), zone: String::new() };
+        let info = |cell| {
+            Some(listening.info(&CoordinatorOptions::default(), &Identity { cell, ..Identity::default() }))
+        };
+        let servers = ["a:2888", "b:2888"].map(str::to_owned);
+        assert!(formed(&servers, &[info(CellId::NONE), info(CellId::NONE)]).is_none());
+        assert_eq!(
+            formed(&servers, &[info(CellId::NONE), info(CellId::new(1))]).map(|(at, _)| at),
+            Some("b:2888")
+        );
     }
 
     #[test]
