@@ -1,6 +1,6 @@
 //! Which partitions have changed, so that a new view costs what it changes and not what there is.
 //!
-//! `table` compares two views with [`changed_topics`], and passes the result on to the [`Subscription`]s of `follower`
+//! `table` compares two views with `changed_topics`, and passes the result on to the [`Subscription`]s of `follower`
 //! and `isr`.
 
 use std::collections::BTreeMap;
