@@ -10,7 +10,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{Offset, ProducerId, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
 
@@ -182,19 +181,20 @@ pub(super) fn rebuild(
     }
     let mut producers = Producers::default();
     for segment in segments {
-        let mut read = Ok(());
+        let (mut read, mut is_intact) = (Ok(()), segment.holes().is_empty());
         let end = segment.walk(0, segment.len(), &mut |placed| {
-            match placed.header {
-                header if header.next_offset() <= start => {}
-                header if header.is_control() => {
-                    read = segment.batch_at(&placed).map(|marker| producers.appended(&marker, now));
+            if placed.header.next_offset() > start {
+                // Only the checksum shows that a header's producer fields are intact.
+                match segment.batch_at(&placed) {
+                    Ok(batch) => producers.appended(&batch, now),
+                    Err(error) if is_damage(&error) => is_intact = false,
+                    Err(error) => read = Err(error),
                 }
-                header => producers.appended(&Batch { header, payload: Bytes::new() }, now),
             }
             read.is_ok()
         });
         match read.and(end) {
-            Ok(position) if position == segment.len() && segment.holes().is_empty() => {}
+            Ok(position) if position == segment.len() && is_intact => {}
             Err(error) if !is_damage(&error) => return Err(LogError::io("read", segment.path(), error)),
             _ => corrupt.push(segment.base),
         }
