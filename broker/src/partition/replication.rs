@@ -192,12 +192,15 @@ impl Replication {
         self.role.isr.contains(&broker) || self.role.elr.replicas.contains(&broker)
     }
 
-    /// A follower's log goes further than the one that we inherited. Returns whether it is to lead instead of truncating:
-    /// it has every committed record, and nothing has shown that we do.
+    /// A follower's log goes further than the one that we inherited. Returns whether it must not truncate yet, because
+    /// nothing has shown that we have every committed record. A replica that is known to have them leads instead.
     pub fn yields_to(&mut self, by: Fetched) -> bool {
         let has_acknowledged = self.leader_acknowledged > self.high_watermark;
-        if self.is_compared || has_acknowledged || !self.leads() || !self.is_candidate(by.broker) {
+        if self.is_compared || has_acknowledged || !self.leads() {
             return false;
+        }
+        if !self.is_candidate(by.broker) {
+            return self.awaits_comparison();
         }
         if self.pending.is_none() {
             let isr: BTreeSet<BrokerId> = self.in_sync_followers().chain([by.broker]).collect();

@@ -99,7 +99,8 @@ fn a_restarted_leader_yields_to_a_longer_log_until_a_candidate_has_followed_it()
     let longer = |broker| Fetched { broker, life: LIFE, end: Offset::new(12) };
     let mut replica = restarted();
     assert!(replica.awaits_comparison());
-    assert!(!replica.yields_to(longer(THREE)), "it may lack committed records");
+    assert!(replica.yields_to(longer(THREE)));
+    assert_eq!(replica.pending_change(), None, "it may lack committed records, so it only waits");
     assert!(replica.yields_to(longer(TWO)));
     assert_eq!(replica.pending_change().map(|change| (change.leader, change.isr.len())), Some((TWO, 1)));
     let mut replica = restarted();

@@ -39,7 +39,7 @@ use world::{Counts, World};
 /// The seeds of `make test`.
 const SEEDS: u64 = 80;
 /// Seeds that have found bugs. `make test` runs them too.
-const FOUND: [u64; 2] = [1028, 1883];
+const FOUND: [u64; 5] = [1028, 1883, 2407, 2703, 5927];
 /// A deliberate bug that so many seeds of its scenario don't find counts as missed.
 const BUG_SEEDS: usize = 400;
 
