@@ -112,8 +112,12 @@ fn segments_closed_since_the_last_checkpoint_keep_their_times_over_a_crash() {
     }
     assert!(segments(&disk) > 5);
     drop((log, dir));
+    // The seed decides whether the active segment's index survives.
+    for seed in 0..8 {
+        let (_dir, log) = open(&disk.after_crash(seed, Faults::default()));
+        compare(&log, &times);
+    }
     let (_dir, log) = open(&disk.after_crash(1, Faults::default()));
-    compare(&log, &times);
     log.set_config(LogConfig { retention_ms: Some(100), segment_bytes: 300, ..LogConfig::default() });
     log.expire(ALL, Timestamp::new(1250)).expect("expired");
     let start = log.log_start().raw();

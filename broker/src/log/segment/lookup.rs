@@ -400,7 +400,9 @@ impl Segment {
         let mut known = self.index.lock();
         known.index = index;
         known.since_entry = every;
-        known.max_timestamp = known.max_timestamp.max(Timestamp::new(last.max_before));
+        // A new entry holds the greatest time before its batch, and recovery has noted later batches already.
+        let noted = known.max_timestamp;
+        known.max_timestamp = Timestamp::new(last.max_before).max(Timestamp::NONE);
         let mut behind = behind.into_iter();
         if let Some((_, time)) = behind.next() {
             // The last entry's own batch.
@@ -409,6 +411,7 @@ impl Segment {
         for (placed, time) in behind {
             known.note(self.base, &placed, time, every);
         }
+        known.max_timestamp = known.max_timestamp.max(noted);
         Ok(())
     }
 }
