@@ -304,8 +304,7 @@ impl World {
         let exchange = || {
             let moves = [(&places[0], &between), (&places[1], &places[0]), (&between, &places[1])];
             for (from, to) in moves {
-                let moved = Command::new("mv").args([from, to]).status().expect("mv");
-                assert!(moved.success(), "{} is moved to {}", from.display(), to.display());
+                move_durably(from, to);
             }
         };
         exchange();
@@ -360,8 +359,7 @@ impl World {
                 self.servers[event.victim].kill();
                 let (place, copy) = self.backup(event.victim);
                 std::fs::remove_dir_all(&place).expect("its logs go");
-                let moved = Command::new("mv").args([&copy, &place]).status().expect("mv");
-                assert!(moved.success(), "a copy takes their place");
+                move_durably(&copy, &place);
                 drop(self.servers[event.victim].spawn());
                 self.wait_in_sync();
             }
@@ -449,4 +447,12 @@ impl Drop for World {
             eprintln!("chaos: the logs and the data are kept in {}", self.logs().display());
         }
     }
+}
+
+/// Moves a directory and syncs it: between file systems `mv` copies, and a later power cut would empty the copies.
+fn move_durably(from: &Path, to: &Path) {
+    let moved = Command::new("mv").args([from, to]).status().expect("mv");
+    assert!(moved.success(), "{} is moved to {}", from.display(), to.display());
+    let synced = Command::new("sync").arg("--file-system").arg(to).status().expect("sync");
+    assert!(synced.success(), "{} is synced", to.display());
 }
