@@ -299,15 +299,16 @@ impl World {
     fn exchange(&mut self, at: usize) {
         let pair = [at, (at + 1) % self.servers.len()];
         pair.iter().for_each(|at| self.servers[*at].kill());
-        let between = self.shelf.path().join("between");
-        let places = pair.map(|at| self.backup(at).0);
-        let exchange = || {
-            let moves = [(&places[0], &between), (&places[1], &places[0]), (&between, &places[1])];
-            for (from, to) in moves {
-                move_durably(from, to);
-            }
-        };
-        exchange();
+        let dirs = pair.map(|at| self.backup(at).0);
+        // A directory stays on its own disk: it would come back as a copy, and two untrusted replicas can be the whole ISR.
+        let kept = pair.map(|at| self.images[at].path().join("own"));
+        for (dir, kept) in dirs.iter().zip(&kept) {
+            move_durably(dir, kept);
+        }
+        for (other, dir) in kept.iter().rev().zip(&dirs) {
+            let copied = Command::new("cp").arg("-a").args([other, dir]).status().expect("cp");
+            assert!(copied.success(), "{} is copied to {}", other.display(), dir.display());
+        }
         pair.iter().for_each(|at| drop(self.servers[*at].spawn()));
         for at in pair {
             let server = &mut self.servers[at];
@@ -316,7 +317,10 @@ impl World {
                 server.has_ended().is_some_and(|status| status.code() == Some(2))
             });
         }
-        exchange();
+        for (dir, kept) in dirs.iter().zip(&kept) {
+            std::fs::remove_dir_all(dir).expect("the other one's logs go");
+            move_durably(kept, dir);
+        }
         pair.iter().for_each(|at| drop(self.servers[*at].spawn()));
     }
 
