@@ -56,7 +56,7 @@ impl Partition {
             return false;
         }
         // An electable replica has all that was cleaned. It can lack only a batch that a mirror has written with gaps.
-        !role.isr.contains(&by.broker) && !role.elr.replicas.contains(&by.broker)
+        !role.is_electable(by.broker)
     }
 
     /// How far this replica is compacted; `None` if its policy has no `compact`.

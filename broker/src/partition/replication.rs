@@ -32,6 +32,13 @@ pub struct Role {
     pub version: i32,
 }
 
+impl Role {
+    /// Whether the replica on `broker` is in sync or eligible, and so has every committed record.
+    pub fn is_electable(&self, broker: BrokerId) -> bool {
+        self.isr.contains(&broker) || self.elr.replicas.contains(&broker)
+    }
+}
+
 /// A topic's replication settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
@@ -188,10 +195,6 @@ impl Replication {
         self.inherited_end
     }
 
-    fn is_candidate(&self, broker: BrokerId) -> bool {
-        self.role.isr.contains(&broker) || self.role.elr.replicas.contains(&broker)
-    }
-
     /// A follower's log goes further than the one that we inherited. Returns whether it must not truncate yet, because
     /// nothing has shown that we have every committed record. A replica that is known to have them leads instead.
     pub fn yields_to(&mut self, by: Fetched) -> bool {
@@ -199,7 +202,7 @@ impl Replication {
         if self.is_compared || has_acknowledged || !self.leads() {
             return false;
         }
-        if !self.is_candidate(by.broker) {
+        if !self.role.is_electable(by.broker) {
             return self.awaits_comparison();
         }
         if self.pending.is_none() {
@@ -218,7 +221,7 @@ impl Replication {
 
     /// Whether this replica is in sync or eligible.
     pub fn is_electable(&self) -> bool {
-        self.is_in_sync() || self.role.elr.replicas.contains(&self.me)
+        self.role.is_electable(self.me)
     }
 
     /// The least log start of the replicas in sync, ours being `own`.
@@ -318,7 +321,7 @@ impl Replication {
             return;
         }
         // Its log is a prefix of ours.
-        self.is_compared |= self.is_candidate(by.broker);
+        self.is_compared |= self.role.is_electable(by.broker);
         let fresh =
             Follower { life: by.life, flushed: by.end, start: Offset::ZERO, caught_up: self.led_since };
         let known = self.followers.entry(by.broker).or_insert(fresh);
