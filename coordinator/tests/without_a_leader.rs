@@ -9,6 +9,7 @@ use loggos_coordinator::{Coordinator, CoordinatorOptions};
 use loggos_protocol::zookeeper::{ConnectRequest, ConnectResponse, ErrorCode, Request};
 use support::DEADLINE;
 use support::ensemble::Ensemble;
+use support::ports::free_address;
 use support::raw::{Raw, connect_request};
 
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
@@ -76,13 +77,7 @@ async fn nobody_is_told_that_a_read_only_server_has_the_newest() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn probes_are_answered_while_the_others_are_waited_for() {
     let dir = tempfile::tempdir().expect("a folder");
-    // Held for as long as the test runs, so that nobody else answers there.
-    let held: Vec<std::net::TcpListener> =
-        (0..4).map(|_| std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port")).collect();
-    let addresses: Vec<SocketAddr> =
-        held.iter().map(|listener| listener.local_addr().expect("it is bound")).collect();
-    let mut held = held.into_iter();
-    drop((held.next(), held.next()));
+    let addresses = [(); 4].map(|()| free_address());
     let options = CoordinatorOptions {
         data_dir: dir.path().to_owned(),
         client_listen: addresses[0],

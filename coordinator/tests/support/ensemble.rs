@@ -1,12 +1,12 @@
 //! Three servers of one cell in this process.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 
 use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
 use tempfile::TempDir;
 
 use super::DEADLINE;
+use super::ports::free_address;
 
 /// The servers; one that is stopped has no handle.
 pub struct Ensemble {
@@ -15,18 +15,11 @@ pub struct Ensemble {
     pub handles: Vec<Option<CoordinatorHandle>>,
 }
 
-/// Addresses that nobody listens on.
-fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    let listeners: Vec<TcpListener> =
-        (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port")).collect();
-    listeners.iter().map(|listener| listener.local_addr().expect("it is bound")).collect()
-}
-
 impl Ensemble {
     /// Three that have formed a cell, with options that `change` makes of the usual ones.
     pub async fn form(change: impl Fn(&mut CoordinatorOptions)) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
-        let addresses = free_addresses(9);
+        let addresses = [(); 9].map(|()| free_address());
         let servers: Vec<String> = addresses[..3].iter().map(ToString::to_string).collect();
         let options = (0..3).map(|at| {
             let mut options = CoordinatorOptions {

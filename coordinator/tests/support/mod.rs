@@ -4,6 +4,7 @@
 #![allow(dead_code, reason = "each test binary uses some of it")]
 
 pub mod ensemble;
+pub mod ports;
 pub mod raw;
 pub mod zookeeper;
 
@@ -46,7 +47,7 @@ impl Server {
     /// Starts ours, with options that `change` makes of the usual ones.
     pub async fn start_of_our_own(change: impl FnOnce(&mut CoordinatorOptions)) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
-        let mut options = options(&dir, SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+        let mut options = options(&dir, ports::free_address());
         change(&mut options);
         let handle = Coordinator::start(options).await.expect("a server starts");
         let address = handle.client_addr().to_string();
@@ -83,7 +84,7 @@ impl Server {
         let (_, dir) = self.own.as_ref().expect("a server of this process");
         let copy = tempfile::tempdir().expect("a folder");
         copy_folder(dir.path(), copy.path());
-        let handle = start(&copy, SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await;
+        let handle = start(&copy, ports::free_address()).await;
         let address = handle.client_addr().to_string();
         Self { own: Some((handle, copy)), address, folder: self.folder.clone() }
     }

@@ -1,7 +1,7 @@
 //! A real ZooKeeper in a process of its own, for tests that compare: the pinned one that `make setup` fetches. An
 //! older one won't do: ZooKeeper 3.8 reads multis differently, and its notifications carry no zxid.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+
+use super::ports::free_address;
 
 /// A Java process on a busy machine may take this long to start.
 const START_DEADLINE: Duration = Duration::from_secs(120);
@@ -28,14 +30,6 @@ pub struct ZooKeeper {
 pub fn jars() -> Option<PathBuf> {
     let lib = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/peers/zookeeper/lib");
     lib.join("zookeeper-3.9.5.jar").exists().then_some(lib)
-}
-
-/// One below the ports that the system gives to whoever asks for any. Otherwise a connection that asks whether the
-/// server is up could be given that very port: it would meet itself, and keep the server out.
-fn free_address() -> SocketAddr {
-    let first = 10_000 + (std::process::id() % 100) as u16 * 20;
-    let mut addresses = (first..12_000).map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-    addresses.find(|address| TcpListener::bind(address).is_ok()).expect("a free port")
 }
 
 impl ZooKeeper {

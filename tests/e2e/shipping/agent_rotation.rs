@@ -121,7 +121,8 @@ fn check(lines: &[String], expected: &BTreeSet<u64>, mode: &str) -> usize {
     let missing: Vec<&u64> = expected.difference(&seen).take(5).collect();
     let count = expected.difference(&seen).count();
     assert!(missing.is_empty(), "{count} lines are missing, {missing:?} ({mode:?})");
-    assert!(firsts.is_sorted(), "lines of one file arrive in order ({mode:?})");
+    let steps_back: Vec<_> = firsts.windows(2).filter(|pair| pair[0] > pair[1]).take(5).collect();
+    assert!(steps_back.is_empty(), "lines are out of order at {steps_back:?} ({mode:?})");
     lines.len() - firsts.len()
 }
 

@@ -1,7 +1,6 @@
 //! Disk faults for one server: a wrapper, built from `faulty_disk.c`, fails or delays its writes and syncs. It needs no
 //! privileges, and works with any build of the binary. `disk_image` has really full and frozen file systems.
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
@@ -43,9 +42,8 @@ impl FaultyDisk {
 
     /// A server on this disk and on free ports, not started yet. `wrapper` may add a command such as `prlimit`.
     pub fn server(&self, data_dir: &Path, wrapper: &[&str], extra: &[&str]) -> Server {
-        let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let wrapper = self.wrapper().into_iter().chain(wrapper.iter().map(|&word| word.to_owned())).collect();
-        Server::at(data_dir, Addresses { kafka: any, coordinator: Some(any), http: any }, wrapper, extra)
+        Server::at(data_dir, Addresses::free(), wrapper, extra)
     }
 
     /// From now on the files with `part` in their path have the fault, such as `/`, `/broker/` or `/broker/journal/`.

@@ -15,6 +15,8 @@ pub mod load;
 pub mod metadata_check;
 pub mod network;
 pub mod paths;
+#[path = "../../../coordinator/tests/support/ports.rs"]
+pub mod ports;
 pub mod process;
 pub mod produce_load;
 #[path = "../../../coordinator/tests/support/register.rs"]

@@ -11,6 +11,9 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
+use super::ports::free_address;
+pub use super::ports::free_port;
+
 /// A server that isn't up by then never will be.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 /// Time for a clean stop, and for any other condition that a test waits for.
@@ -93,6 +96,14 @@ pub struct Addresses {
     pub http: SocketAddr,
 }
 
+impl Addresses {
+    /// Loopback addresses that stay free while their server is down.
+    pub fn free() -> Self {
+        let http = SocketAddr::from(([127, 0, 0, 1], 0));
+        Self { kafka: free_address(), coordinator: Some(free_address()), http }
+    }
+}
+
 impl Server {
     /// Starts one on free ports and a new directory.
     pub fn start(extra: &[&str]) -> Self {
@@ -126,9 +137,7 @@ impl Server {
     pub fn start_limited(data_dir: &Path, extra: &[&str], descriptors: Option<u32>) -> Self {
         let shell = |limit| format!("ulimit -n {limit} && exec \"$0\" \"$@\"");
         let wrapper = descriptors.map_or_else(Vec::new, |limit| vec!["sh".into(), "-c".into(), shell(limit)]);
-        let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        let addresses = Addresses { kafka: any, coordinator: Some(any), http: any };
-        let mut server = Self::at(data_dir, addresses, wrapper, extra);
+        let mut server = Self::at(data_dir, Addresses::free(), wrapper, extra);
         server.restart();
         server
     }
@@ -352,20 +361,6 @@ fn forward_log(
         }
         Vec::from(said.lock().expect("whoever reads it doesn't panic").clone()).join("\n")
     })
-}
-
-/// A port that nobody has, below those that the system gives to whoever asks for any: a server that is restarted
-/// finds its own again.
-pub fn free_port() -> u16 {
-    static NEXT: std::sync::OnceLock<std::sync::atomic::AtomicU16> = std::sync::OnceLock::new();
-    let first = 12_000 + (std::process::id() % 180) as u16 * 100;
-    let next = NEXT.get_or_init(|| first.into());
-    loop {
-        let port = next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        if std::net::TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
 }
 
 /// Waits until `condition` holds, and panics with `what` after the deadline.
