@@ -1,5 +1,6 @@
 //! Kills, power cuts and random faults under load.
 
+mod assignment;
 mod compacted_transactions;
 mod corrupt_files;
 mod group_faults;

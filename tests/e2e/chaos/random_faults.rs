@@ -13,8 +13,8 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tempfile::TempDir;
 
+use super::assignment::Assignment;
 use super::corrupt_files::{Corruption, corrupt};
-pub(super) use super::schedule::planned_faults;
 use super::schedule::{Event, Fault};
 use crate::support::client_log::time_of_day;
 use crate::support::disk_image::Image;
@@ -45,6 +45,8 @@ pub(super) struct World {
     active: Vec<Event>,
     /// What was done to the files of the latest corrupted server.
     corruptions: Vec<Corruption>,
+    /// The assignments to restore when a `Reassign` ends.
+    assignments: Vec<Assignment>,
     /// The logs of servers and clients.
     logs: TempDir,
     /// Copies of directories, and directories of twins.
@@ -105,7 +107,7 @@ impl World {
         servers.iter_mut().zip(starts).for_each(|(server, log)| server.wait_up(log));
         let bootstrap = servers.iter().map(Server::bootstrap).collect::<Vec<_>>().join(",");
         let shelf = TempDir::with_prefix("loggos-chaos-").expect("a temporary directory");
-        let (ended, sick, twins, topics, active, corruptions) = Default::default();
+        let (ended, sick, twins, topics, active, corruptions, assignments) = Default::default();
         Some(Self {
             servers,
             network,
@@ -116,6 +118,7 @@ impl World {
             sick,
             active,
             corruptions,
+            assignments,
             logs,
             shelf,
             twins,
@@ -230,6 +233,22 @@ impl World {
                 self.twins.insert(event.victim, twin);
             }
             Fault::KillAll => self.servers.iter_mut().for_each(Server::kill),
+            Fault::RollingRestart => {
+                for at in 0..self.servers.len() {
+                    self.wait_in_sync();
+                    assert_eq!(self.servers[at].stop(), Some(0), "a clean stop");
+                    self.start_stopped();
+                }
+            }
+            Fault::Reassign => {
+                self.wait_in_sync();
+                let broker = event.victim as i32 + 1;
+                for topic in &self.topics {
+                    let assignment = Assignment::read(&self.servers, topic);
+                    assignment.clone().without(broker).start(&self.servers);
+                    self.assignments.push(assignment.preferring(broker));
+                }
+            }
             Fault::Hang => self.images[event.victim].freeze(),
             Fault::Fail => {
                 self.sick.insert(event.victim);
@@ -367,7 +386,10 @@ impl World {
                 drop(self.servers[event.victim].spawn());
                 self.wait_in_sync();
             }
-            Fault::Exchange => self.wait_in_sync(),
+            Fault::Exchange | Fault::RollingRestart => self.wait_in_sync(),
+            Fault::Reassign => {
+                self.assignments.drain(..).for_each(|assignment| assignment.start(&self.servers))
+            }
             Fault::Twin => {
                 let mut twin = self.twins.remove(&event.victim).expect("it was started");
                 match twin.try_wait().expect("a child to ask") {

@@ -31,6 +31,16 @@ const BASIC: [Fault; 15] = [
     Fault::KillAll,
 ];
 const DISK: [Fault; 5] = [Fault::Corrupt, Fault::Hang, Fault::Fail, Fault::PowerCut, Fault::Full];
+/// Faults that make replicas copy a log anew, or move every coordinator.
+pub(super) const RECOPYING: [Fault; 7] = [
+    Fault::Kill,
+    Fault::Reassign,
+    Fault::RollingRestart,
+    Fault::Backup,
+    Fault::Pause,
+    Fault::NewDisk,
+    Fault::Stop,
+];
 
 /// A fault of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +65,10 @@ pub(super) enum Fault {
     Twin,
     /// All are killed, and started again. Nothing else happens meanwhile.
     KillAll,
+    /// All are stopped cleanly and started again, one at a time. Nothing else happens meanwhile.
+    RollingRestart,
+    /// Its replicas are removed, and then assigned again as preferred leaders. The next fault may meet their first copy.
+    Reassign,
     /// Its disk completes no write.
     Hang,
     /// Its disk returns EIO. It is restarted on what the disk held.
@@ -100,7 +114,7 @@ fn schedule(seed: u64, length: Duration, servers: usize, kinds: &[Fault]) -> Vec
             Fault::Pause => rng.random_range(50..5_000),
             Fault::Kill | Fault::Stop | Fault::Corrupt | Fault::PowerCut => rng.random_range(10..4_000),
             Fault::Hang => rng.random_range(500..12_000),
-            Fault::Drain => 0,
+            Fault::Drain | Fault::RollingRestart => 0,
             _ => rng.random_range(500..6_000),
         });
         let alone = matches!(
@@ -109,6 +123,8 @@ fn schedule(seed: u64, length: Duration, servers: usize, kinds: &[Fault]) -> Vec
                 | Fault::Backup
                 | Fault::Exchange
                 | Fault::KillAll
+                | Fault::RollingRestart
+                | Fault::Reassign
                 | Fault::Corrupt
                 | Fault::PowerCut
         );
@@ -139,16 +155,24 @@ fn kinds() -> Vec<Fault> {
         Err(_) | Ok("basic") => BASIC.to_vec(),
         Ok("disk") => DISK.to_vec(),
         // Corruption has the most variants.
-        Ok("all") => [&BASIC[..8], &DISK[..4], &BASIC[8..], &[Fault::Corrupt, Fault::PowerCut]].concat(),
+        Ok("all") => {
+            [&BASIC[..8], &DISK[..4], &BASIC[8..], &[Fault::Corrupt, Fault::PowerCut], &RECOPYING[1..3]]
+                .concat()
+        }
         Ok(other) => panic!("LOGGOS_CHAOS_FAULTS is basic, disk or all, not {other}"),
     }
 }
 
 /// The seed and the schedule that the environment asks for.
 pub(super) fn planned_faults(servers: usize) -> (u64, Vec<Event>) {
+    planned_faults_of(servers, &kinds())
+}
+
+/// The same, with these kinds of faults.
+pub(super) fn planned_faults_of(servers: usize, kinds: &[Fault]) -> (u64, Vec<Event>) {
     let variable = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seed = variable("LOGGOS_CHAOS_SEED").unwrap_or_else(|| rand::random_range(0..1_000_000));
     let seconds = variable("LOGGOS_CHAOS_SECONDS").unwrap_or(SECONDS);
     eprintln!("chaos of {servers}: LOGGOS_CHAOS_SEED={seed} LOGGOS_CHAOS_SECONDS={seconds}");
-    (seed, schedule(seed, Duration::from_secs(seconds), servers, &kinds()))
+    (seed, schedule(seed, Duration::from_secs(seconds), servers, kinds))
 }

@@ -1,6 +1,6 @@
 //! Transactional copiers under the faults of `random_faults`. librdkafka (protocol 1) and Java (protocol 2) share a group, and kafkajs,
 //! franz-go and our own client each have an input and a group of their own. A read_committed consumer of the copy sees every input
-//! once, and none before its commit was requested.
+//! once, and none before its commit was requested. In the end every replica gives the same view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -20,7 +20,9 @@ use rdkafka::message::OwnedMessage;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use rdkafka::{ClientConfig, ClientContext, Message, Offset, TopicPartitionList};
 
-use super::random_faults::{PARTITIONS, PATIENCE, World, planned_faults};
+use super::assignment::Assignment;
+use super::random_faults::{PARTITIONS, PATIENCE, World};
+use super::schedule::{Event, RECOPYING, planned_faults, planned_faults_of};
 use crate::support::paths::{peers, root};
 use crate::support::process::{eventually, loggos_ok};
 use crate::transactions::java;
@@ -192,8 +194,8 @@ impl Workload {
         }
     }
 
-    /// Reads the copy up to the `END` of each partition.
-    fn verify(&self) {
+    /// Reads the copy up to the `END` of each partition, as inputs with their transactions.
+    fn read_copy(&self, mut each: impl FnMut(String, String)) {
         let (consumer, mut partitions, mut ended) = (self.consumer("verifier"), TopicPartitionList::new(), 0);
         partitions.add_partition_range(OUTPUT, 0, PARTITIONS - 1);
         consumer.assign(&partitions).expect("partitions");
@@ -203,14 +205,29 @@ impl Workload {
                 .map(|bytes| String::from_utf8_lossy(bytes.unwrap_or_default()).into_owned());
             if transaction == END {
                 ended += 1;
-                continue;
+            } else {
+                each(input, transaction);
             }
+        }
+    }
+
+    fn verify(&self) {
+        self.read_copy(|input, transaction| {
             let is_committing = ["java", RUST, KAFKAJS, FRANZ_GO].contains(&transaction.as_str())
                 || self.committing.lock().expect("no panic").contains(&transaction);
             assert!(is_committing, "input {input} of transaction {transaction} was seen without a commit");
             let before = self.seen.lock().expect("no panic").insert(input.clone(), transaction.clone());
             assert_eq!(before, None, "input {input} was copied again by {transaction}");
-        }
+        });
+    }
+
+    /// Checks that the current leaders serve what `verify` saw.
+    fn verify_again(&self) {
+        let mut due = self.seen.lock().expect("no panic").clone();
+        self.read_copy(|input, transaction| {
+            assert_eq!(due.remove(&input), Some(transaction), "the copy of input {input}");
+        });
+        assert_eq!(due.first_key_value(), None, "{} copies are missing", due.len());
     }
 }
 
@@ -255,13 +272,26 @@ fn status(bootstrap: &str) -> String {
 #[test]
 #[ignore = "minutes of faults: make chaos"]
 fn a_transactional_copy_is_exact_under_faults() {
-    let Some(mut world) = World::make(5, 3) else { return };
+    // Every other fault is left out, so that the rest meet transactions in full flow.
+    let faults: Vec<_> = planned_faults(3).1.into_iter().step_by(2).collect();
+    copy_under(5, &faults, &[]);
+}
+
+/// Compaction can hide a duplicate from a verifier that lags, so this test does not replace the one above.
+#[test]
+#[ignore = "minutes of faults: make chaos"]
+fn a_transactional_copy_is_exact_on_compacted_topics() {
+    let configs = ["cleanup.policy=compact", "max.compaction.lag.ms=2000", "delete.retention.ms=1000"];
+    copy_under(10, &planned_faults_of(3, &RECOPYING).1, &configs);
+}
+
+fn copy_under(network: u8, faults: &[Event], configs: &[&str]) {
+    let Some(mut world) = World::make(network, 3) else { return };
     let installed = [(KAFKAJS, "node/node_modules"), (FRANZ_GO, "go/copier")]
         .into_iter()
         .filter(|(_, path)| peers().join(path).exists());
     let inputs: Vec<_> = [INPUT, RUST].into_iter().chain(installed.map(|(name, _)| name)).collect();
-    inputs.iter().for_each(|input| world.create(input));
-    world.create(OUTPUT);
+    inputs.iter().chain([&OUTPUT]).for_each(|topic| world.create_with(topic, configs));
     let bootstrap = world.bootstrap.clone();
     let work = Arc::new(Workload { bootstrap: bootstrap.clone(), inputs, ..Workload::default() });
     let java = java::start("java", &[&bootstrap, "copy", INPUT, OUTPUT, GROUP]);
@@ -300,9 +330,7 @@ fn a_transactional_copy_is_exact_under_faults() {
         }
     };
     wait_until("the copiers work", &|| named.iter().all(|name| copied_by(name) > 0));
-    // Every other fault is left out, so that the rest meet transactions in full flow.
-    let faults: Vec<_> = planned_faults(3).1.into_iter().step_by(2).collect();
-    world.run(&faults, &copied);
+    world.run(faults, &copied);
 
     work.stop_feeding.store(true, SeqCst);
     feeder.join().unwrap();
@@ -318,5 +346,13 @@ fn a_transactional_copy_is_exact_under_faults() {
     eventually("no transaction holds the verifier back", || verifier.is_finished());
     verifier.join().unwrap();
     assert_eq!(loggos_ok(&["transaction", "find-hanging", "--json", "--bootstrap", &bootstrap]).trim(), "[]");
+    for broker in 1..=3 {
+        let assignment = Assignment::read(&world.servers, OUTPUT).preferring(broker);
+        assignment.start(&world.servers);
+        assignment.wait(&world.servers);
+        let reader = work.spawn(Workload::verify_again);
+        eventually("the copy is read again", || reader.is_finished());
+        assert!(reader.join().is_ok(), "broker {broker} serves another view");
+    }
     eprintln!("{fed} inputs were copied exactly once: {:?}", shares());
 }
