@@ -194,9 +194,13 @@ impl ClientError {
     }
 
     /// Whether a read may be retried. Reads are idempotent, and brokers also report transient storage trouble as
-    /// `UNKNOWN_SERVER_ERROR`.
+    /// `UNKNOWN_SERVER_ERROR`. Corrupt records need an operator, so that error goes to the caller, as in Java.
     pub(crate) const fn retriable_read(&self) -> bool {
-        self.retriable() || matches!(self, Self::Refused { code: ErrorCode::UNKNOWN_SERVER_ERROR, .. })
+        match self.code() {
+            Some(ErrorCode::UNKNOWN_SERVER_ERROR) => true,
+            Some(ErrorCode::CORRUPT_MESSAGE) => false,
+            _ => self.retriable(),
+        }
     }
 
     /// Whether the client's picture of the cluster must be looked at again before asking again.

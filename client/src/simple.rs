@@ -242,7 +242,8 @@ impl SimpleConsumer {
         data: &PartitionData,
     ) -> Result<FetchedBatches, ClientError> {
         let code = ErrorCode::new(data.error_code);
-        code.ok().map_err(|code| ClientError::refused(format!("reading {partition}"), code))?;
+        code.ok()
+            .map_err(|code| ClientError::refused(format!("reading {partition} at offset {offset}"), code))?;
         FetchedBatches::new(&self.config, offset, data)
     }
 

@@ -13,7 +13,7 @@ use rdkafka::{Offset, TopicPartitionList};
 use crate::support::broker_cluster::{Cluster, segments};
 use crate::support::process::{DEADLINE, STEADY, Server, eventually, http_get, loggos, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad};
-use crate::support::scratch::records;
+use crate::support::scratch::{Scratch, records};
 use crate::support::wire::{Client, batch, name};
 
 /// One led by each broker.
@@ -219,6 +219,17 @@ fn a_lone_server_serves_what_is_intact_and_names_the_rest() {
     let doctor = loggos(&["doctor", "--bootstrap", &server.bootstrap()]);
     let said = String::from_utf8_lossy(&doctor.stdout);
     assert!(doctor.status.code() == Some(2) && said.contains("offsets 10 to 14 of lone-0"), "{said}");
+
+    let (tools, target, source) = (Scratch::new(), Server::start(&STEADY), server.bootstrap());
+    let readers = [
+        format!("consume lone --from beginning --stop-at-end --bootstrap {source}"),
+        format!("consume lone --from beginning --group readers --bootstrap {source}"),
+        format!("mirror --once --from {source} --to {}", target.bootstrap()),
+        format!("load lone --to files --bootstrap {source}"),
+    ];
+    for reader in readers.map(|line| tools.start(&line)) {
+        reader.ends(1, &["lone-0 at offset 1", "CORRUPT_MESSAGE"]);
+    }
 
     assert!(Client::connect(&server).produce("lone", batch().to_bytes()).is_none());
     let accept = "unclean.leader.election.enable=true";
