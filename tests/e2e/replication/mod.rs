@@ -11,6 +11,7 @@ mod metadata_consistency;
 mod paused_leader;
 mod reassignment;
 mod safe_defaults;
+mod secured_faults;
 mod sick_disks;
 mod stale_fetch;
 mod topic_deletion;
