@@ -315,6 +315,7 @@ fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, String> {
         broker_id: (options.broker_id >= 0).then(|| BrokerId::new(options.broker_id)),
         rack: (!options.rack.is_empty()).then(|| options.rack.clone()),
         configs,
+        config_files: crate::settings::files(&options.set)?,
         session_timeout: Duration::from_millis(options.session_timeout_ms.into()),
     };
     let first = endpoints::listeners(&broker)?.swap_remove(0);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
 
 use loggos_broker::config::is_sensitive;
 
@@ -81,6 +82,15 @@ pub fn resolved(pieces: &[String]) -> Result<Settings, String> {
         *value = found.map_err(|why| format!("--set {key}: {why}"))?.trim().to_owned();
     }
     Ok(settings)
+}
+
+/// The files of the settings that are given as `@FILE`.
+pub fn files(pieces: &[String]) -> Result<BTreeMap<String, PathBuf>, String> {
+    let file = |(key, value): (String, String)| match source(&value) {
+        Source::File(path) => Some((key, path.into())),
+        _ => None,
+    };
+    Ok(parse(pieces)?.into_iter().filter_map(file).collect())
 }
 
 fn read(key: &str, path: &str) -> Result<String, Box<dyn std::error::Error>> {

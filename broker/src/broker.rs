@@ -21,6 +21,7 @@ use crate::authentication::{Authentication, Settings};
 use crate::cleaner;
 use crate::cluster_policy;
 use crate::config::BrokerConfigs;
+use crate::config::files::Reloadable;
 use crate::controller::{Admin, Controller};
 use crate::dialer::{BrokerCredentials, Dialer};
 use crate::disk_health::{self, SteppingAside, Watchdog};
@@ -106,9 +107,10 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let configs = BrokerConfigs::from_start(options.configs.clone()).map_err(BrokerError::Config)?;
     let mut listeners = options.listeners().map_err(BrokerError::Config)?;
     let expects_secret = options.beside.is_some() || trust.credentials().is_some();
+    let reloadable = Arc::new(Reloadable::new(&configs.start, &options.config_files));
     let settings =
-        Settings::read_all(&configs.start, &listeners, expects_secret).map_err(BrokerError::Config)?;
-    let credentials = BrokerCredentials::new(&configs.start, &listeners).map_err(BrokerError::Config)?;
+        Settings::read_all(&reloadable, &listeners, expects_secret).map_err(BrokerError::Config)?;
+    let credentials = BrokerCredentials::new(&reloadable, &listeners).map_err(BrokerError::Config)?;
     let security = SecurityConfig::read(&configs, &listeners, &trust).map_err(BrokerError::Config)?;
     let sockets = Listeners::bind(&mut listeners)?;
     let address = listeners[0].listen;

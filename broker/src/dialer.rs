@@ -10,12 +10,14 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use loggos_client::connection::Connection;
 use loggos_client::{ClientError, Security};
 use loggos_protocol::ids::BrokerId;
-use loggos_trust::client::Sasl;
+use loggos_trust::client::{ConfigError, Sasl};
 use loggos_trust::password::Password;
 use loggos_trust::sasl::scram::Hash;
 use loggos_trust::{Mode, Trust};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::config::files::Reloadable;
 use crate::config::scope::Scope;
 use crate::config::{Configs, LISTENER_KEYS};
 use crate::listeners::{ListenerSpec, Protocol};
@@ -36,16 +38,11 @@ pub(crate) struct BrokerCredentials {
 }
 
 impl BrokerCredentials {
-    pub fn new(configs: &Configs, listeners: &[ListenerSpec]) -> Result<Self, String> {
+    pub fn new(configs: &Arc<Reloadable>, listeners: &[ListenerSpec]) -> Result<Self, String> {
         let listener = listeners
             .iter()
             .find(|spec| spec.is_inter_broker && spec.protocol.is_some_and(Protocol::has_tls));
-        let own_tls = listener.map(|listener| {
-            let scope = Scope::new(configs, &listener.name);
-            let names = LISTENER_KEYS.iter().map(|key| key.name).filter(|name| is_for_clients(name));
-            let pairs = names.filter_map(|name| Some((name, scope.store_setting(name)?)));
-            Security::from_properties(&pairs.chain([("security.protocol", "SSL")]).collect::<Vec<_>>())
-        });
+        let own_tls = listener.map(|listener| own_tls(Arc::clone(configs), listener.name.clone()));
         let own_tls = own_tls.transpose().map_err(|error| format!("the inter-broker listener: {error}"))?;
 
         Ok(Self { token: BASE64_STANDARD.encode(rand::random::<[u8; 24]>()).into(), own_tls })
@@ -55,6 +52,28 @@ impl BrokerCredentials {
     pub fn token_digest(&self) -> String {
         digest(&self.token)
     }
+}
+
+/// TLS by a listener's stores, which follows them and their passwords.
+fn own_tls(configs: Arc<Reloadable>, listener: String) -> Result<Security, ConfigError> {
+    let load = move |configs: &Configs| {
+        let scope = Scope::new(configs, &listener);
+        let names = LISTENER_KEYS.iter().map(|key| key.name).filter(|name| is_for_clients(name));
+        let pairs = names.filter_map(|name| Some((name, scope.store_setting(name)?)));
+        Security::from_properties(&pairs.chain([("security.protocol", "SSL")]).collect::<Vec<_>>())
+    };
+    let loaded = Mutex::new((configs.start.clone(), load(&configs.start)?));
+    Ok(Security::tls_with(move || {
+        let mut loaded = loaded.lock();
+        // The listener logs why its stores can't be reloaded.
+        if let Ok(current) = configs.current()
+            && current != loaded.0
+            && let Ok(security) = load(&current)
+        {
+            *loaded = (current, security);
+        }
+        loaded.1.settings().tls
+    }))
 }
 
 fn is_for_clients(config: &str) -> bool {

@@ -34,6 +34,8 @@ pub struct BrokerOptions {
     pub rack: Option<String>,
     /// Kafka's broker configs.
     pub configs: BTreeMap<String, String>,
+    /// The files that some of their values were read from. Those of TLS stores are read again when they change.
+    pub config_files: BTreeMap<String, PathBuf>,
     /// How long the ensemble waits for a sign of it.
     pub session_timeout: Duration,
 }
@@ -51,6 +53,7 @@ impl Default for BrokerOptions {
             broker_id: None,
             rack: None,
             configs: BTreeMap::new(),
+            config_files: BTreeMap::new(),
             session_timeout: Duration::from_millis(600),
         }
     }

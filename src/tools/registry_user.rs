@@ -146,7 +146,10 @@ impl Create {
         let Some(path) = &self.password_file else { return Ok((!self.certificate).then(Password::generate)) };
         let refused = |why: String| Failure::Refused(format!("--password-file: {}: {why}", path.display()));
         let bytes = std::fs::read(path).map_err(|error| refused(error.to_string()))?;
-        match loggos_trust::text::decode(&bytes).map_err(refused)?.trim_end_matches(['\r', '\n']) {
+        match loggos_trust::text::decode(&bytes)
+            .map_err(|error| refused(error.to_string()))?
+            .trim_end_matches(['\r', '\n'])
+        {
             line if line.is_empty() || line.contains('\n') => {
                 Err(refused("it must have one line".to_owned()))
             }

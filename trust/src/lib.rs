@@ -11,7 +11,9 @@ pub mod principal;
 pub mod sasl;
 pub mod stream;
 pub mod text;
+pub mod verifier;
 
+mod asn1;
 mod cluster;
 
 pub use cluster::*;

@@ -104,13 +104,29 @@ impl MappingRules {
     }
 }
 
-impl FromStr for MappingRules {
-    type Err = String;
+/// Why mapping rules can't be read.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum RuleError {
+    /// The text from the malformed rule on.
+    #[error("'{0}' starts with neither DEFAULT nor RULE:pattern/replacement/[L|U]")]
+    Malformed(String),
+    /// A pattern is no regular expression.
+    #[error(transparent)]
+    Pattern(#[from] regex::Error),
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for MappingRules {
+    type Err = RuleError;
+
+    fn from_str(text: &str) -> Result<Self, RuleError> {
         let mut rules = Vec::new();
         let mut rest = if text.trim().is_empty() { "DEFAULT" } else { text.trim() };
         while !rest.is_empty() {
+            // Kafka skips empty rules.
+            if let Some(after) = rest.strip_prefix(',') {
+                rest = after.trim_start();
+                continue;
+            }
             let (rule, after) = parse_rule(rest)?;
             rules.push(rule);
             rest = after.trim_start();
@@ -120,8 +136,8 @@ impl FromStr for MappingRules {
 }
 
 /// The first rule, and the text after its comma.
-fn parse_rule(text: &str) -> Result<(Rule, &str), String> {
-    let malformed = || format!("'{text}' starts with neither DEFAULT nor RULE:pattern/replacement/[L|U]");
+fn parse_rule(text: &str) -> Result<(Rule, &str), RuleError> {
+    let malformed = || RuleError::Malformed(text.to_owned());
     let Some(rest) = text.strip_prefix("RULE:") else {
         let (word, rest) = text.split_once(',').unwrap_or((text, ""));
         return if word.trim() == "DEFAULT" { Ok((Rule::Default, rest)) } else { Err(malformed()) };
@@ -135,7 +151,7 @@ fn parse_rule(text: &str) -> Result<(Rule, &str), String> {
         "U" => str::to_uppercase,
         _ => return Err(malformed()),
     };
-    let pattern = Regex::new(&format!("^(?:{pattern})$")).map_err(|error| error.to_string())?;
+    let pattern = Regex::new(&format!("^(?:{pattern})$"))?;
     Ok((Rule::Replace { pattern, replacement: replacement.to_owned(), case }, rest))
 }
 
@@ -192,6 +208,13 @@ mod tests {
         assert_eq!(rules.apply("CN=duke,OU=a/b").unwrap(), "DUKE_AT/A/B$3");
         assert_eq!(rules.apply("CN=duke,OU=a/b,C=US").unwrap(), "CN=duke,OU=a/b,C=US");
         assert_eq!("RULE:CN=a/b/".parse::<MappingRules>().unwrap().apply("CN=ab"), None);
+    }
+
+    #[test]
+    fn empty_rules_are_skipped_and_name_nobody() {
+        let rules: MappingRules = ", RULE:CN=(a)/$1/U,, ,DEFAULT,".parse().unwrap();
+        assert_eq!(["CN=a", "CN=b"].map(|subject| rules.apply(subject).unwrap()), ["A", "CN=b"]);
+        assert_eq!(",".parse::<MappingRules>().unwrap().apply("CN=a"), None);
     }
 
     #[test]

@@ -170,14 +170,13 @@ impl Authenticator {
     /// # Errors
     /// To be passed to [`refuse`](Self::refuse).
     pub async fn check_token(&self, token: &str) -> Result<Grant, Failure> {
-        let remedy =
-            "compare the token with sasl.oauthbearer.expected.issuer and .audience, and check the clocks";
+        let remedy = "set sasl.oauthbearer.expected.issuer and .audience";
         let issuer =
             self.settings.issuer.as_ref().ok_or_else(|| Failure::new("no OAuth issuer is set", remedy))?;
         let claims = issuer
             .validate(token, clock::now().raw() / 1000)
             .await
-            .map_err(|error| Failure::new(error, remedy))?;
+            .map_err(|error| Failure::new(&error, error.remedy()))?;
         let left_ms = claims.expires.saturating_mul(1000).saturating_sub(clock::now().raw());
         let left = Duration::from_millis(left_ms.clamp(SESSION_MIN_MS, SESSION_MAX_MS).unsigned_abs());
         Ok(Grant {

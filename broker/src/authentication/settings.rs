@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_trust::issuer::{Issuer, KeySource};
-use loggos_trust::jaas;
+use loggos_trust::jaas::{self, JaasError};
 use loggos_trust::jwt::Validator;
-use loggos_trust::keystore::TrustStore;
+use loggos_trust::keystore::{Problem, StoreError, TrustStore, system_certificates};
 use loggos_trust::password::Password;
-use loggos_trust::principal::MappingRules;
+use loggos_trust::principal::{MappingRules, RuleError};
 use loggos_trust::sasl::Mechanism;
+use rustls::pki_types::CertificateDer;
 
-use super::tls::Tls;
-use crate::config::Configs;
+use super::tls::{Tls, TlsError};
+use crate::config::files::Reloadable;
 use crate::config::scope::{self, Scope};
 use crate::listeners::{ListenerSpec, Protocol};
 
@@ -23,6 +24,31 @@ const ENABLED: &str = "sasl.enabled.mechanisms";
 const ISSUER: &str = "sasl.oauthbearer.expected.issuer";
 const AUDIENCE: &str = "sasl.oauthbearer.expected.audience";
 const JWKS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
+const JAAS: &str = "sasl.jaas.config";
+const CLIENT_AUTH: &str = "ssl.client.auth";
+
+/// Why a listener's configs are unusable.
+#[derive(Debug, thiserror::Error)]
+enum SettingsError {
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error(
+        "TLS needs --secret, or ssl.keystore.location and, for client certificates, ssl.truststore.location"
+    )]
+    NoCertificates,
+    #[error("ssl.principal.mapping.rules: {0}")]
+    Rules(#[from] RuleError),
+    #[error("{JAAS}: {0}")]
+    Jaas(#[from] JaasError),
+    #[error("{ENABLED}: {0} is not one of {supported}", supported = Mechanism::ALL.map(Mechanism::name).join(", "))]
+    UnknownMechanism(String),
+    #[error("OAUTHBEARER needs {ISSUER}, so that tokens meant for others are refused")]
+    NoIssuer,
+    #[error("'{0}' is no https, http or file URL; set {JWKS_URL} to the issuer's keys")]
+    KeysUrl(String),
+    #[error("the OAuth issuer's truststore: {0}")]
+    IssuerTruststore(#[from] StoreError),
+}
 
 pub(crate) struct Settings {
     pub name: Arc<str>,
@@ -43,52 +69,60 @@ pub(crate) struct Settings {
 impl Settings {
     /// The settings of each listener in order, and then the HTTP port's.
     pub fn read_all(
-        configs: &Configs,
+        configs: &Arc<Reloadable>,
         listeners: &[ListenerSpec],
         expects_secret: bool,
     ) -> Result<Vec<Self>, String> {
         let http =
             ListenerSpec { name: HTTP.to_owned(), ..ListenerSpec::default_at(([0; 4], 0).into(), None) };
         let all = || listeners.iter().chain([&http]);
-        for (name, (listener, _)) in configs.keys().filter_map(|name| Some((name, scope::split(name)?))) {
+        for (name, (listener, _)) in configs.start.keys().filter_map(|name| Some((name, scope::split(name)?)))
+        {
             if !all().any(|spec| spec.name.eq_ignore_ascii_case(listener)) {
                 return Err(format!("--set {name}: there is no listener '{listener}' in --set listeners"));
             }
         }
-        let read = |spec: &ListenerSpec| {
-            let settings = Self::read(spec, Scope::new(configs, &spec.name))?;
-            let lacks_certificates = settings.tls.as_ref().is_some_and(|tls| tls.config(None).is_none());
-            if lacks_certificates && spec.protocol.is_some() && !expects_secret {
-                return Err("TLS needs --secret, or ssl.keystore.location and, for client certificates, \
-                            ssl.truststore.location"
-                    .to_owned());
-            }
-            Ok(settings)
-        };
-        all().map(|spec| read(spec).map_err(|why| format!("listener {}: {why}", spec.name))).collect()
+        let mut read: Vec<Self> = Vec::new();
+        for spec in all() {
+            let issuers = || read.iter().filter_map(|settings| settings.issuer.as_ref());
+            let audience_is_optional = issuers().any(|issuer| issuer.validator().audiences.is_empty());
+            let settings = Self::read(spec, configs, audience_is_optional).and_then(|settings| {
+                let lacks_certificates = settings.tls.as_ref().is_some_and(|tls| tls.config(None).is_none());
+                match lacks_certificates && spec.protocol.is_some() && !expects_secret {
+                    true => Err(SettingsError::NoCertificates),
+                    false => Ok(settings),
+                }
+            });
+            read.push(settings.map_err(|why| format!("listener {}: {why}", spec.name))?);
+        }
+        Ok(read)
     }
 
-    fn read(spec: &ListenerSpec, scope: Scope<'_>) -> Result<Self, String> {
+    /// The HTTP port takes tokens without an audience by default only if `audience_is_optional` on a Kafka listener.
+    fn read(
+        spec: &ListenerSpec,
+        configs: &Arc<Reloadable>,
+        audience_is_optional: bool,
+    ) -> Result<Self, SettingsError> {
+        let scope = Scope::new(&configs.start, &spec.name);
         // The general setting doesn't apply where clients have another way to log in (KIP-684).
         let client_auth = match spec.protocol {
-            Some(Protocol::SaslSsl) => scope.own("ssl.client.auth").unwrap_or("none"),
-            None if spec.name == HTTP => scope.own("ssl.client.auth").unwrap_or("requested"),
-            _ => scope.text("ssl.client.auth"),
+            Some(Protocol::SaslSsl) => scope.own(CLIENT_AUTH).unwrap_or("none"),
+            None if spec.name == HTTP => scope.own(CLIENT_AUTH).unwrap_or("requested"),
+            _ => scope.text(CLIENT_AUTH),
         };
         let tls =
-            spec.protocol.is_none_or(Protocol::has_tls).then(|| Tls::load(&spec.name, scope, client_auth));
+            spec.protocol.is_none_or(Protocol::has_tls).then(|| Tls::load(&spec.name, configs, client_auth));
         let enabled = match spec.protocol {
             Some(protocol) if !protocol.has_sasl() => Vec::new(),
-            None if spec.name == HTTP && scope.own(ENABLED).is_none() => {
-                default_mechanisms(has_oauth(scope, ISSUER) && has_oauth(scope, AUDIENCE))
-            }
+            None if spec.name == HTTP && scope.own(ENABLED).is_none() => default_mechanisms(
+                has_oauth(scope, ISSUER) && (has_oauth(scope, AUDIENCE) || audience_is_optional),
+            ),
             _ => mechanisms(scope)?,
         };
-        let issuer =
-            enabled.contains(&Mechanism::OAuthBearer).then(|| issuer(scope.of(Mechanism::OAuthBearer)));
+        let issuer = enabled.contains(&Mechanism::OAuthBearer).then(|| issuer(spec, configs));
         let lifetime =
             |mechanism| Duration::from_millis(scope.of(mechanism).number("connections.max.reauth.ms"));
-        let mapping = scope.text("ssl.principal.mapping.rules").parse();
         Ok(Self {
             name: spec.name.as_str().into(),
             protocol: spec.protocol,
@@ -100,7 +134,7 @@ impl Settings {
             frame_limit: scope.number("sasl.server.max.receive.size") as usize,
             failure_delay: Duration::from_millis(scope.number("connection.failed.authentication.delay.ms")),
             tls: tls.transpose()?,
-            mapping: mapping.map_err(|why| format!("ssl.principal.mapping.rules: {why}"))?,
+            mapping: scope.text("ssl.principal.mapping.rules").parse()?,
             fixed_users: fixed_users(scope.of(Mechanism::Plain))?,
             issuer: issuer.transpose()?,
         })
@@ -117,10 +151,9 @@ impl Settings {
     }
 }
 
-fn mechanisms(scope: Scope<'_>) -> Result<Vec<Mechanism>, String> {
-    let supported = Mechanism::ALL.map(Mechanism::name).join(", ");
-    let named = |name| {
-        Mechanism::from_name(name).ok_or_else(|| format!("{ENABLED}: {name} is not one of {supported}"))
+fn mechanisms(scope: Scope<'_>) -> Result<Vec<Mechanism>, SettingsError> {
+    let named = |name: &str| {
+        Mechanism::from_name(name).ok_or_else(|| SettingsError::UnknownMechanism(name.to_owned()))
     };
     let names = scope.list(ENABLED);
     let wants_oauth = [ISSUER, AUDIENCE, JWKS_URL].iter().any(|name| has_oauth(scope, name));
@@ -142,20 +175,51 @@ fn default_mechanisms(with_oauth: bool) -> Vec<Mechanism> {
         .collect()
 }
 
-fn fixed_users(scope: Scope<'_>) -> Result<BTreeMap<String, Password>, String> {
-    let module = scope.get("sasl.jaas.config").map(jaas::parse).transpose();
-    let options = module
-        .map_err(|why| format!("sasl.jaas.config: {why}"))?
-        .into_iter()
-        .flat_map(|module| module.options);
+fn jaas_options(scope: Scope<'_>) -> Result<BTreeMap<String, Password>, JaasError> {
+    Ok(scope.get(JAAS).map(jaas::parse).transpose()?.unwrap_or_default().options)
+}
+
+fn fixed_users(scope: Scope<'_>) -> Result<BTreeMap<String, Password>, JaasError> {
+    let options = jaas_options(scope)?.into_iter();
     Ok(options
         .filter_map(|(key, password)| Some((key.strip_prefix("user_")?.to_owned(), password)))
         .collect())
 }
 
-fn issuer(scope: Scope<'_>) -> Result<Issuer, String> {
-    if let Some(missing) = [ISSUER, AUDIENCE].iter().find(|name| scope.text(name).is_empty()) {
-        return Err(format!("OAUTHBEARER needs {missing}, so that tokens meant for others are refused"));
+/// The truststore among the options of the OAUTHBEARER module, where Kafka has the issuer's.
+fn issuer_truststore(scope: Scope<'_>) -> Result<Option<TrustStore>, StoreError> {
+    let options = jaas_options(scope).map_err(|error| StoreError::Unusable {
+        origin: JAAS.to_owned(),
+        problem: Problem::Unreadable(error.to_string()),
+    })?;
+    TrustStore::from_config(&|name| Some(options.get(name)?.expose().to_owned()))
+}
+
+fn listener_truststore(scope: Scope<'_>) -> Result<Option<TrustStore>, StoreError> {
+    TrustStore::from_config(&|name| scope.store_setting(name).map(str::to_owned))
+}
+
+/// The issuer's own truststore, or else the listener's together with the system's authorities.
+fn issuer_roots(configs: &Reloadable, listener: &str) -> Result<Vec<CertificateDer<'static>>, StoreError> {
+    let configs = configs.current()?;
+    let scope = Scope::new(&configs, listener).of(Mechanism::OAuthBearer);
+    match (issuer_truststore(scope)?, listener_truststore(scope)?) {
+        (Some(own), _) => own.certificates(),
+        (None, Some(shared)) => Ok([shared.certificates()?, system_certificates()].concat()),
+        (None, None) => Ok(Vec::new()),
+    }
+}
+
+fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, SettingsError> {
+    let (listener, scope) = (&spec.name, Scope::new(&configs.start, &spec.name).of(Mechanism::OAuthBearer));
+    if scope.text(ISSUER).is_empty() {
+        return Err(SettingsError::NoIssuer);
+    }
+    if scope.list(AUDIENCE).is_empty() {
+        tracing::warn!(
+            listener,
+            "{AUDIENCE} is not set, so all of the issuer's tokens without an audience log in"
+        );
     }
     let url = scope.get(JWKS_URL).unwrap_or_else(|| scope.text(ISSUER));
     match url.split_once(':') {
@@ -163,17 +227,27 @@ fn issuer(scope: Scope<'_>) -> Result<Issuer, String> {
         Some(("http", _)) => {
             tracing::warn!(url, "the OAuth issuer's keys are fetched without TLS; prefer https")
         }
-        _ => {
-            return Err(format!(
-                "'{url}' is no https, http or file URL; set {JWKS_URL} to the issuer's keys"
-            ));
-        }
+        _ => return Err(SettingsError::KeysUrl(url.to_owned())),
     }
-    let truststore = TrustStore::from_config(&|name| scope.store_setting(name).map(str::to_owned));
-    let roots = truststore.and_then(|store| store.as_ref().map(TrustStore::certificates).transpose());
+    let asks_by_default = spec.protocol.is_none()
+        && scope.own(CLIENT_AUTH).is_none()
+        && !configs.start.contains_key(CLIENT_AUTH);
+    if url.starts_with("https:")
+        && asks_by_default
+        && issuer_truststore(scope)?.is_none()
+        && let Some(truststore) = listener_truststore(scope)?
+    {
+        tracing::warn!(
+            listener,
+            "every client certificate from the authorities in {truststore} logs in; if they are meant for the \
+             OAuth issuer only, name that file among the options of {JAAS} instead, or else set {CLIENT_AUTH}"
+        );
+    }
+    issuer_roots(configs, listener)?;
+    let (configs, listener) = (Arc::clone(configs), listener.clone());
     let source = KeySource {
         jwks_url: scope.get(JWKS_URL).map(str::to_owned),
-        roots: roots.map_err(|error| error.to_string())?.unwrap_or_default(),
+        roots: Arc::new(move || issuer_roots(&configs, &listener)),
         refresh_interval: Duration::from_millis(scope.number("sasl.oauthbearer.jwks.endpoint.refresh.ms")),
     };
     let validator = Validator {

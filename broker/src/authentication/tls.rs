@@ -1,40 +1,58 @@
-//! One listener's TLS: its keystore and truststore, reloaded when their files change, with the cluster's authority
-//! beside them. Open connections keep the certificate that they began with.
+//! One listener's TLS: its keystore and truststore, reloaded when their files or their passwords' change, with the
+//! cluster's authority beside them. Open connections keep the certificate that they began with.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use loggos_trust::Credentials;
 use loggos_trust::keystore::{FileWatch, KeyPair, KeyStore, StoreError, TrustStore};
+use loggos_trust::verifier::ClientVerifier;
 use parking_lot::Mutex;
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::CertificateDer;
-use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::ResolvesServerCert;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
-use rustls::{ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier};
+use rustls::{ConfigBuilder, ServerConfig, WantsVerifier};
+use tokio::sync::watch;
 
+use crate::config::Configs;
+use crate::config::files::Reloadable;
 use crate::config::scope::Scope;
 
 /// A warning is logged when a certificate has no more than so many days left.
 const WARNING_DAYS: [u64; 4] = [0, 1, 7, 30];
 const DAY_SECONDS: u64 = 24 * 3600;
 
+/// Why a listener's TLS configs are unusable.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TlsError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("ssl.enabled.protocols and ssl.cipher.suites leave nothing of TLSv1.2 and TLSv1.3 with {0}")]
+    NoCipherSuite(String),
+}
+
 pub(super) struct Tls {
     listener: String,
-    keystore: Option<KeyStore>,
-    truststore: Option<TrustStore>,
+    configs: Arc<Reloadable>,
+    has_keystore: bool,
+    /// Its setting and file.
+    truststore: Option<String>,
     builder: ConfigBuilder<ServerConfig, WantsVerifier>,
     /// `required`, `requested` or `none`.
     client_auth: String,
     current: Mutex<Loaded>,
     reloads: Mutex<Reloads>,
+    changes: watch::Sender<()>,
 }
 
 #[derive(Default)]
 struct Loaded {
     pair: Option<KeyPair>,
     trusted: Vec<CertificateDer<'static>>,
+    /// Of `trusted` alone.
+    verifier: Option<Arc<ClientVerifier>>,
     /// Built on demand, for `credentials`.
     config: Option<Arc<ServerConfig>>,
     credentials: Option<Arc<Credentials>>,
@@ -48,27 +66,28 @@ struct Reloads {
 }
 
 impl Tls {
-    pub fn load(listener: &str, scope: Scope<'_>, client_auth: &str) -> Result<Self, String> {
-        let get = |name: &str| scope.store_setting(name).map(str::to_owned);
-        let keystore = KeyStore::from_config(&get).map_err(|error| error.to_string())?;
-        let truststore = TrustStore::from_config(&get).map_err(|error| error.to_string())?;
+    pub fn load(listener: &str, configs: &Arc<Reloadable>, client_auth: &str) -> Result<Self, TlsError> {
+        let (keystore, truststore) = stores(&configs.start, listener)?;
         let files =
             keystore.iter().flat_map(KeyStore::files).chain(truststore.iter().flat_map(TrustStore::files));
+        let files = FileWatch::new(files.chain(configs.files()).collect());
         let tls = Self {
             listener: listener.to_owned(),
-            reloads: Mutex::new(Reloads { files: FileWatch::new(files.collect()), failure: None }),
-            keystore,
-            truststore,
-            builder: builder(scope)?,
+            configs: Arc::clone(configs),
+            has_keystore: keystore.is_some(),
+            truststore: truststore.map(|store| store.to_string()),
+            builder: builder(Scope::new(&configs.start, listener))?,
             client_auth: client_auth.to_ascii_lowercase(),
             current: Mutex::default(),
+            reloads: Mutex::new(Reloads { files, failure: None }),
+            changes: watch::Sender::default(),
         };
-        tls.read_stores().map_err(|error| error.to_string())?;
+        tls.read_stores()?;
         Ok(tls)
     }
 
     pub const fn has_keystore(&self) -> bool {
-        self.keystore.is_some()
+        self.has_keystore
     }
 
     pub const fn has_truststore(&self) -> bool {
@@ -77,6 +96,19 @@ impl Tls {
 
     pub fn requires_certificate(&self) -> bool {
         self.client_auth == "required"
+    }
+
+    /// Whether the current truststore accepts this client chain now.
+    #[allow(dead_code, reason = "for ending the connections of a removed authority")]
+    pub fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let verifier = self.current.lock().verifier.clone();
+        verifier.is_some_and(|verifier| verifier.truststore_accepts(chain, UnixTime::now()))
+    }
+
+    /// Tells of each change of the truststore's certificates.
+    #[allow(dead_code, reason = "for ending the connections of a removed authority")]
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 
     /// The config for a new connection; `None` without a certificate, or without an authority for required ones.
@@ -96,24 +128,49 @@ impl Tls {
             Some(pair) => Arc::new(SingleCertAndKey::from(Arc::clone(&pair.certified))),
             None => loaded.credentials.as_ref()?.certificates(),
         };
-        let mut roots = RootCertStore::empty();
         let own = loaded.credentials.iter().flat_map(|credentials| credentials.authority().roots());
-        roots.add_parsable_certificates(own.chain(&loaded.trusted).cloned());
-        let asks = self.client_auth != "none" && !roots.is_empty();
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), default_provider().into());
-        let verifier = match (self.requires_certificate(), asks) {
-            (true, _) => verifier.build().ok()?,
-            (false, true) => verifier.allow_unauthenticated().build().ok()?,
-            (false, false) => WebPkiClientVerifier::no_client_auth(),
+        let own: Vec<_> = own.cloned().collect();
+        if self.requires_certificate() && own.is_empty() && loaded.trusted.is_empty() {
+            return None;
+        }
+        let builder = match self.client_auth.as_str() {
+            "none" => self.builder.clone().with_no_client_auth(),
+            _ => self.builder.clone().with_client_cert_verifier(self.verifier(&own, &loaded.trusted)),
         };
-        Some(self.builder.clone().with_client_cert_verifier(verifier).with_cert_resolver(certificates))
+        Some(builder.with_cert_resolver(certificates))
     }
 
+    fn verifier(
+        &self,
+        own: &[CertificateDer<'_>],
+        trusted: &[CertificateDer<'static>],
+    ) -> Arc<ClientVerifier> {
+        Arc::new(ClientVerifier::new(own, trusted, self.truststore.clone(), self.requires_certificate()))
+    }
+
+    /// Takes each store that is usable, so that a broken keystore does not keep a removed authority trusted.
     fn read_stores(&self) -> Result<(), StoreError> {
-        let pair = self.keystore.as_ref().map(|store| store.load(SystemTime::now())).transpose()?;
-        let trusted = self.truststore.as_ref().map(TrustStore::certificates).transpose()?.unwrap_or_default();
-        *self.current.lock() = Loaded { pair, trusted, ..Loaded::default() };
-        Ok(())
+        let (keystore, truststore) = stores(&self.configs.current()?, &self.listener)?;
+        let keys =
+            keystore.map_or(Ok(()), |store| store.load(SystemTime::now()).map(|pair| self.set_pair(pair)));
+        let trust = truststore.map_or(Ok(()), |store| store.certificates().map(|all| self.set_trusted(all)));
+        keys.and(trust)
+    }
+
+    fn set_pair(&self, pair: KeyPair) {
+        let mut current = self.current.lock();
+        if current.pair.as_ref().is_none_or(|old| old.certified.cert != pair.certified.cert) {
+            (current.pair, current.config, current.warned_days) = (Some(pair), None, None);
+        }
+    }
+
+    fn set_trusted(&self, trusted: Vec<CertificateDer<'static>>) {
+        let (verifier, mut current) = (self.verifier(&[], &trusted), self.current.lock());
+        if current.trusted != trusted {
+            // A new config also forgets the TLS sessions that clients could resume.
+            (current.trusted, current.verifier, current.config) = (trusted, Some(verifier), None);
+            self.changes.send_replace(());
+        }
     }
 
     /// Reads the stores again if their files have changed, and reports the certificate's remaining time. Blocks.
@@ -151,8 +208,13 @@ impl Tls {
     }
 }
 
+fn stores(configs: &Configs, listener: &str) -> Result<(Option<KeyStore>, Option<TrustStore>), StoreError> {
+    let get = |name: &str| Scope::new(configs, listener).store_setting(name).map(str::to_owned);
+    Ok((KeyStore::from_config(&get)?, TrustStore::from_config(&get)?))
+}
+
 /// The versions and cipher suites that both the configs and rustls allow.
-fn builder(scope: Scope<'_>) -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, String> {
+fn builder(scope: Scope<'_>) -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, TlsError> {
     let lists = |config, name: &str| {
         let names = scope.list(config);
         names.is_empty() || names.iter().any(|listed| listed.eq_ignore_ascii_case(name))
@@ -169,8 +231,7 @@ fn builder(scope: Scope<'_>) -> Result<ConfigBuilder<ServerConfig, WantsVerifier
             && provider.cipher_suites.iter().any(|suite| suite.version() == *version)
     });
     let versions: Vec<_> = versions.map(|(_, version)| version).collect();
-    ServerConfig::builder_with_provider(provider.into()).with_protocol_versions(&versions).map_err(|_| {
-        let supported = supported.join(", ");
-        format!("ssl.enabled.protocols and ssl.cipher.suites leave nothing of TLSv1.2 and TLSv1.3 with {supported}")
-    })
+    ServerConfig::builder_with_provider(provider.into())
+        .with_protocol_versions(&versions)
+        .map_err(|_| TlsError::NoCipherSuite(supported.join(", ")))
 }

@@ -7,11 +7,13 @@
 //! | `keys` | which names there are |
 //! | `value`, `throttled` | how a value is written, and what it is then |
 //! | `scope` | configs for one listener |
+//! | `files` | which values follow their `@FILE` |
 //! | `change` | what becomes of an entity's configs when some are set, appended to, taken away |
 //!
 //! Called by the api, which reports them, and by `partition`, which obeys them.
 
 pub mod change;
+pub(crate) mod files;
 pub mod keys;
 #[cfg(test)]
 mod page;

@@ -106,7 +106,7 @@ fn read_password(path: &Path) -> Result<Password, String> {
         }
     };
     let is_cut = read.map_err(|error| error.to_string())? as u64 == PASSWORD_FILE_LIMIT;
-    let text = Password::from(loggos_trust::text::decode(&bytes)?);
+    let text = Password::from(loggos_trust::text::decode(&bytes).map_err(|error| error.to_string())?);
     let line = text.expose().trim();
     match is_cut || line.is_empty() || line.contains(char::is_control) {
         true => Err("expected one line with the password".to_owned()),

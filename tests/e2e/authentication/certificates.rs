@@ -97,22 +97,118 @@ fn a_foreign_certificate_names_its_user_by_the_mapping_rules() {
 }
 
 #[test]
+fn a_store_and_its_password_are_replaced_together() {
+    if !have("openssl") {
+        return;
+    }
+    let files = authority(&["old", "new"]);
+    let (directory, run) = (files.path().display(), |script: &str| shell(files.path(), script));
+    let export = |name: &str| {
+        run(&format!(
+            "openssl pkcs12 -export -in {name}.pem -passout pass:{name} -out next; mv next store.p12"
+        ))
+    };
+    export("old");
+    run("echo old > password");
+    let server = Server::start(&set(&[
+        &format!("listener.name.PLAINTEXT.ssl.keystore.location={directory}/store.p12"),
+        &format!("listener.name.PLAINTEXT.ssl.keystore.password=@{directory}/password"),
+    ]));
+    let shown = || run(&format!("openssl s_client -connect {} -nameopt RFC2253", server.bootstrap()));
+    export("new");
+    server.signal(Signal::HUP);
+    server.logs(&["store.p12", "ssl.keystore.password is wrong", "keeping the old ones"]);
+    assert!(shown().contains("CN=old"));
+    run("echo new > password");
+    server.signal(Signal::HUP);
+    eventually("the new certificate is served", || shown().contains("CN=new"));
+}
+
+#[test]
+fn an_expired_link_is_served_with_a_warning() {
+    if !have("openssl") {
+        return;
+    }
+    let files = authority(&["server", "former"]);
+    let run = |script: &str| shell(files.path(), script);
+    run("echo basicConstraints=CA:TRUE > extensions
+         openssl req -new -key ca.key -subj /CN=ca |
+           openssl x509 -req -CA former.pem -set_serial 1 -days -1 -extfile extensions >> server.pem");
+    let server =
+        Server::start(&set(&[&format!("ssl.keystore.location={}/server.pem", files.path().display())]));
+    server.logs(&["server.pem", "CN=ca expired on", "only peers that need this link"]);
+    let said = run(&format!("openssl s_client -connect {} -CAfile ca.crt", server.bootstrap()));
+    assert!(said.contains("Verification: OK"), "{said}");
+}
+
+#[test]
+fn the_certificates_of_openssls_defaults_log_in_and_a_refusal_names_its_own() {
+    if !have("openssl") {
+        return;
+    }
+    let files = authority(&["server"]);
+    shell(
+        files.path(),
+        &format!(
+            "openssl req -newkey rsa:2048 -nodes -subj /CN=version1 -keyout version1.pem -out request
+             openssl x509 -req -in request -CA ca.crt -CAkey ca.key -set_serial 1 >> version1.pem
+             {NEW} -subj /CN=issued -CA ca.crt -CAkey ca.key -keyout - > issued.pem
+             {NEW} -subj /CN=own -keyout - > own.pem
+             {NEW} -subj /CN=own -keyout - > impostor.pem
+             openssl x509 -in own.pem >> ca.crt"
+        ),
+    );
+    let [trusted, own] = stores(files.path(), "server.pem").map(|(key, file)| format!("{key}={file}"));
+    let users = "super.users=User:CN=version1;User:CN=issued;User:CN=own";
+    let server = Server::start(&[&["--secure"], &set(&[users, &trusted, &own])[..]].concat());
+    let logs_in = |file: &str| {
+        let client = Secured::open(server.addresses().kafka, &tls(&stores(files.path(), file)));
+        client.is_ok_and(|client| client.is_administrator())
+    };
+    assert_eq!(
+        ["version1.pem", "issued.pem", "own.pem", "impostor.pem"].map(logs_in),
+        [true, true, true, false]
+    );
+    server.logs(&["unknown authority", "subject \"CN=own\"", "ca.crt", "add that authority"]);
+}
+
+#[test]
 fn brokers_without_a_secret_replicate_over_their_own_certificates() {
     if !have("openssl") {
         return;
     }
     let files = authority(&["server"]);
-    let [trusted, own] = stores(files.path(), "server.pem").map(|(key, file)| format!("{key}={file}"));
+    let install = |name: &str| {
+        let export = format!("openssl pkcs12 -export -in {name}.pem -passout pass:{name} -out store.p12");
+        shell(files.path(), &format!("{export}; echo {name} > password"))
+    };
+    install("server");
+    let [trusted, own] = stores(files.path(), "store.p12").map(|(key, file)| format!("{key}={file}"));
+    let password = format!("ssl.keystore.password=@{}/password", files.path().display());
     let listeners = "listeners=PLAINTEXT://127.0.0.1:0,SSL://127.0.0.1:0";
-    let options =
-        set(&[listeners, "inter.broker.listener.name=SSL", "ssl.client.auth=required", &trusted, &own]);
+    let options = set(&[
+        listeners,
+        "inter.broker.listener.name=SSL",
+        "ssl.client.auth=required",
+        &trusted,
+        &own,
+        &password,
+    ]);
     let ensemble = Server::start(&[&["--broker-id", "9"], &STEADY[..]].concat());
     let coordinator = format!("{}/other", ensemble.addresses().coordinator.expect("a combined server"));
-    let brokers = ["1", "2"].map(|id| {
-        Server::start(&[&["--broker-id", id, "--coordinator", &coordinator], &options[..]].concat())
-    });
-    assert!(!Path::new(&brokers[0].secret_file()).exists());
-    replicate(&mut Client::connect(&brokers[0]));
+    let start =
+        |id| Server::start(&[&["--broker-id", id, "--coordinator", &coordinator], &options[..]].concat());
+    let first = start("1");
+    assert!(!Path::new(&first.secret_file()).exists());
+
+    // The second broker knows only the next authority, so the first must dial with its replaced store.
+    let next = authority(&["next"]);
+    shell(files.path(), &format!("cp {0}/next.pem {0}/ca.crt .", next.path().display()));
+    install("next");
+    first.signal(Signal::HUP);
+    first.logs(&["reloaded the listener's certificates", "SSL"]);
+    let _second = start("2");
+    replicate(&mut Client::connect(&first));
 }
 
 #[test]

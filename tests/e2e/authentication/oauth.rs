@@ -1,12 +1,19 @@
 //! OAUTHBEARER against an issuer on loopback.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
-use std::time::UNIX_EPOCH;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
+use loggos_client::{Sasl, Security};
+use loggos_trust::keystore::KeyStore;
 use loggos_trust::sasl::bearer;
-use serde_json::json;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::sign::SingleCertAndKey;
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::fixture::*;
@@ -18,25 +25,47 @@ struct Issuer {
     files: TempDir,
 }
 
+fn respond(mut stream: impl Read + Write, discovery: &str, directory: &Path) {
+    let head: String = BufReader::new(&mut stream)
+        .lines()
+        .map_while(Result::ok)
+        .take_while(|line| !line.is_empty())
+        .collect();
+    let body = match head.starts_with("GET /.well-known/openid-configuration ") {
+        true => discovery.to_owned(),
+        false => std::fs::read_to_string(directory.join("keys")).unwrap_or_default(),
+    };
+    let _ = write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+}
+
+fn tls_session(directory: &Path) -> ServerConnection {
+    let file = directory.join("issuer.pem").display().to_string();
+    let store = KeyStore::from_config(&|key| (key == "ssl.keystore.location").then(|| file.clone()));
+    let pair = store.expect("valid").expect("configured").load(SystemTime::now()).expect("a key");
+    let config = ServerConfig::builder_with_provider(default_provider().into())
+        .with_safe_default_protocol_versions()
+        .expect("the defaults")
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair.certified)));
+    ServerConnection::new(config.into()).expect("a session")
+}
+
 impl Issuer {
-    fn start() -> Self {
+    /// With the scheme `https`, it shows the certificate in `issuer.pem`.
+    fn start(scheme: &'static str) -> Self {
         let (socket, files) =
             (TcpListener::bind("127.0.0.1:0").expect("a port"), TempDir::new().expect("a directory"));
         let (url, directory) =
-            (format!("http://{}/", socket.local_addr().expect("bound")), files.path().to_owned());
-        let discovery = json!({"jwks_uri": format!("{url}keys")}).to_string();
+            (format!("{scheme}://{}/", socket.local_addr().expect("bound")), files.path().to_owned());
+        let discovery = json!({"issuer": url, "jwks_uri": format!("{url}keys")}).to_string();
         std::thread::spawn(move || {
-            for mut stream in socket.incoming().flatten() {
-                let head: String = BufReader::new(&stream)
-                    .lines()
-                    .map_while(Result::ok)
-                    .take_while(|line| !line.is_empty())
-                    .collect();
-                let body = match head.starts_with("GET /.well-known/openid-configuration ") {
-                    true => discovery.clone(),
-                    false => std::fs::read_to_string(directory.join("keys")).unwrap_or_default(),
-                };
-                let _ = write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            for stream in socket.incoming().flatten() {
+                match scheme {
+                    "https" => {
+                        respond(StreamOwned::new(tls_session(&directory), stream), &discovery, &directory)
+                    }
+                    _ => respond(stream, &discovery, &directory),
+                }
             }
         });
         Self { url, files }
@@ -55,10 +84,10 @@ impl Issuer {
         std::fs::write(self.files.path().join("keys"), keys.to_string()).expect("written");
     }
 
-    fn token(&self, audience: &str, seconds: u64) -> String {
+    fn token(&self, audience: impl Into<Value>, seconds: u64) -> String {
         let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
         let claims =
-            json!({"iss": self.url, "aud": audience, "sub": "ann", "iat": now, "exp": now + seconds});
+            json!({"iss": self.url, "aud": audience.into(), "sub": "ann", "iat": now, "exp": now + seconds});
         let signed = [json!({"alg": "RS256", "kid": "k"}), claims]
             .map(|part| BASE64.encode(part.to_string()))
             .join(".");
@@ -71,7 +100,7 @@ fn tokens_follow_the_issuer_through_an_outage_and_a_rotation() {
     if !have("openssl") || !have("curl") {
         return;
     }
-    let issuer = Issuer::start();
+    let issuer = Issuer::start("http");
     let expected = format!("sasl.oauthbearer.expected.issuer={}", issuer.url);
     let refresh = "listener.name.sasl_plaintext.sasl.oauthbearer.jwks.endpoint.refresh.ms=500";
     let server =
@@ -95,6 +124,13 @@ fn tokens_follow_the_issuer_through_an_outage_and_a_rotation() {
         |token: &str| super::http::status(&server, "https", &format!("/metrics --oauth2-bearer {token}"));
     assert_eq!([status(&first), status("x.y.z")], ["200", "401"]);
 
+    let forged = format!("{}.{}", first.rsplit_once('.').expect("a JWT").0, BASE64.encode([1; 256]));
+    assert!(log_in(&forged).is_none());
+
+    shell(issuer.files.path(), r#"echo '{"keys": [{"kty": "new"}]}' > keys"#);
+    server.logs(&["no usable key", "keeping the known ones"]);
+    assert!(log_in(&first).is_some());
+
     let before = failures();
     shell(issuer.files.path(), "rm keys");
     eventually("the issuer is away", || failures() > before);
@@ -104,4 +140,46 @@ fn tokens_follow_the_issuer_through_an_outage_and_a_rotation() {
     issuer.rotate();
     eventually("the old key is dropped", || log_in(&first).is_none());
     assert!(log_in(&issuer.token("kafka", 600)).is_some());
+}
+
+#[test]
+fn the_issuers_truststore_is_reloaded_and_admits_no_client_certificate() {
+    if !have("openssl") || !have("curl") {
+        return;
+    }
+    let issuer = Issuer::start("https");
+    let (directory, run) = (issuer.files.path().display(), |script: &str| shell(issuer.files.path(), script));
+    // The issuer's certificate is its own authority.
+    let new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout -";
+    run(&format!(
+        "{new} -subj /CN=issuer -addext subjectAltName=IP:127.0.0.1 > issuer.pem
+         {new} -subj /CN=ann -CA issuer.pem -addext basicConstraints=CA:FALSE > laptop.pem
+         {new} -subj /CN=other > trust.pem"
+    ));
+    issuer.rotate();
+    let configs: [&str; 4] = [
+        &format!("sasl.oauthbearer.expected.issuer={}", issuer.url),
+        &format!("sasl.jaas.config=a.B required ssl.truststore.location=\"{directory}/trust.pem\";"),
+        "sasl.oauthbearer.jwks.endpoint.refresh.ms=500",
+        "super.users=User:ann;User:CN=ann",
+    ];
+    let server = Server::secured(&configs.map(|config| ["--set", config]).concat());
+    let authority = server.ca_file().display().to_string();
+    let tls = |keystore: &str| {
+        let stores = [("ssl.truststore.location", &*authority), ("ssl.keystore.location", keystore)];
+        Security::from_properties(&[&stores[..], &[("security.protocol", "SSL")]].concat()).expect("valid")
+    };
+    let logs_in = |security: Security| {
+        Secured::open(server.addresses().kafka, &security).is_ok_and(|client| client.is_administrator())
+    };
+    let token = issuer.token(Value::Null, 600);
+    server.logs(&["can't fetch the OAuth issuer's keys", "in sasl.jaas.config"]);
+    assert!(!logs_in(tls("").with_sasl(Sasl::bearer(&token))));
+
+    run("openssl x509 -in issuer.pem > next; mv next trust.pem");
+    eventually("a token without an audience logs in", || logs_in(tls("").with_sasl(Sasl::bearer(&token))));
+    let request = format!("/metrics --oauth2-bearer {token}");
+    eventually("it does so on the HTTP port", || super::http::status(&server, "https", &request) == "200");
+    assert!(!logs_in(tls("").with_sasl(Sasl::bearer(&issuer.token("shop", 600)))));
+    assert!(!logs_in(tls(&format!("{directory}/laptop.pem"))));
 }

@@ -60,6 +60,15 @@ fn a_session_ends_unless_it_is_renewed_in_either_version_of_the_handshake() {
 }
 
 #[test]
+fn users_in_comments_do_not_log_in() {
+    let users =
+        "sasl.jaas.config=a.B required\n //user_a=\"x\" user_b=\"x\";\n /* user_c=\"x\" */ user_app=\"x\";";
+    let server = first_broker(&set(&[WITH_SASL, users]));
+    let code = |user| log_in(&mut connect(&server, "SASL_PLAINTEXT"), "PLAIN", user, "x").error_code;
+    assert_eq!(["app", "a", "b", "c"].map(code), [0, 58, 58, 58]);
+}
+
+#[test]
 fn an_invalid_change_of_a_user_changes_nothing() {
     let server = Server::start(&set(&[]));
     let mut admin = Client::connect(&server);

@@ -87,7 +87,7 @@ fn faults_are_named(dir: &Scratch) {
         ("ca.p12", RIGHT, "is it a truststore"),
         ("cut.pem", RIGHT, "no END line"),
         ("cut.p12", RIGHT, "can't be read as PKCS12"),
-        ("cut.jks", RIGHT, "cut short"),
+        ("cut.jks", RIGHT, "truncated"),
         ("empty", RIGHT, "it is empty"),
     ] {
         let error = load(dir, file, passwords).expect_err(file).to_string();

@@ -76,9 +76,13 @@ impl Sasl {
             (Proof::Password { user, password }, None) => {
                 (State::Done, plain::message(user, password.expose()))
             }
-            (Proof::Token { source, extensions }, _) => {
-                (State::Bearer(source.clone()), bearer::message(source.token().await?.expose(), extensions))
-            }
+            (Proof::Token { source, extensions }, _) => (
+                State::Bearer(source.clone()),
+                bearer::message(
+                    source.token().await.map_err(|error| error.to_string())?.expose(),
+                    extensions,
+                ),
+            ),
         };
         Ok((Exchange(state), first))
     }
@@ -89,7 +93,9 @@ impl Sasl {
             Proof::Password { user, password } => {
                 format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{}", password.expose())))
             }
-            Proof::Token { source, .. } => format!("Bearer {}", source.token().await?.expose()),
+            Proof::Token { source, .. } => {
+                format!("Bearer {}", source.token().await.map_err(|error| error.to_string())?.expose())
+            }
         }))
     }
 }

@@ -4,16 +4,17 @@
 //! |---|---|
 //! | `properties`, `settings` | the syntax of a configuration file; its meaning |
 //! | `reload` | follows changes of the file and its stores |
-//! | `tls`, `verifier` | the handshake; the check of the server's certificate |
+//! | `error` | what can be wrong with it |
+//! | `tls` | the handshake |
 //! | `login`, `token` | SASL; OAuth tokens |
 
+mod error;
 mod login;
 pub mod properties;
 mod reload;
 mod settings;
 mod tls;
 mod token;
-mod verifier;
 
 use std::fmt;
 use std::path::Path;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use self::error::SettingsError;
 pub use self::login::{Exchange, Sasl};
 use self::properties::Properties;
 use self::reload::{Origin, Reloader};
@@ -32,6 +34,12 @@ use crate::keystore::certificate_to_pem;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(String);
+
+impl ConfigError {
+    fn of(error: SettingsError) -> Self {
+        Self(error.to_string())
+    }
+}
 
 /// TLS and login of a client. The default is neither. Clones share tokens and TLS sessions.
 #[derive(Clone)]
@@ -55,7 +63,7 @@ impl Security {
     pub fn from_properties(pairs: &[(&str, &str)]) -> Result<Self, ConfigError> {
         let mut properties = Properties::default();
         pairs.iter().for_each(|(key, value)| properties.set(key, value));
-        Reloader::load(Origin::Given(properties)).map(Self::reloading).map_err(ConfigError)
+        Reloader::load(Origin::Given(properties)).map(Self::reloading).map_err(ConfigError::of)
     }
 
     /// TLS with this configuration.
@@ -127,7 +135,7 @@ impl ClientConfigFile {
     /// # Errors
     /// The store can't be read.
     pub fn trusted_pem(&self) -> Result<Option<String>, ConfigError> {
-        let certificates = tls::truststore(&self.properties).map_err(ConfigError)?;
+        let certificates = tls::truststore(&self.properties).map_err(ConfigError::of)?;
         Ok(certificates.map(|all| all.iter().map(|certificate| certificate_to_pem(certificate)).collect()))
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use zeroize::Zeroizing;
 
 use crate::password::Password;
-use crate::text;
+use crate::text::{self, TextError};
 
 /// Keys that Java's clients don't have.
 const LIBRDKAFKA_KEYS: [&str; 6] = [
@@ -19,6 +19,20 @@ const LIBRDKAFKA_KEYS: [&str; 6] = [
     "ssl.key.pem",
 ];
 
+/// Why a file holds no properties. No text quotes a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PropertiesError {
+    /// It is no text.
+    #[error(transparent)]
+    Text(#[from] TextError),
+    /// It is JSON, XML or PEM.
+    #[error("expected lines such as security.protocol=SASL_SSL")]
+    OtherFormat,
+    /// The line with this number has a malformed escape.
+    #[error(r"line {0}: \u needs four hex digits; write a backslash as \\")]
+    Escape(usize),
+}
+
 /// Settings by their dotted, lower-case names. As in Java, the last of two equal keys counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Properties(BTreeMap<String, Password>);
@@ -27,11 +41,11 @@ impl Properties {
     /// Parses a file's content.
     ///
     /// # Errors
-    /// A sentence, which never quotes a value.
-    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
+    /// It is not such a file.
+    pub fn parse(bytes: &[u8]) -> Result<Self, PropertiesError> {
         let text = Zeroizing::new(text::decode(bytes)?);
         if text.trim_start().starts_with(['{', '<']) || text.trim_start().starts_with("-----BEGIN") {
-            return Err("expected lines such as security.protocol=SASL_SSL".to_owned());
+            return Err(PropertiesError::OtherFormat);
         }
         let is_librdkafka =
             text.lines().any(|line| LIBRDKAFKA_KEYS.contains(&normalize(split(line).0).as_str()));
@@ -48,9 +62,7 @@ impl Properties {
             let mut value = Zeroizing::new(first.to_owned());
             join_continuation(&mut value, has_escapes, &mut lines);
             if has_escapes {
-                let malformed =
-                    || format!(r"line {number}: \u needs four hex digits; write a backslash as \\");
-                value = Zeroizing::new(unescape(&value).ok_or_else(malformed)?);
+                value = Zeroizing::new(unescape(&value).ok_or(PropertiesError::Escape(number))?);
             }
             // Java and librdkafka take quotes as part of a password.
             let keeps_quotes = !is_variable && (key.ends_with("password") || key.ends_with("secret"));

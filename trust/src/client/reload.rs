@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use super::error::SettingsError;
 use super::properties::Properties;
 use super::settings::Settings;
 use crate::keystore::{FileWatch, read_file};
@@ -27,7 +28,7 @@ pub struct Reloader {
 }
 
 impl Reloader {
-    pub fn load(origin: Origin) -> Result<Self, String> {
+    pub fn load(origin: Origin) -> Result<Self, SettingsError> {
         let (file, properties) = match &origin {
             Origin::File(path) => (FileWatch::new(vec![path.clone()]), read(path)?),
             Origin::Given(properties) => (FileWatch::default(), properties.clone()),
@@ -51,20 +52,20 @@ impl Reloader {
         self.settings.clone()
     }
 
-    fn reload(&self) -> Result<Self, String> {
+    fn reload(&self) -> Result<Self, SettingsError> {
         let reloaded = Self::load(self.origin.clone())?;
         let (old, new) = (&self.settings, &reloaded.settings);
         // A file that is being written looks like one for plain connections.
         if new.tls.is_none() && (old.tls.is_some() || old.sasl.is_some() && new.sasl.is_none()) {
-            return Err("turning security off takes a restart".to_owned());
+            return Err(SettingsError::Downgrade);
         }
         Ok(reloaded)
     }
 }
 
 /// A relative path counts from the working directory, as in other clients; if nothing is there, from the file.
-fn read(path: &Path) -> Result<Properties, String> {
-    let written = Properties::parse(&read_file(path).map_err(|error| error.to_string())?)?;
+fn read(path: &Path) -> Result<Properties, SettingsError> {
+    let written = Properties::parse(&read_file(path)?)?;
     let mut resolved = written.clone();
     for (key, location) in locations(&written) {
         let beside = path.with_file_name(location);

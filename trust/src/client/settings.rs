@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 
+use super::error::SettingsError;
 use super::login::Sasl;
 use super::properties::{Properties, unquote};
 use super::tls;
@@ -29,16 +30,18 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub(super) fn of(properties: &Properties) -> Result<Self, String> {
-        if let Some(key) = properties.keys().find(|key| UNSUPPORTED.contains(key)) {
-            return Err(format!("{key} is not supported"));
+    pub(super) fn of(properties: &Properties) -> Result<Self, SettingsError> {
+        if let Some(key) = UNSUPPORTED.into_iter().find(|key| properties.any(&[key]).is_some()) {
+            return Err(SettingsError::Unsupported(key));
         }
         let has = |prefix| properties.keys().any(|key| key.starts_with(prefix));
         let (with_tls, with_sasl) = match properties.any(&["security.protocol"]) {
             None if has("sasl.") => {
-                return Err("it has sasl.* settings: add security.protocol=SASL_SSL".to_owned());
+                return Err(SettingsError::MissingProtocol { prefix: "sasl.", protocol: "SASL_SSL" });
             }
-            None if has("ssl.") => return Err("it has ssl.* settings: add security.protocol=SSL".to_owned()),
+            None if has("ssl.") => {
+                return Err(SettingsError::MissingProtocol { prefix: "ssl.", protocol: "SSL" });
+            }
             None => (false, false),
             Some(protocol) => match protocol.to_uppercase().replace('-', "_").as_str() {
                 "PLAINTEXT" => (false, false),
@@ -46,9 +49,10 @@ impl Settings {
                 "SASL_PLAINTEXT" => (false, true),
                 "SASL_SSL" => (true, true),
                 _ => {
-                    return Err(
-                        "security.protocol must be SASL_SSL, SSL, SASL_PLAINTEXT or PLAINTEXT".to_owned()
-                    );
+                    return Err(SettingsError::Invalid {
+                        key: "security.protocol",
+                        expected: "SASL_SSL, SSL, SASL_PLAINTEXT or PLAINTEXT",
+                    });
                 }
             },
         };
@@ -62,7 +66,9 @@ impl Settings {
     /// A sentence with the cause and the remedy.
     pub async fn wrap(&self, socket: TcpStream, address: &str) -> Result<Stream, String> {
         match &self.tls {
-            Some(config) => Box::pin(tls::handshake(socket, Arc::clone(config), address)).await,
+            Some(config) => Box::pin(tls::handshake(socket, Arc::clone(config), address))
+                .await
+                .map_err(|error| error.to_string()),
             None => Ok(socket.into()),
         }
     }
@@ -74,15 +80,14 @@ struct LoginOptions<'a> {
     module: LoginModule,
 }
 
-fn sasl(properties: &Properties) -> Result<Sasl, String> {
+fn sasl(properties: &Properties) -> Result<Sasl, SettingsError> {
     let name = properties.any(&["sasl.mechanism", "sasl.mechanisms"]).unwrap_or_default();
     let mechanism = Mechanism::from_name(&name.to_uppercase().replace('_', "-"))
-        .ok_or_else(|| format!("set sasl.mechanism to {MECHANISMS}"))?;
-    let module = properties.any(&["sasl.jaas.config"]).map(jaas::parse).transpose();
-    let module = module.map_err(|error| format!("sasl.jaas.config: {error}"))?.unwrap_or_default();
+        .ok_or(SettingsError::Missing { key: "sasl.mechanism", expected: MECHANISMS })?;
+    let module = properties.any(&["sasl.jaas.config"]).map(jaas::parse).transpose()?.unwrap_or_default();
     let options = LoginOptions { properties, module };
     if options.get(&[], "tokenauth") == Some("true") {
-        return Err("sasl.jaas.config: delegation tokens (tokenauth) are not supported".to_owned());
+        return Err(SettingsError::Unsupported("a delegation token (tokenauth in sasl.jaas.config)"));
     }
     if mechanism == Mechanism::OAuthBearer {
         return Ok(Sasl::with_token(options.token_source()?, options.extensions()?));
@@ -101,19 +106,26 @@ impl LoginOptions<'_> {
         self.properties.any(keys).or_else(in_module).filter(|value| !value.is_empty())
     }
 
-    fn require(&self, keys: &[&str], option: &str) -> Result<&str, String> {
-        self.get(keys, option).ok_or_else(|| {
-            format!("set {}, or {option}=\"...\" in sasl.jaas.config (a continued line ends in \\)", keys[0])
-        })
+    fn require(&self, keys: &[&'static str], option: &'static str) -> Result<&str, SettingsError> {
+        self.get(keys, option).ok_or(SettingsError::MissingLogin { key: keys[0], option })
     }
 
-    fn token_source(&self) -> Result<TokenSource, String> {
+    fn encodes_credentials(&self) -> Result<bool, SettingsError> {
+        let key = "sasl.oauthbearer.header.urlencode";
+        let value = self.properties.any(&[key]).unwrap_or("false").to_lowercase();
+        value.parse().map_err(|_| SettingsError::Invalid { key, expected: "true or false" })
+    }
+
+    fn token_source(&self) -> Result<TokenSource, SettingsError> {
         let url = self.properties.get("sasl.oauthbearer.token.endpoint.url").unwrap_or_default();
         if let Some(path) = url.strip_prefix("file:") {
             return Ok(TokenSource::File(path.strip_prefix("//").unwrap_or(path).into()));
         }
         if !url.starts_with("https://") && !url.starts_with("http://") {
-            return Err("set sasl.oauthbearer.token.endpoint.url to an https: or file: URL".to_owned());
+            return Err(SettingsError::Missing {
+                key: "sasl.oauthbearer.token.endpoint.url",
+                expected: "an https: or file: URL",
+            });
         }
         let id = ["sasl.oauthbearer.client.id", "sasl.oauthbearer.client.credentials.client.id"];
         let secret = ["sasl.oauthbearer.client.secret", "sasl.oauthbearer.client.credentials.client.secret"];
@@ -124,12 +136,13 @@ impl LoginOptions<'_> {
             url: url.to_owned(),
             client_id: self.require(&id, "clientId")?.to_owned(),
             client_secret: self.require(&secret, "clientSecret")?.into(),
+            encodes_credentials: self.encodes_credentials()?,
             scope: self.get(&["sasl.oauthbearer.scope"], "scope").map(str::to_owned),
             roots: roots.unwrap_or_default(),
         }))))
     }
 
-    fn extensions(&self) -> Result<Vec<(String, String)>, String> {
+    fn extensions(&self) -> Result<Vec<(String, String)>, SettingsError> {
         let in_module = self.module.options.iter();
         let mut pairs: Vec<_> = in_module
             .filter_map(|(name, value)| Some((name.strip_prefix("extension_")?, value.expose())))
@@ -137,7 +150,10 @@ impl LoginOptions<'_> {
         for pair in
             self.properties.get("sasl.oauthbearer.extensions").unwrap_or_default().split_terminator(',')
         {
-            pairs.push(pair.split_once('=').ok_or("sasl.oauthbearer.extensions must be NAME=VALUE,...")?);
+            pairs.push(pair.split_once('=').ok_or(SettingsError::Invalid {
+                key: "sasl.oauthbearer.extensions",
+                expected: "NAME=VALUE,...",
+            })?);
         }
         Ok(pairs.into_iter().map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect())
     }
@@ -146,6 +162,31 @@ impl LoginOptions<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn id_and_secret_are_form_encoded_on_request() {
+        use std::io::{BufRead, BufReader};
+
+        use base64::prelude::{BASE64_STANDARD, Engine};
+
+        for (value, expected) in [("TRUE", "a%3Ab:%2B+%25%C3%BC"), ("", "a:b:+ %ü")] {
+            let issuer = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+            let text = format!(
+                "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=OAUTHBEARER\nsasl.oauthbearer.header.urlencode={value}\n\
+                 sasl.oauthbearer.client.id=a:b\nsasl.oauthbearer.client.secret=+ %ü\n\
+                 sasl.oauthbearer.token.endpoint.url=http://{}/",
+                issuer.local_addr().expect("an address")
+            );
+            let head = std::thread::spawn(move || {
+                let lines = BufReader::new(issuer.accept().expect("a request").0).lines();
+                lines.map_while(Result::ok).take_while(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
+            });
+            let settings = Settings::of(&Properties::parse(text.as_bytes()).expect("valid")).expect("valid");
+            assert!(settings.sasl.expect("a login").http_authorization().await.is_err());
+            let head = head.join().expect("it has read the request");
+            assert!(head.contains(&format!("Basic {}", BASE64_STANDARD.encode(expected))), "{head}");
+        }
+    }
 
     #[test]
     fn an_incomplete_file_is_refused_with_the_missing_line() {
@@ -163,7 +204,8 @@ mod tests {
             ),
             ("config.providers=env".to_owned(), "config.providers is not supported"),
         ] {
-            let error = Settings::of(&Properties::parse(text.as_bytes()).expect(&text)).expect_err(&text);
+            let error =
+                Settings::of(&Properties::parse(text.as_bytes()).expect(&text)).expect_err(&text).to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
     }

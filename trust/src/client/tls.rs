@@ -10,56 +10,59 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{AlertDescription, CertificateError, ClientConfig, Error, SupportedProtocolVersion};
 use tokio::net::TcpStream;
 
+use super::error::SettingsError;
 use super::properties::Properties;
-use super::verifier::Verifier;
 use crate::keystore::{KeyStore, Lookup, TrustStore, system_certificates};
 use crate::stream::{Stream, tls_error};
+use crate::verifier::ServerVerifier;
 
-pub fn config(properties: &Properties) -> Result<Arc<ClientConfig>, String> {
+pub fn config(properties: &Properties) -> Result<Arc<ClientConfig>, SettingsError> {
     if properties
         .get("enable.ssl.certificate.verification")
         .is_some_and(|on| on.eq_ignore_ascii_case("false"))
     {
-        return Err("enable.ssl.certificate.verification=false is not supported: \
-                    set ssl.ca.location to the server's certificate or its authority"
-            .to_owned());
+        return Err(SettingsError::NoVerification);
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let trusted = truststore(properties)?.unwrap_or_else(system_certificates);
     let verifier =
-        Verifier::new(trusted, checks_name(properties)?, provider.signature_verification_algorithms);
+        ServerVerifier::new(trusted, checks_name(properties)?, provider.signature_verification_algorithms);
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&versions(properties))
-        .map_err(|_| "ssl.enabled.protocols must include TLSv1.2 or TLSv1.3")?
+        .map_err(|_| SettingsError::Invalid {
+            key: "ssl.enabled.protocols",
+            expected: "a list with TLSv1.2 or TLSv1.3",
+        })?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
     let keystore = KeyStore::from_config(&|key| properties.get(key).map(str::to_owned));
     let pair = keystore.and_then(|store| store.map(|store| store.load(SystemTime::now())).transpose());
-    Ok(Arc::new(match pair.map_err(|error| error.to_string())? {
+    Ok(Arc::new(match pair? {
         Some(pair) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair.certified))),
         None => builder.with_no_client_auth(),
     }))
 }
 
 /// The certificates of the configured truststore; `None` if the system's are to be used.
-pub fn truststore(properties: &Properties) -> Result<Option<Vec<CertificateDer<'static>>>, String> {
+pub fn truststore(properties: &Properties) -> Result<Option<Vec<CertificateDer<'static>>>, SettingsError> {
     read_truststore(&|key| properties.get(key).map(str::to_owned))
 }
 
-pub fn read_truststore(get: Lookup<'_>) -> Result<Option<Vec<CertificateDer<'static>>>, String> {
+pub fn read_truststore(get: Lookup<'_>) -> Result<Option<Vec<CertificateDer<'static>>>, SettingsError> {
     // librdkafka's word for the system's authorities.
     let store =
         TrustStore::from_config(&|key| get(key).filter(|value| key != "ssl.ca.location" || value != "probe"));
-    store
-        .and_then(|store| store.map(|store| store.certificates()).transpose())
-        .map_err(|error| error.to_string())
+    Ok(store?.map(|store| store.certificates()).transpose()?)
 }
 
-fn checks_name(properties: &Properties) -> Result<bool, String> {
+fn checks_name(properties: &Properties) -> Result<bool, SettingsError> {
     match properties.get("ssl.endpoint.identification.algorithm").map(str::to_lowercase).as_deref() {
         None | Some("https") => Ok(true),
         Some("" | "none") => Ok(false),
-        Some(_) => Err("ssl.endpoint.identification.algorithm must be https, none or empty".to_owned()),
+        Some(_) => Err(SettingsError::Invalid {
+            key: "ssl.endpoint.identification.algorithm",
+            expected: "https, none or empty",
+        }),
     }
 }
 
@@ -73,20 +76,31 @@ fn versions(properties: &Properties) -> Vec<&'static SupportedProtocolVersion> {
         .collect()
 }
 
+/// Why a connection got no TLS.
+#[derive(Debug, thiserror::Error)]
+pub enum HandshakeError {
+    #[error("{0} is not a valid name for TLS")]
+    InvalidName(String),
+    #[error(
+        "the TLS handshake failed ({0}); for a port without TLS, set security.protocol to PLAINTEXT or SASL_PLAINTEXT"
+    )]
+    NoTls(io::Error),
+    #[error("{}", explain(.0))]
+    Refused(io::Error),
+}
+
 /// Runs the handshake with the server at `address` (`host:port`).
 pub async fn handshake(
     socket: TcpStream,
     config: Arc<ClientConfig>,
     address: &str,
-) -> Result<Stream, String> {
+) -> Result<Stream, HandshakeError> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     let name =
-        ServerName::try_from(host.to_owned()).map_err(|_| format!("{host} is not a valid name for TLS"))?;
+        ServerName::try_from(host.to_owned()).map_err(|_| HandshakeError::InvalidName(host.to_owned()))?;
     Stream::connect(socket, config, name).await.map_err(|error| match tls_error(&error) {
-        None | Some(Error::InvalidMessage(_)) => format!(
-            "the TLS handshake failed ({error}); for a port without TLS, set security.protocol to PLAINTEXT or SASL_PLAINTEXT"
-        ),
-        Some(_) => explain(&error),
+        None | Some(Error::InvalidMessage(_)) => HandshakeError::NoTls(error),
+        Some(_) => HandshakeError::Refused(error),
     })
 }
 
@@ -97,12 +111,6 @@ pub fn explain(error: &io::Error) -> String {
     let remedy = match tls_error(error) {
         Some(Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
             "connect by a name in the server's certificate, or add this one to it (loggos serve --names)"
-        }
-        // rustls does not export the type of this error.
-        Some(Error::InvalidCertificate(Other(other)))
-            if other.to_string().contains("UnsupportedCertVersion") =>
-        {
-            "the server's certificate is X.509 version 1: sign it again with a subjectAltName"
         }
         Some(Error::InvalidCertificate(UnknownIssuer | BadSignature | Other(_))) => {
             "set ssl.truststore.location to the server's certificate authority (ca.pem in its data directory)"

@@ -11,9 +11,9 @@ use rustls::pki_types::CertificateDer;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::keystore::read_file;
+use crate::https;
+use crate::keystore::read_text;
 use crate::password::Password;
-use crate::{https, text};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_LIMIT: u64 = 1 << 20;
@@ -26,6 +26,37 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Assumed if the issuer does not send `expires_in`.
 const DEFAULT_LIFETIME_SECONDS: u32 = 60;
 
+/// Why there is no token.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum TokenError {
+    #[error("no token in {}: {cause}", .path.display())]
+    File { path: PathBuf, cause: Arc<std::io::Error> },
+    #[error("no token from {url}: {cause}")]
+    Endpoint { url: String, cause: Arc<RequestError> },
+    #[error("the issuer has not responded")]
+    Pending,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    #[error(transparent)]
+    Failed(ureq::Error),
+    #[error(
+        "{0}; set https.ca.location, or ssl.truststore.location in sasl.jaas.config, to the issuer's authority"
+    )]
+    Untrusted(ureq::Error),
+    #[error(
+        "{status}, {reason:?}; check the client's id, secret and scope, and sasl.oauthbearer.header.urlencode"
+    )]
+    Refused { status: ureq::http::StatusCode, reason: String },
+}
+
+impl From<ureq::Error> for RequestError {
+    fn from(error: ureq::Error) -> Self {
+        if https::is_untrusted(&error) { Self::Untrusted(error) } else { Self::Failed(error) }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub enum TokenSource {
     Fixed(Password),
@@ -35,14 +66,11 @@ pub enum TokenSource {
 }
 
 impl TokenSource {
-    pub async fn token(&self) -> Result<Password, String> {
+    pub async fn token(&self) -> Result<Password, TokenError> {
         match self {
             Self::Fixed(token) => Ok(token.clone()),
             Self::File(path) => {
-                let text =
-                    read_file(path).map_err(|error| error.to_string()).and_then(|bytes| text::decode(&bytes));
-                text.map(|token| token.trim().into())
-                    .map_err(|error| format!("no token in {}: {error}", path.display()))
+                read_text(path).map_err(|error| TokenError::File { path: path.clone(), cause: error.into() })
             }
             Self::Endpoint(endpoint) => endpoint.token().await,
         }
@@ -63,6 +91,8 @@ pub struct Grant {
     pub url: String,
     pub client_id: String,
     pub client_secret: Password,
+    /// Whether id and secret are form-encoded, as RFC 6749 demands and not every issuer expects.
+    pub encodes_credentials: bool,
     pub scope: Option<String>,
     /// The issuer's authorities; the system's if empty.
     pub roots: Vec<CertificateDer<'static>>,
@@ -79,7 +109,7 @@ pub struct TokenEndpoint {
 
 #[derive(Debug)]
 struct Cache {
-    token: Result<Password, String>,
+    token: Result<Password, TokenError>,
     refresh_at: Instant,
     expires_at: Instant,
 }
@@ -87,12 +117,11 @@ struct Cache {
 impl TokenEndpoint {
     pub fn new(grant: Grant) -> Self {
         let now = Instant::now();
-        let cache =
-            Cache { token: Err("the issuer has not answered".to_owned()), refresh_at: now, expires_at: now };
+        let cache = Cache { token: Err(TokenError::Pending), refresh_at: now, expires_at: now };
         Self { grant, cache: Mutex::new(cache), requesting: Arc::default() }
     }
 
-    async fn token(self: &Arc<Self>) -> Result<Password, String> {
+    async fn token(self: &Arc<Self>) -> Result<Password, TokenError> {
         let is_valid = self.cache.lock().expires_at > Instant::now() + REFRESH_PATIENCE;
         let patience = if is_valid { REFRESH_PATIENCE } else { 2 * REQUEST_TIMEOUT };
         // After a timeout, the cache has the best answer that there is.
@@ -116,8 +145,10 @@ impl TokenEndpoint {
 
     fn refresh(&self) {
         let asked = Instant::now();
-        let outcome =
-            self.grant.request().map_err(|error| format!("no token from {}: {error}", self.grant.url));
+        let outcome = self
+            .grant
+            .request()
+            .map_err(|error| TokenError::Endpoint { url: self.grant.url.clone(), cause: error.into() });
         let (mut cache, now) = (self.cache.lock(), Instant::now());
         cache.refresh_at = now + RETRY_BACKOFF;
         match outcome {
@@ -133,25 +164,25 @@ impl TokenEndpoint {
 
 impl Grant {
     /// A token and its lifetime.
-    fn request(&self) -> Result<(Password, Duration), String> {
-        let basic = BASE64_STANDARD.encode(format!("{}:{}", self.client_id, self.client_secret.expose()));
+    fn request(&self) -> Result<(Password, Duration), RequestError> {
+        let encode = |text: &str| match self.encodes_credentials {
+            true => form_urlencoded::byte_serialize(text.as_bytes()).collect(),
+            false => text.to_owned(),
+        };
+        let basic =
+            BASE64_STANDARD.encode([&self.client_id, self.client_secret.expose()].map(encode).join(":"));
         let scope = self.scope.as_deref().map(|scope| ("scope", scope));
         let mut response = https::agent(&self.roots, REQUEST_TIMEOUT)
             .post(&self.url)
             .header("Authorization", format!("Basic {basic}"))
             .header("Accept", "application/json")
-            .send_form([("grant_type", "client_credentials")].into_iter().chain(scope))
-            .map_err(|error| error.to_string())?;
+            .send_form([("grant_type", "client_credentials")].into_iter().chain(scope))?;
         let body = response.body_mut().with_config().limit(RESPONSE_LIMIT).read_to_vec();
-        let body: Value =
-            serde_json::from_slice(&body.map_err(|error| error.to_string())?).unwrap_or_default();
+        let body: Value = serde_json::from_slice(&body?).unwrap_or_default();
         let Some(token) = body["access_token"].as_str().filter(|_| response.status().is_success()) else {
             let reason =
                 body["error_description"].as_str().or(body["error"].as_str()).unwrap_or("no access_token");
-            return Err(format!(
-                "{}, {reason:?}; check the client's id, secret and scope",
-                response.status()
-            ));
+            return Err(RequestError::Refused { status: response.status(), reason: reason.to_owned() });
         };
         // Some issuers send the number as a string.
         let seconds =
@@ -168,15 +199,21 @@ mod tests {
     async fn a_token_serves_until_it_expires_while_the_issuer_is_away() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let url = format!("http://{}/token", silent.local_addr().expect("an address"));
-        let grant =
-            Grant { url, client_id: "a".into(), client_secret: "b".into(), scope: None, roots: Vec::new() };
+        let grant = Grant {
+            url,
+            client_id: "a".into(),
+            client_secret: "b".into(),
+            encodes_credentials: false,
+            scope: None,
+            roots: Vec::new(),
+        };
         let (endpoint, now) = (Arc::new(TokenEndpoint::new(grant)), Instant::now());
         *endpoint.cache.lock() =
             Cache { token: Ok("old".into()), refresh_at: now, expires_at: now + Duration::from_secs(3600) };
-        assert_eq!(endpoint.token().await, Ok("old".into()));
+        assert_eq!(endpoint.token().await.ok(), Some("old".into()));
 
         endpoint.cache.lock().expires_at = now;
         drop(silent);
-        assert!(endpoint.token().await.is_err_and(|error| error.contains("no token from")));
+        assert!(endpoint.token().await.is_err_and(|error| error.to_string().contains("no token from")));
     }
 }

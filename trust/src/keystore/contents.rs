@@ -2,6 +2,8 @@
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use super::error::Problem;
+
 /// The keys and certificates of a store, in the order of the file.
 #[derive(Debug, Default)]
 pub struct Contents {
@@ -23,23 +25,22 @@ pub struct Unlock<'a> {
 }
 
 impl Unlock<'_> {
-    pub(super) fn key_password(&self) -> Result<&str, String> {
-        let password = self.key_password.or(self.store_password);
-        password.ok_or_else(|| "the private key is encrypted: set ssl.key.password".to_owned())
+    pub(super) fn key_password(&self) -> Result<&str, Problem> {
+        self.key_password.or(self.store_password).ok_or(Problem::MissingKeyPassword)
     }
 
-    pub(super) fn wrong_store_password(&self) -> String {
+    pub(super) const fn wrong_store_password(&self) -> Problem {
         let setting = if self.with_keys { "ssl.keystore.password" } else { "ssl.truststore.password" };
         match self.store_password {
-            Some(_) => format!("{setting} is wrong, or the file is damaged"),
-            None => format!("the store has a password: set {setting}"),
+            Some(_) => Problem::WrongStorePassword(setting),
+            None => Problem::MissingStorePassword(setting),
         }
     }
 
-    pub(super) fn wrong_key_password(&self) -> String {
+    pub(super) const fn wrong_key_password(&self) -> Problem {
         match self.key_password {
-            Some(_) => "ssl.key.password is wrong".to_owned(),
-            None => "the private key has a password of its own: set ssl.key.password".to_owned(),
+            Some(_) => Problem::WrongKeyPassword,
+            None => Problem::MissingKeyPassword,
         }
     }
 }

@@ -5,39 +5,38 @@ use rustls::pki_types::PrivateKeyDer;
 use zeroize::Zeroizing;
 
 use super::contents::{Contents, Unlock};
+use super::error::Problem;
 use super::{jks, pem, pkcs12};
-use crate::text;
+use crate::{asn1, text};
 
 const JCEKS_MAGIC: [u8; 4] = [0xce; 4];
 
 /// Decodes PEM, PKCS12, JKS or a DER certificate or key, each also in Base64 as secret stores hand them out.
 ///
 /// # Errors
-/// A sentence about the content or the missing password.
-pub fn decode(bytes: &[u8], unlock: Unlock<'_>) -> Result<Contents, String> {
+/// The content is unusable, or a password is missing or wrong.
+pub fn decode(bytes: &[u8], unlock: Unlock<'_>) -> Result<Contents, Problem> {
     if bytes.trim_ascii().is_empty() {
-        return Err("it is empty".to_owned());
+        return Err(Problem::Empty);
     }
     let unwrapped = || decode_known(&pem::from_base64(&text::decode(bytes).ok()?)?, unlock);
     let decoded = decode_known(bytes, unlock).or_else(unwrapped);
-    decoded.unwrap_or_else(|| Err("it is not PEM, PKCS12, JKS or DER".to_owned()))
+    decoded.unwrap_or(Err(Problem::UnknownFormat))
 }
 
-fn decode_known(bytes: &[u8], unlock: Unlock<'_>) -> Option<Result<Contents, String>> {
+fn decode_known(bytes: &[u8], unlock: Unlock<'_>) -> Option<Result<Contents, Problem>> {
     Some(match bytes {
         _ if bytes.starts_with(&jks::MAGIC) => jks::decode(bytes, unlock),
-        _ if bytes.starts_with(&JCEKS_MAGIC) => {
-            Err("it is JCEKS: convert it with `keytool -importkeystore -deststoretype PKCS12`".to_owned())
-        }
+        _ if bytes.starts_with(&JCEKS_MAGIC) => Err(Problem::Jceks),
         _ => match text::decode(bytes).map(Zeroizing::new) {
             Ok(text) if text.contains(pem::BEGIN) => pem::decode(&text, unlock),
-            _ if bytes.starts_with(&[pkcs12::SEQUENCE]) => decode_der(bytes, unlock),
+            _ if bytes.starts_with(&[asn1::SEQUENCE]) => decode_der(bytes, unlock),
             _ => return None,
         },
     })
 }
 
-fn decode_der(bytes: &[u8], unlock: Unlock<'_>) -> Result<Contents, String> {
+fn decode_der(bytes: &[u8], unlock: Unlock<'_>) -> Result<Contents, Problem> {
     if x509_parser::parse_x509_certificate(bytes).is_ok() {
         return Ok(Contents { certificates: vec![bytes.to_vec().into()], keys: Vec::new() });
     }

@@ -7,6 +7,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use zeroize::Zeroizing;
 
 use super::contents::{Contents, Unlock};
+use super::error::Problem;
 
 pub const MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
 const VERSION: u32 = 2;
@@ -16,10 +17,9 @@ const TRUSTED_CERTIFICATE: u32 = 2;
 const INTEGRITY_SALT: &[u8] = b"Mighty Aphrodite";
 
 /// Decodes a store. As in Java, certificates can be read without the password.
-pub fn decode(bytes: &[u8], unlock: Unlock<'_>) -> Result<Contents, String> {
-    let damaged = || "the JKS file is cut short or damaged".to_owned();
-    let (body, check) = bytes.split_last_chunk::<SHA1_OUTPUT_LEN>().ok_or_else(damaged)?;
-    let entries = Reader(body).entries().ok_or_else(damaged)?;
+pub fn decode(bytes: &[u8], unlock: Unlock<'_>) -> Result<Contents, Problem> {
+    let (body, check) = bytes.split_last_chunk::<SHA1_OUTPUT_LEN>().ok_or(Problem::CorruptJks)?;
+    let entries = Reader(body).entries().ok_or(Problem::CorruptJks)?;
     if let Some(password) = unlock.store_password
         && sha1(&[&utf16(password), INTEGRITY_SALT, body]).as_ref() != check
     {

@@ -1,4 +1,4 @@
-//! Finds the certificate chain of a private key, and checks that peers can accept it (P).
+//! Finds the certificate of a private key, and checks that peers can accept it (P).
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -6,9 +6,10 @@ use std::time::{Duration, SystemTime};
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use x509_parser::prelude::{ASN1Time, X509Certificate, X509Version};
+use x509_parser::prelude::{ASN1Time, ParsedExtension, X509Certificate};
 
 use super::contents::Contents;
+use super::error::Problem;
 
 /// A certificate that was just issued by a machine whose clock is this much ahead is accepted.
 const CLOCK_SKEW: Duration = Duration::from_secs(60);
@@ -20,10 +21,12 @@ pub struct KeyPair {
     pub certified: Arc<CertifiedKey>,
     /// The key.
     pub key: PrivateKeyDer<'static>,
-    /// When the first certificate of the chain expires.
+    /// When the key's certificate expires, or its issuer's if that is earlier.
     pub not_after: SystemTime,
     /// The subject of the key's certificate, for messages.
     pub subject: String,
+    /// The other certificates of the chain that are not valid now. Peers that have another path ignore them.
+    pub warnings: Vec<Problem>,
 }
 
 struct Certificate<'a> {
@@ -35,79 +38,83 @@ impl KeyPair {
     /// The first key of a store that has a valid certificate.
     ///
     /// # Errors
-    /// A sentence about what is wrong with the first key.
-    pub fn select(contents: &Contents, now: SystemTime) -> Result<Self, String> {
-        let mut certificates =
-            contents.certificates.iter().map(Certificate::parse).collect::<Result<Vec<_>, _>>()?;
+    /// What is wrong with the first key.
+    pub fn select(contents: &Contents, now: SystemTime) -> Result<Self, Problem> {
+        let parsed = (1..).zip(&contents.certificates).map(|(number, der)| {
+            let (_, x509) =
+                x509_parser::parse_x509_certificate(der).map_err(|_| Problem::CorruptCertificate(number))?;
+            Ok(Certificate { der, x509 })
+        });
+        let mut certificates = parsed.collect::<Result<Vec<_>, Problem>>()?;
         if certificates.is_empty() {
-            return Err("it has no certificate: add the certificate chain to the key".to_owned());
+            return Err(Problem::NoCertificate);
         }
         // A store may hold a certificate beside its renewal.
         certificates.sort_by_key(|certificate| certificate.check_time(now).is_err());
         let pairs = contents.keys.iter().map(|key| Self::of_key(key, &certificates, now));
-        let no_key = || Err("it has certificates but no private key; is it a truststore?".to_owned());
-        pairs.min_by_key(Result::is_err).unwrap_or_else(no_key)
+        pairs.min_by_key(Result::is_err).unwrap_or(Err(Problem::NoKey))
     }
 
-    fn of_key(key: &PrivateKeyDer<'_>, all: &[Certificate<'_>], now: SystemTime) -> Result<Self, String> {
-        let signer = any_supported_type(key).map_err(
-            |_| "the private key must be RSA of 2048 bits or more, P-256, P-384, P-521 or Ed25519",
-        )?;
+    fn of_key(key: &PrivateKeyDer<'_>, all: &[Certificate<'_>], now: SystemTime) -> Result<Self, Problem> {
+        let signer = any_supported_type(key).map_err(|_| Problem::UnsupportedKey)?;
         let fits = |one: &&Certificate<'_>| signer.public_key().as_deref() == Some(one.x509.public_key().raw);
-        let leaf = all.iter().find(fits).ok_or("the private key does not belong to the certificate")?;
-        let subject = leaf.x509.subject().to_string();
-        if leaf.x509.version() != X509Version::V3 {
-            return Err(format!(
-                "the certificate of {subject} is X.509 version 1: sign it again with \
-                 `openssl x509 -req ... -extfile <(echo subjectAltName=DNS:HOST)`"
-            ));
+        let leaf = all.iter().find(fits).ok_or_else(|| Problem::KeyMismatch { subject: all[0].subject() })?;
+        leaf.check_time(now)?;
+        // The peer builds the path, so it gets every certificate that could be a link of one.
+        let mut chain = vec![leaf];
+        for link in all.iter().filter(|one| one.x509.is_ca() && !one.is_root()) {
+            if chain.iter().all(|taken| taken.der != link.der) {
+                chain.push(link);
+            }
         }
-        let chain = leaf.chain(all);
-        chain.iter().try_for_each(|certificate| certificate.check_time(now))?;
-        let not_after = chain.iter().map(|one| one.not_after()).fold(leaf.not_after(), SystemTime::min);
-        let chain = chain.iter().map(|certificate| certificate.der.clone()).collect();
+        let links = || chain[1..].iter();
+        let issuers = links().filter(|link| link.x509.subject() == leaf.x509.issuer());
+        let issuer_expiry = issuers.map(|issuer| issuer.not_after()).max().filter(|expiry| *expiry >= now);
         Ok(Self {
-            certified: Arc::new(CertifiedKey::new(chain, signer)),
+            certified: Arc::new(CertifiedKey::new(chain.iter().map(|one| one.der.clone()).collect(), signer)),
             key: key.clone_key(),
-            not_after,
-            subject,
+            not_after: issuer_expiry.into_iter().fold(leaf.not_after(), SystemTime::min),
+            subject: leaf.subject(),
+            warnings: links().filter_map(|link| link.check_time(now).err()).collect(),
         })
     }
 }
 
-impl<'a> Certificate<'a> {
-    fn parse(der: &'a CertificateDer<'static>) -> Result<Self, String> {
-        let parsed = x509_parser::parse_x509_certificate(der);
-        parsed.map(|(_, x509)| Self { der, x509 }).map_err(|_| "a certificate is damaged".to_owned())
-    }
-
-    /// This certificate and its issuers, without the root, which the peer must have anyway.
-    fn chain<'s>(&'s self, all: &'s [Self]) -> Vec<&'s Self> {
-        let (mut chain, mut last) = (vec![self], self);
-        while let Some(issuer) = all.iter().find(|one| {
-            one.issued(last) && !one.issued(one) && chain.iter().all(|taken| taken.der != one.der)
-        }) {
-            chain.push(issuer);
-            last = issuer;
+impl Certificate<'_> {
+    /// Whether it is signed by its own key. The peer must have such a certificate anyway.
+    fn is_root(&self) -> bool {
+        let (mut own_key, mut issuers_key) = (None, None);
+        for extension in self.x509.extensions() {
+            match extension.parsed_extension() {
+                ParsedExtension::SubjectKeyIdentifier(id) => own_key = Some(id),
+                ParsedExtension::AuthorityKeyIdentifier(issuer) => {
+                    issuers_key = issuer.key_identifier.as_ref()
+                }
+                _ => {}
+            }
         }
-        chain
+        // An authority that changes its key signs the new one with the old, under one name.
+        self.x509.subject() == self.x509.issuer() && (issuers_key.is_none() || issuers_key == own_key)
     }
 
-    fn issued(&self, other: &Self) -> bool {
-        self.x509.subject().as_raw() == other.x509.issuer().as_raw()
+    fn subject(&self) -> String {
+        self.x509.subject().to_string()
     }
 
     fn not_after(&self) -> SystemTime {
         system_time(self.x509.validity().not_after)
     }
 
-    fn check_time(&self, now: SystemTime) -> Result<(), String> {
-        let (subject, validity) = (self.x509.subject(), self.x509.validity());
+    fn check_time(&self, now: SystemTime) -> Result<(), Problem> {
+        let validity = self.x509.validity();
         if now > self.not_after() {
-            return Err(format!("the certificate of {subject} expired on {}", validity.not_after));
+            return Err(Problem::Expired { subject: self.subject(), date: validity.not_after.to_string() });
         }
         if now + CLOCK_SKEW < system_time(validity.not_before) {
-            return Err(format!("the certificate of {subject} is not valid before {}", validity.not_before));
+            return Err(Problem::NotYetValid {
+                subject: self.subject(),
+                date: validity.not_before.to_string(),
+            });
         }
         Ok(())
     }

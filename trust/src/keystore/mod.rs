@@ -3,11 +3,14 @@
 //! | file | job |
 //! |---|---|
 //! | `format`, `contents` | tells the format by the content; what all formats decode into |
-//! | `pem`, `pkcs12`, `jks` | the formats |
+//! | `pem`, `pkcs12`, `ber`, `jks` | the formats |
+//! | `error` | why a store is unusable |
 //! | `key_pair` | matches a key with its chain, and checks both |
 //! | `watch` | notices replaced files |
 
+mod ber;
 mod contents;
+mod error;
 mod format;
 mod jks;
 mod key_pair;
@@ -15,6 +18,7 @@ mod pem;
 mod pkcs12;
 mod watch;
 
+use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -25,6 +29,7 @@ use rustls::pki_types::CertificateDer;
 use zeroize::Zeroizing;
 
 pub use self::contents::{Contents, Unlock};
+pub use self::error::{Problem, StoreError};
 pub use self::format::decode;
 pub use self::key_pair::KeyPair;
 pub use self::pem::certificate_to_pem;
@@ -36,11 +41,6 @@ const FILE_LIMIT: u64 = 8 << 20;
 
 /// Looks a setting up by its name.
 pub type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
-
-/// Why a store can't be used. The text names the setting and the file.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct StoreError(String);
 
 /// Where a private key and its certificates are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +67,7 @@ impl KeyStore {
             &["ssl.keystore.certificate.chain", "ssl.certificate.location", "ssl.certificate.pem"],
         )?;
         if let (None, Some(chain)) = (&key, &chain) {
-            return Err(chain.error("its private key is missing: set ssl.keystore.key or ssl.key.location"));
+            return Err(chain.error(Problem::MissingKeySetting));
         }
         let (store_password, key_password) =
             (password(get, "ssl.keystore.password"), password(get, "ssl.key.password"));
@@ -77,7 +77,7 @@ impl KeyStore {
     /// Reads the store.
     ///
     /// # Errors
-    /// It can't be read or opened, the key fits no certificate, or the chain is not valid at `now`.
+    /// It can't be read or opened, the key fits no certificate, or that is not valid at `now`.
     pub fn load(&self, now: SystemTime) -> Result<KeyPair, StoreError> {
         let unlock = Unlock {
             store_password: self.store_password.as_ref().map(Password::expose),
@@ -88,7 +88,20 @@ impl KeyStore {
         if let Some(chain) = &self.chain {
             contents.certificates.extend(chain.read(unlock)?.certificates);
         }
-        KeyPair::select(&contents, now).map_err(|problem| self.key.error(&problem))
+        let certificates = self.chain.as_ref().unwrap_or(&self.key);
+        let pair = KeyPair::select(&contents, now).map_err(|problem| match problem {
+            Problem::UnsupportedKey | Problem::NoKey => self.key.error(problem),
+            Problem::KeyMismatch { .. } if self.chain.is_some() => {
+                StoreError::Unusable { origin: format!("{} and {certificates}", self.key), problem }
+            }
+            _ => certificates.error(problem),
+        })?;
+        for problem in &pair.warnings {
+            tracing::warn!(
+                "{certificates}: {problem}; only peers that need this link of the chain will fail"
+            );
+        }
+        Ok(pair)
     }
 
     /// The files to watch.
@@ -131,7 +144,7 @@ impl TrustStore {
             }
         };
         match root_store(&certificates).is_empty() {
-            true => Err(self.source.error("it has no usable certificate")),
+            true => Err(self.source.error(Problem::NoAuthority)),
             false => Ok(certificates),
         }
     }
@@ -144,6 +157,13 @@ impl TrustStore {
     /// The files to watch.
     pub fn files(&self) -> Vec<PathBuf> {
         self.source.path().map(Path::to_owned).into_iter().collect()
+    }
+}
+
+/// Its setting, and the file if that names one.
+impl fmt::Display for TrustStore {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.source.fmt(formatter)
     }
 }
 
@@ -167,6 +187,15 @@ pub(crate) fn read_file(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
     Ok(bytes)
 }
 
+/// Reads a small text file that may hold secrets, without the white space around it.
+///
+/// # Errors
+/// It can't be read, or is no text.
+pub fn read_text(path: &Path) -> io::Result<Password> {
+    let text = Zeroizing::new(crate::text::decode(&read_file(path)?).map_err(io::Error::other)?);
+    Ok(text.trim().into())
+}
+
 fn password(get: Lookup<'_>, setting: &str) -> Option<Password> {
     get(setting).filter(|value| !value.is_empty()).map(Password::from)
 }
@@ -184,9 +213,7 @@ impl Source {
             settings.iter().filter_map(|setting| Some(Self { setting, value: password(get, setting)? }));
         let Some(first) = given.next() else { return Ok(None) };
         match given.find(|other| other.value != first.value) {
-            Some(other) => {
-                Err(StoreError(format!("{} and {} are both set: remove one", first.setting, other.setting)))
-            }
+            Some(other) => Err(StoreError::Conflict(first.setting, other.setting)),
             None => Ok(Some(first)),
         }
     }
@@ -198,18 +225,24 @@ impl Source {
 
     fn read(&self, unlock: Unlock<'_>) -> Result<Contents, StoreError> {
         let decoded = match self.path() {
-            Some(path) => {
-                read_file(path).map_err(|error| error.to_string()).and_then(|bytes| decode(&bytes, unlock))
-            }
+            Some(path) => read_file(path)
+                .map_err(|error| Problem::Unreadable(error.to_string()))
+                .and_then(|bytes| decode(&bytes, unlock)),
             None => decode(self.value.expose().as_bytes(), unlock),
         };
-        decoded.map_err(|problem| self.error(&problem))
+        decoded.map_err(|problem| self.error(problem))
     }
 
-    fn error(&self, problem: &str) -> StoreError {
-        StoreError(match self.path() {
-            Some(path) => format!("{}={}: {problem}", self.setting, path.display()),
-            None => format!("{}: {problem}", self.setting),
-        })
+    fn error(&self, problem: Problem) -> StoreError {
+        StoreError::Unusable { origin: self.to_string(), problem }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.path() {
+            Some(path) => write!(formatter, "{}={}", self.setting, path.display()),
+            None => formatter.write_str(self.setting),
+        }
     }
 }

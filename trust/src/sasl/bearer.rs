@@ -25,11 +25,14 @@ pub fn message(token: &str, extensions: &[(String, String)]) -> Vec<u8> {
 /// Reads the client's message.
 ///
 /// # Errors
-/// When it holds no bearer token.
+/// When it lacks a separator, or does not hold exactly one bearer token.
 pub fn parse(message: &[u8]) -> Result<Login<'_>, SaslError> {
     let (user, pairs) = split_header(text(message)?)?;
-    match pairs.split('\x01').find_map(|pair| pair.strip_prefix("auth=")?.split_once(' ')) {
-        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => {
+    let pairs = pairs.strip_prefix('\x01').and_then(|pairs| pairs.strip_suffix("\x01\x01"));
+    let pairs = pairs.ok_or(SaslError::Malformed("separator"))?.split('\x01');
+    let mut values = pairs.filter_map(|pair| pair.strip_prefix("auth="));
+    match (values.next().and_then(|value| value.split_once(' ')), values.next()) {
+        (Some((scheme, token)), None) if scheme.eq_ignore_ascii_case("bearer") => {
             Ok(Login { user, token: token.trim() })
         }
         _ => Err(SaslError::Malformed("bearer token")),
@@ -45,6 +48,18 @@ mod tests {
         assert_eq!(parse(&message("a.b.c", &[("pool".into(), "1".into())])).unwrap().token, "a.b.c");
         let login = parse(b"n,a=ann,\x01host=h\x01auth=bearer t\x01\x01").unwrap();
         assert_eq!((login.user.as_deref(), login.token), (Some("ann"), "t"));
-        assert!(parse(b"n,,\x01auth=Basic t\x01\x01").is_err());
+    }
+
+    #[test]
+    fn a_message_needs_its_separators_and_one_token() {
+        for pairs in [
+            "|auth=Basic t||",
+            "auth=Bearer t||",
+            "|auth=Bearer t|",
+            "|auth=Bearer t",
+            "|auth=Bearer t|auth=Bearer u||",
+        ] {
+            assert!(parse(format!("n,,{pairs}").replace('|', "\x01").as_bytes()).is_err(), "{pairs}");
+        }
     }
 }

@@ -15,6 +15,8 @@ use super::{Mechanism, SaslError, split_header, text, unescape};
 pub const ITERATIONS: RangeInclusive<u32> = 4096..=16384;
 /// The most iterations that a server can make a client compute.
 const CLIENT_ITERATIONS_MAX: u32 = 1_000_000;
+/// The attributes that RFC 5802 defines, which no extension may repeat.
+const ATTRIBUTES: [&str; 9] = ["a=", "n=", "r=", "c=", "s=", "i=", "p=", "v=", "e="];
 
 /// The hash function of a SCRAM mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -178,14 +180,12 @@ impl ClientFirst {
     pub fn parse(message: &[u8]) -> Result<Self, SaslError> {
         let message = text(message)?;
         let (id, bare) = split_header(message)?;
+        check_order(bare, &["n=", "r="])?;
         let user = unescape(attribute(bare, "n=")?)?;
         if id.is_some_and(|id| id != user) {
             return Err(SaslError::OtherUser);
         }
-        if attribute(bare, "m=").is_ok() {
-            return Err(SaslError::Unsupported("a mandatory SCRAM extension"));
-        }
-        if attribute(bare, "tokenauth=").is_ok_and(|value| value.eq_ignore_ascii_case("true")) {
+        if bare.split(',').any(|pair| pair.eq_ignore_ascii_case("tokenauth=true")) {
             return Err(SaslError::Unsupported("a delegation token"));
         }
         let header = message[..message.len() - bare.len()].to_owned();
@@ -231,6 +231,7 @@ impl Server {
     /// When the message is malformed or belongs to another exchange, or the proof is wrong.
     pub fn verify(&self, client_final: &[u8]) -> Result<Vec<u8>, SaslError> {
         let (signed, proof) = text(client_final)?.rsplit_once(',').ok_or(SaslError::Malformed("p="))?;
+        check_order(signed, &["c=", "r="])?;
         let (proof, nonce) = (binary(proof, "p=")?, attribute(signed, "r=")?);
         // Before 2.6.1, librdkafka repeats its own nonce in front. The server's part still makes the proof fresh.
         if nonce != self.nonce && nonce.strip_prefix(&self.client.nonce) != Some(&self.nonce) {
@@ -282,6 +283,7 @@ impl Client {
     /// When the server's message is malformed, belongs to another exchange, or has an unsafe iteration count.
     pub fn prove(&mut self, server_first: &[u8]) -> Result<Vec<u8>, SaslError> {
         let (hash, first) = (self.hash, text(server_first)?);
+        check_order(first, &["r=", "s=", "i="])?;
         let (nonce, salt, count) = (attribute(first, "r=")?, binary(first, "s=")?, iterations(first, "i=")?);
         if nonce.strip_prefix(&self.nonce).is_none_or(str::is_empty) {
             return Err(SaslError::Malformed("nonce"));
@@ -301,9 +303,26 @@ impl Client {
     /// # Errors
     /// When it doesn't.
     pub fn verify(&self, server_final: &[u8]) -> Result<(), SaslError> {
-        let signature = binary(text(server_final)?, "v=")?;
+        let last = text(server_final)?;
+        check_order(last, &["v="])?;
+        let signature = binary(last, "v=")?;
         let matches = self.server_signature.as_ref().is_some_and(|expected| equal(expected, &signature));
         if matches { Ok(()) } else { Err(SaslError::WrongSignature) }
+    }
+}
+
+/// Checks that a message has these attributes in this order, and after them only optional extensions.
+fn check_order(message: &str, keys: &[&'static str]) -> Result<(), SaslError> {
+    if message.split(',').any(|pair| pair.starts_with("m=")) {
+        return Err(SaslError::Unsupported("a mandatory SCRAM extension"));
+    }
+    let mut pairs = message.split(',');
+    for key in keys {
+        pairs.next().filter(|pair| pair.starts_with(key)).ok_or(SaslError::Malformed(key))?;
+    }
+    match pairs.any(|pair| ATTRIBUTES.iter().any(|key| pair.starts_with(key))) {
+        true => Err(SaslError::Malformed("order of attributes")),
+        false => Ok(()),
     }
 }
 
@@ -362,6 +381,26 @@ mod tests {
         {
             assert!(ClientFirst::parse(first.as_bytes()).is_err(), "{first}");
         }
+    }
+
+    #[test]
+    fn every_message_keeps_the_order_of_its_attributes_and_has_no_mandatory_extension() {
+        let mandatory = SaslError::Unsupported("a mandatory SCRAM extension");
+        let repeated = SaslError::Malformed("order of attributes");
+        let first = |message: &str| ClientFirst::parse(message.as_bytes());
+        assert_eq!(first("n,,m=x,n=a,r=1").err(), Some(mandatory));
+        assert_eq!(first("n,,r=1,n=a").err(), Some(SaslError::Malformed("n=")));
+        assert_eq!(first("n,,n=a,r=1,n=b").err(), Some(repeated));
+        let credential = Credential::decoy(Hash::Sha256, b"key", "a", 4096);
+        let server = first("n,,n=a,r=1,x=y").unwrap().challenge(Hash::Sha256, credential, "2");
+        let mut client = Client::new(Hash::Sha256, "a", "password", "1");
+        for (more, expected) in [(",m=x", mandatory), (",r=12", repeated)] {
+            assert_eq!(server.verify(format!("c=biws,r=12{more},p=AAAA").as_bytes()), Err(expected));
+            assert_eq!(client.prove(format!("r=12,s=AAAA,i=4096{more}").as_bytes()), Err(expected));
+            assert_eq!(client.verify(format!("v=AAAA{more}").as_bytes()), Err(expected));
+        }
+        assert_eq!(server.verify(b"r=12,c=biws,p=AAAA"), Err(SaslError::Malformed("c=")));
+        assert_eq!(server.verify(b"c=biws,r=12,x=y,p=AAAA"), Err(SaslError::WrongProof));
     }
 
     proptest! {

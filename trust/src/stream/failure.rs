@@ -4,6 +4,8 @@ use std::io;
 
 use rustls::{AlertDescription as Alert, CertificateError, Error};
 
+use crate::verifier::Refusal;
+
 const TRUST: &str =
     "give it the authority's certificate: <data-dir>/ca.pem, unless the listener has a keystore";
 const TRUST_OR_NAME: &str = "give it the authority's certificate (<data-dir>/ca.pem, unless the listener has a \
@@ -16,6 +18,9 @@ pub fn tls_error(error: &io::Error) -> Option<&Error> {
 
 /// What the client of a failed handshake did, and the remedy.
 pub fn handshake_advice(error: &io::Error) -> (String, &'static str) {
+    if let Some(refusal) = tls_error(error).and_then(Refusal::of) {
+        return (refusal.to_string(), refusal.remedy());
+    }
     let (what, remedy) = match tls_error(error) {
         Some(Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError)) => {
             ("it doesn't trust this server's certificate", TRUST)
@@ -37,10 +42,9 @@ pub fn handshake_advice(error: &io::Error) -> (String, &'static str) {
                 "add that authority to the truststore, and let the client send its whole chain",
             )
         }
-        Some(Error::InvalidCertificate(_)) => (
-            "its certificate is not valid",
-            "issue it a current X.509 v3 certificate that is no authority itself and allows clientAuth",
-        ),
+        Some(Error::InvalidCertificate(_)) => {
+            ("its certificate is not valid", "issue it a current certificate that allows clientAuth")
+        }
         Some(Error::PeerIncompatible(_)) => (
             "it shares no TLS version or cipher suite with this server",
             "let it use TLS 1.2 or 1.3 with ECDHE and AES-GCM or ChaCha20",

@@ -46,7 +46,10 @@ pub const LISTENER_KEYS: &[Key] = &[
     unset("listeners", LIST, "Where to listen, as `NAME://HOST:PORT,…`."),
     unset("principal.builder.class", Kind::Word(PRINCIPAL_BUILDERS), KAFKAS_CLASS),
     unset("sasl.enabled.mechanisms", LIST, "By default SCRAM, PLAIN and, with an issuer, OAUTHBEARER."),
-    text("sasl.jaas.config", "Fixed users for PLAIN, as `user_NAME=\"PASSWORD\"`."),
+    text(
+        "sasl.jaas.config",
+        "Fixed users for PLAIN, as `user_NAME=\"PASSWORD\"`; the OAuth issuer's `ssl.truststore.*`.",
+    ),
     text("sasl.mechanism.inter.broker.protocol", "Stored only; brokers need no user."),
     key(
         "sasl.oauthbearer.clock.skew.seconds",
@@ -54,7 +57,11 @@ pub const LISTENER_KEYS: &[Key] = &[
         "30",
         "Tolerance for a token's times.",
     ),
-    unset("sasl.oauthbearer.expected.audience", LIST, "A token's `aud` must hold one of these."),
+    unset(
+        "sasl.oauthbearer.expected.audience",
+        LIST,
+        "A token's `aud` must hold one of these. Unset: it must have no `aud`.",
+    ),
     text("sasl.oauthbearer.expected.issuer", "A token's exact `iss`."),
     key(
         "sasl.oauthbearer.jwks.endpoint.refresh.ms",

@@ -32,7 +32,9 @@ impl RegistrySecurity {
     /// A sentence that names the file and the setting.
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self, String> {
         let bytes = std::fs::read(&path).map_err(|error| error.to_string());
-        let security = bytes.and_then(|bytes| Self::from_properties(&Properties::parse(&bytes)?));
+        let security = bytes.and_then(|bytes| {
+            Self::from_properties(&Properties::parse(&bytes).map_err(|error| error.to_string())?)
+        });
         security.map_err(|why| format!("{}: {why}", path.as_ref().display()))
     }
 

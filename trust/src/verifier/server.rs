@@ -1,5 +1,4 @@
-//! Checks a server's certificate as Java's and OpenSSL's clients do. Beyond webpki, they accept a certificate that is
-//! itself in the truststore, and the common name of one that has no alternative names.
+//! Checks a server's certificate. Its common name counts if it has no alternative names (P).
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -9,17 +8,18 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use x509_parser::prelude::X509Certificate;
 
+use super::stand_in::{Algorithms, StandIn, readable};
 use crate::keystore::root_store;
 
 #[derive(Debug)]
-pub struct Verifier {
+pub struct ServerVerifier {
     trusted: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
     checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Verifier {
+impl ServerVerifier {
     pub fn new(
         trusted: Vec<CertificateDer<'static>>,
         checks_name: bool,
@@ -35,7 +35,7 @@ impl Verifier {
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -44,24 +44,30 @@ impl ServerCertVerifier for Verifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let parsed = ParsedCertificate::try_from(leaf)?;
         let (_, x509) =
             x509_parser::parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;
         let validity = x509.validity().not_before.timestamp()..=x509.validity().not_after.timestamp();
         if !(self.trusted.iter().any(|trusted| trusted == leaf)
             && validity.contains(&now.as_secs().cast_signed()))
         {
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                &self.roots,
-                intermediates,
-                now,
-                self.algorithms.all,
-            )?;
+            let validate = |leaf: &CertificateDer<'_>, algorithms: Algorithms<'_>| {
+                let parsed = ParsedCertificate::try_from(leaf)?;
+                verify_server_cert_signed_by_trust_anchor(
+                    &parsed,
+                    &self.roots,
+                    intermediates,
+                    now,
+                    algorithms,
+                )
+            };
+            match StandIn::of(leaf) {
+                Some(stand_in) => stand_in.validate(self.algorithms.all, validate)?,
+                None => validate(leaf, self.algorithms.all)?,
+            }
         }
         let named_by_subject = has_only_common_name(&x509, name) && !self.constrains_names(intermediates);
         if self.checks_name && !named_by_subject {
-            verify_server_name(&parsed, name)?;
+            verify_server_name(&ParsedCertificate::try_from(&readable(leaf))?, name)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -72,7 +78,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        verify_tls12_signature(message, &readable(certificate), signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -81,7 +87,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        verify_tls13_signature(message, &readable(certificate), signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
