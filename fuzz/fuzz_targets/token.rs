@@ -13,7 +13,7 @@ const NOW: i64 = 1000;
 static SIGNER: LazyLock<Ed25519KeyPair> =
     LazyLock::new(|| Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap());
 static KEYS: LazyLock<KeySet> = LazyLock::new(|| {
-    let key = json!({ "kty": "OKP", "kid": "k", "x": BASE64.encode(SIGNER.public_key()) });
+    let key = json!({ "kty": "OKP", "crv": "Ed25519", "kid": "k", "x": BASE64.encode(SIGNER.public_key()) });
     KeySet::from_json(&json!({ "keys": [key] })).unwrap()
 });
 
