@@ -4,7 +4,7 @@ CARGO ?= cargo
 .PHONY: verify check dist fmt lint docs test fix build setup sim interop chaos compose bench fuzz
 
 # What CI runs, read-only.
-verify: setup fmt lint lint-programs docs test
+verify: setup fmt lint lint-programs deny docs test
 
 # Programs that the tests talk to: Debian's kcat and ZooKeeper, pinned client libraries. Says what it can't get.
 setup:
@@ -20,6 +20,11 @@ lint:
 .PHONY: lint-programs
 lint-programs:
 	tests/lint
+
+# The dependencies' licences, sources and advisories, by a pinned cargo-deny.
+.PHONY: deny
+deny:
+	tests/deny
 
 docs:
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --quiet
