@@ -140,7 +140,7 @@ pub fn announce(dir: &Path, addresses: &Addresses, told: Option<&str>, trust: &T
     let data_dir = if dir == Path::new("./loggos-data") {
         String::new()
     } else {
-        format!(" --data-dir {}", dir.display())
+        format!(" --data-dir {}", loggos_protocol::printable::shell_word(&dir.to_string_lossy()))
     };
     announce_security(trust, &data_dir);
     let Some(kafka) = addresses.kafka.map(from_here) else { return };

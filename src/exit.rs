@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use loggos_client::ClientError;
 use tokio::runtime::Builder;
 
-use crate::telemetry::complain;
+use crate::telemetry::{complain, complain_with_list};
 
 /// Why a command didn't do what it was asked to.
 #[derive(Debug)]
@@ -15,6 +15,8 @@ pub enum Failure {
     Refused(String),
     /// It didn't work: exit code 1.
     Failed(String),
+    /// The same, with a line for each item that failed.
+    Listed(String, Vec<String>),
     /// The reader closed stdout: exit code 0.
     Unread,
     /// The command has printed its findings, and ends with this exit code.
@@ -39,6 +41,10 @@ impl Failure {
         let (sentence, code) = match self {
             Self::Unread => return ExitCode::SUCCESS,
             Self::Reported(code) => return ExitCode::from(code),
+            Self::Listed(sentence, items) => {
+                complain_with_list(&sentence, &items);
+                return ExitCode::FAILURE;
+            }
             Self::Failed(sentence) => (sentence, 1),
             Self::Refused(sentence) => (sentence, 2),
         };

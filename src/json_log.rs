@@ -3,6 +3,7 @@
 
 use std::fmt::{self, Debug};
 
+use loggos_protocol::printable;
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
@@ -43,7 +44,16 @@ fn line(time: &str, level: &str, target: &str, mut fields: Map<String, Value>) -
         (name, value)
     });
     let pairs = own.chain(theirs).map(|(name, value)| format!("{}:{value}", Value::String(name)));
-    format!("{{{}}}", pairs.collect::<Vec<_>>().join(","))
+    let mut line = String::from("{");
+    for character in pairs.collect::<Vec<_>>().join(",").chars() {
+        // JSON need not escape C1 and bidirectional controls, but logs are read in terminals.
+        if printable::is_control(character) {
+            line += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            line.push(character);
+        }
+    }
+    line + "}"
 }
 
 struct Fields(Map<String, Value>);
@@ -87,12 +97,12 @@ mod tests {
     #[test]
     fn a_line_is_one_object_whatever_is_in_it() {
         let mut fields = Map::new();
-        fields.insert("message".to_owned(), "two\nlines \"quoted\"".into());
+        fields.insert("message".to_owned(), "two\nlines \u{9b}\"quoted\"".into());
         fields.insert("level".to_owned(), 3.into());
         let line = line("2026-01-01T00:00:00Z", "INFO", "loggos_broker", fields);
-        assert!(!line.contains('\n') && line.starts_with("{\"time\":"), "{line}");
+        assert!(!line.contains(printable::is_control) && line.starts_with("{\"time\":"), "{line}");
         let read: Value = serde_json::from_str(&line).expect("JSON");
         assert_eq!((&read["level"], &read["level_"]), (&"INFO".into(), &3.into()));
-        assert_eq!(read["message"], "two\nlines \"quoted\"");
+        assert_eq!(read["message"], "two\nlines \u{9b}\"quoted\"");
     }
 }

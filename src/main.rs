@@ -27,6 +27,7 @@ mod signals;
 mod supervisor;
 mod systemd;
 mod telemetry;
+mod terminal;
 mod tools;
 
 use std::io::Write;

@@ -2,7 +2,10 @@
 
 use std::io::IsTerminal;
 
+use loggos_protocol::printable;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 use crate::json_log::JsonLines;
 
@@ -74,14 +77,31 @@ fn start(filter: EnvFilter, json: bool) {
     } else {
         let no_colours = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let colours = std::io::stderr().is_terminal() && !no_colours;
-        lines.with_target(false).with_ansi(colours).init();
+        lines.fmt_fields(EscapedFields).with_target(false).with_ansi(colours).init();
+    }
+}
+
+/// The usual `message name=value`, on one line whatever clients have put into the values.
+struct EscapedFields;
+
+impl<'a> FormatFields<'a> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut out: Writer<'a>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        out.write_str(&printable::escape(&text))
     }
 }
 
 /// One sentence on stderr for a person, outside the log.
-#[expect(clippy::print_stderr, reason = "the one place where the binary speaks to its user about errors")]
 pub fn complain(sentence: &str) {
-    eprintln!("loggos: {sentence}");
+    complain_with_list(sentence, &[]);
+}
+
+/// The same, with a line below it for each item. Control characters are shown as text.
+#[expect(clippy::print_stderr, reason = "the one place where the binary speaks to its user about errors")]
+pub fn complain_with_list(sentence: &str, items: &[String]) {
+    eprintln!("loggos: {}", printable::escape(sentence));
+    items.iter().for_each(|item| eprintln!("  {}", printable::escape(item)));
 }
 
 #[cfg(test)]

@@ -314,6 +314,20 @@ fn only_one_file_names_each_foreign_wire() {
 }
 
 #[test]
+fn tools_print_through_the_escaping_writer() {
+    // These print payloads, files, JSON, text that is escaped already, or nothing that a client chose.
+    let direct =
+        "output json registry.rs dump_log cell recover perf/ user/delivery doctor/ security/ registry_user";
+    let mut broken = places_naming("src/tools", "io::stdout");
+    broken.retain(|place| !direct.split(' ').any(|file| place.starts_with(&format!("src/tools/{file}"))));
+    assert!(
+        broken.is_empty(),
+        "use terminal::stdout, which escapes control characters:\n{}",
+        broken.join("\n")
+    );
+}
+
+#[test]
 fn files_have_names_that_say_something_and_stay_short() {
     let mut broken = Vec::new();
     for under in [

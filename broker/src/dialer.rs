@@ -137,7 +137,9 @@ impl Dialer {
 
     fn by_certificate(&self, peers: &[&BrokerView]) -> Option<Security> {
         let applies = know_tokens(peers) && (self.trust.mode() == Mode::Required || expect_tls(peers));
-        Some(Security::tls(self.trust.credentials().filter(|_| applies)?.client_config()))
+        let (trust, first) = (self.trust.clone(), self.trust.credentials().filter(|_| applies)?);
+        // A client may outlive the secret, so each of its connections takes the current one.
+        Some(Security::tls_with(move || Some(trust.credentials().as_ref().unwrap_or(&first).client_config())))
     }
 
     fn by_token(&self, peers: &[&BrokerView]) -> Security {

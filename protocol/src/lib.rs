@@ -10,6 +10,7 @@
 //! | [`facts`] | what brokers tell the console beyond Kafka's messages |
 //! | [`zookeeper`] | ZooKeeper's records |
 //! | [`registry`] | paths and values of the nodes in which brokers and consumers keep what they share |
+//! | [`printable`] | users' text, escaped for terminals, logs and shells |
 //!
 //! Bytes from the wire or the disk never panic here: every reader returns an [`error`].
 
@@ -20,6 +21,7 @@ pub mod facts;
 pub mod frame;
 pub mod ids;
 pub mod kafka;
+pub mod printable;
 pub mod quota;
 pub mod registry;
 pub mod zookeeper;

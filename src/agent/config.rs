@@ -334,7 +334,10 @@ impl Config {
             let key = |name: &str| format!("files.{index}.{name}");
             topics.push((key("topic"), input.topic.as_ref()));
             if let Some(Err(error)) = input.multiline.as_deref().map(regex::bytes::Regex::new) {
-                return Err((key("multiline"), format!("expected a regular expression: {error}")));
+                return Err((
+                    key("multiline"),
+                    format!("expected a regular expression: {}", crate::terminal::regex_error(&error)),
+                ));
             }
             for (name, patterns) in [("paths", &input.paths), ("exclude", &input.exclude)] {
                 for pattern in patterns {

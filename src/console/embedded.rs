@@ -10,7 +10,7 @@ use loggos_broker::facts::Collector;
 use loggos_broker::{BrokerHandle, Dialer, delegation, security};
 use loggos_client::{Cluster, ClusterConfig};
 use loggos_protocol::acl::{Operation, Resource};
-use loggos_protocol::ids::BrokerId;
+use loggos_protocol::ids::{BrokerId, TopicName};
 use tokio::task::JoinHandle;
 
 use super::options::Policy;
@@ -105,6 +105,12 @@ impl Backend for Weak<Local> {
     fn connect(&self, user: &User) -> Result<Cluster, String> {
         let local = self.upgrade().ok_or("the broker is stopping")?;
         Ok(local.connect(delegation::client_id(&local.dialer.client_id(), &user.principal, user.host)))
+    }
+
+    fn may_read(&self, user: &User, topic: &TopicName) -> bool {
+        let topic = Resource::topic(topic.as_str());
+        self.upgrade()
+            .is_some_and(|local| local.security.allows(&user.principal, user.host, Operation::Read, topic))
     }
 
     fn redirect(&self, cluster: &Cluster) {

@@ -6,7 +6,7 @@
 //! | file | job |
 //! |---|---|
 //! | `embedded`, `standalone` | the console of `loggos serve`, and `loggos console` |
-//! | `options`, `state` | what it allows; its connections for each user |
+//! | `options`, `state`, `slots` | what it allows; its connections for each user; a user's share of searches and tails |
 //! | `routes`, `request`, `link` | URLs to handlers; parameters and errors; relative links |
 //! | `pages` | the handlers of GET |
 //! | `actions` | the handlers of POST |
@@ -23,6 +23,7 @@ mod pages;
 mod record_query;
 mod request;
 mod routes;
+mod slots;
 pub mod standalone;
 mod state;
 mod widgets;

@@ -1,12 +1,9 @@
 //! The parameters of a record search, which the list, the live tail, the export and resending share.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use axum::http::StatusCode;
 use loggos_client::ClientError;
 use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::request::{Error, Request, Result, number};
 use crate::inspect::model::humanize::some_of;
@@ -119,15 +116,4 @@ fn filter(request: &Request) -> Result<Filter> {
         since: request.time("since")?,
         until: request.time("until")?,
     })
-}
-
-/// Takes one of the places for searches or tails.
-pub fn permit(places: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit> {
-    let busy = |_| {
-        Error::new(
-            StatusCode::TOO_MANY_REQUESTS,
-            "too many searches are running; try again when one has ended",
-        )
-    };
-    Arc::clone(places).try_acquire_owned().map_err(busy)
 }

@@ -12,6 +12,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::{Session, clock};
 
 use super::link::Link;
+use super::slots::{Slot, Slots};
 use super::state::{Console, User};
 use crate::exit::Failure;
 use crate::inspect::Inspector;
@@ -79,6 +80,9 @@ impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         match failure {
             Failure::Refused(sentence) | Failure::Failed(sentence) => Self::conflict(sentence),
+            Failure::Listed(sentence, items) => {
+                Self::conflict(format_args!("{sentence} {}", items.join("; ")))
+            }
             Failure::Unread | Failure::Reported(_) => Self::unavailable("the output was closed"),
         }
     }
@@ -112,6 +116,12 @@ impl Request {
     /// Whether it shows keys, values and headers.
     pub fn shows_records(&self) -> bool {
         self.console.policy.records.unwrap_or(self.is_trusted())
+    }
+
+    /// Takes one of the slots for searches or tails.
+    pub fn slot(&self, slots: &Slots) -> Result<Slot> {
+        let busy = "too many searches or tails are running; try again when one has ended";
+        slots.take(self.user.name()).ok_or_else(|| Error::new(StatusCode::TOO_MANY_REQUESTS, busy))
     }
 
     /// Begins an inspection as the user.

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::http::Extensions;
@@ -10,11 +9,13 @@ use loggos_broker::security::Principal;
 use loggos_client::{Cluster, ClusterConfig};
 use loggos_coordinator::Operator;
 use loggos_protocol::facts::Points;
+use loggos_protocol::ids::TopicName;
 use loggos_trust::Trust;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::options::Policy;
+use super::slots::Slots;
 use crate::inspect::SeenCommits;
 
 /// Searches and exports at a time. Each buffers about 10 MiB.
@@ -69,6 +70,11 @@ pub trait Backend: Send + Sync {
     /// A new client that acts for a user.
     fn connect(&self, user: &User) -> Result<Cluster, String>;
 
+    /// Whether the user may still read a topic. Brokers decide each fetch; this decides about records that were fetched.
+    fn may_read(&self, _user: &User, _topic: &TopicName) -> bool {
+        true
+    }
+
     /// Makes a new client use other addresses than the advertised ones, if it has to.
     fn redirect(&self, _cluster: &Cluster) {}
 }
@@ -93,8 +99,8 @@ pub struct Console {
     pub seen: SeenCommits,
     /// The bytes that moves lacked when pages last showed them.
     pub move_history: Mutex<Points>,
-    pub searches: Arc<Semaphore>,
-    pub tails: Arc<Semaphore>,
+    pub searches: Slots,
+    pub tails: Slots,
     pub requests: Semaphore,
     clusters: Mutex<HashMap<User, (Cluster, Instant)>>,
 }
@@ -121,8 +127,8 @@ impl Console {
             cell,
             seen: SeenCommits::default(),
             move_history: Mutex::default(),
-            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
-            tails: Arc::new(Semaphore::new(TAILS_MAX)),
+            searches: Slots::new(SEARCHES_MAX),
+            tails: Slots::new(TAILS_MAX),
             requests: Semaphore::new(REQUESTS_MAX),
             clusters: Mutex::default(),
         }

@@ -1,29 +1,34 @@
 //! Authenticates HTTP requests by Basic, Bearer or a client certificate, and authorizes the operators' routes. Every
-//! route finds the [`Caller`] among the request's extensions. Called by `routes`.
+//! route finds the [`Caller`] among the request's extensions. The console's responses end with their logins. Called by
+//! `routes`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::Poll;
 
+use axum::body::{Body, HttpBody};
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use futures::{FutureExt, StreamExt};
 use loggos_broker::BrokerHandle;
 use loggos_broker::authentication::{Authentication, Authenticator, Grant, log_failed_handshake};
 use loggos_broker::security::{Identity, Principal, Security};
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_trust::stream::{Stream, starts_with_tls};
 use loggos_trust::{Mode, Subject, Trust};
-use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use tokio::net::TcpStream;
+use tokio::sync::{oneshot, watch};
 
 /// Who sent a request.
 #[derive(Clone, Debug)]
 pub struct Caller {
     identity: Identity,
     address: SocketAddr,
+    grant: Grant,
 }
 
 impl Caller {
@@ -54,10 +59,19 @@ impl Peer {
         Self { address, is_encrypted: false, grant: None, chain: Vec::new() }
     }
 
+    fn calls_with(&self, grant: Grant, mechanism: &'static str) -> Caller {
+        let (principal, is_encrypted) = (grant.principal.clone(), self.is_encrypted);
+        let identity = Identity { principal, listener: "HTTP".into(), mechanism, is_encrypted };
+        Caller { identity, address: self.address, grant }
+    }
+
+    /// A caller that no broker has checked: it has a certificate of the cluster's authority, or no login.
     fn calls_as(&self, principal: Principal, mechanism: &'static str) -> Caller {
-        let identity =
-            Identity { principal, listener: "HTTP".into(), mechanism, is_encrypted: self.is_encrypted };
-        Caller { identity, address: self.address }
+        let grant = match principal {
+            Principal::Guest => Grant::guest(),
+            _ => Grant::by_certificate(principal, self.chain.clone()),
+        };
+        self.calls_with(grant, mechanism)
     }
 }
 
@@ -142,12 +156,12 @@ struct Broker {
 #[derive(Default)]
 pub struct Guard {
     trust: Trust,
-    backend: Mutex<Backend>,
+    backend: watch::Sender<Backend>,
 }
 
 impl Guard {
     pub fn new(trust: Trust) -> Self {
-        Self { trust, backend: Mutex::default() }
+        Self { trust, backend: watch::Sender::default() }
     }
 
     /// From now on the broker's users and ACLs apply.
@@ -156,16 +170,43 @@ impl Guard {
             authentication: broker.authentication(),
             security: broker.security(),
         };
-        *self.backend.lock() = broker.map(parts).map_or(Backend::WithoutBroker, Backend::Broker);
+        self.backend.send_replace(broker.map(parts).map_or(Backend::WithoutBroker, Backend::Broker));
     }
 
     /// Lets go of the broker, whose session ends only with its last handle.
     pub fn stopping(&self) {
-        *self.backend.lock() = Backend::Unavailable;
+        self.backend.send_replace(Backend::Unavailable);
     }
 
     fn backend(&self) -> Backend {
-        self.backend.lock().clone()
+        self.backend.borrow().clone()
+    }
+
+    /// Tells when a caller's login ends, or can no longer be checked. A task waits for that, because the response to a
+    /// client that doesn't read is not polled, and must not keep a stopping broker alive.
+    fn watch_login(&self, caller: &Caller) -> oneshot::Receiver<Refusal> {
+        let (mut sender, receiver) = oneshot::channel();
+        let (mut backends, Caller { grant, identity, .. }) = (self.backend.subscribe(), caller.clone());
+        let backend = backends.borrow_and_update().clone();
+        let ended = async move {
+            match backend {
+                Backend::Broker(broker) => {
+                    broker.authentication.http().ended(&grant, identity.is_encrypted).await
+                }
+                Backend::WithoutBroker => std::future::pending().await,
+                Backend::Unavailable => return Refusal::Starting,
+            }
+            Refusal::NoLogin
+        };
+        tokio::spawn(async move {
+            let refusal = tokio::select! {
+                refusal = ended => refusal,
+                _ = backends.changed() => Refusal::Starting,
+                () = sender.closed() => return,
+            };
+            let _ = sender.send(refusal);
+        });
+        receiver
     }
 
     /// Performs the TLS handshake, if the client begins one.
@@ -228,7 +269,7 @@ impl Broker {
         let caller = match (login.filter(|_| needs_login || peer.is_encrypted), &peer.grant) {
             (Some(login), _) => log_in(http, peer, login).await.ok_or(Refusal::NoLogin)?,
             (None, Some(grant)) if http.withdrawal(grant).is_none() => {
-                peer.calls_as(grant.principal.clone(), "certificate")
+                peer.calls_with(grant.clone(), "certificate")
             }
             _ if needs_login => return Err(Refusal::NoLogin),
             _ => peer.calls_as(Principal::Guest, "none"),
@@ -265,7 +306,7 @@ async fn log_in(http: &Authenticator, peer: &Peer, login: &HeaderValue) -> Optio
     if let Err(failure) = &checked {
         http.refuse(peer.address, None, mechanism, failure).await;
     }
-    Some(peer.calls_as(checked.ok()?.principal, mechanism))
+    Some(peer.calls_with(checked.ok()?, mechanism))
 }
 
 /// The middleware in front of all routes.
@@ -279,10 +320,16 @@ pub async fn check(
     let caller = match guard.admit(&peer, route, login.as_ref()).await {
         Ok(caller) => caller,
         Err(_) if route == Route::Probe => peer.calls_as(Principal::Unauthenticated, "none"),
-        // The next attempt gets a new handshake, which may be judged differently.
-        Err(refusal) => return ([(header::CONNECTION, "close")], refusal).into_response(),
+        Err(refusal) => return refuse(refusal),
     };
     request.extensions_mut().insert(caller.clone());
+    if route == Route::Console {
+        let mut ended = guard.watch_login(&caller);
+        return tokio::select! {
+            response = next.run(request) => response.map(|body| until(ended, body)),
+            refusal = &mut ended => refuse(refusal.unwrap_or(Refusal::Starting)),
+        };
+    }
     let uri = request.uri().clone();
     let response = next.run(request).await;
     if let (Route::Cluster(Operation::Alter), Backend::Broker(broker)) = (route, guard.backend()) {
@@ -290,4 +337,23 @@ pub async fn check(
         broker.security.audit.http_command(&caller.identity, peer.address, uri.path(), error);
     }
     response
+}
+
+fn refuse(refusal: Refusal) -> Response {
+    // The next attempt gets a new handshake, which may be judged differently.
+    ([(header::CONNECTION, "close")], refusal).into_response()
+}
+
+/// Ends a streamed body with an error when its login ends, so that a partial export can't pass for a whole one.
+fn until(mut ended: oneshot::Receiver<Refusal>, body: Body) -> Body {
+    if body.size_hint().exact().is_some() {
+        return body;
+    }
+    let mut chunks = body.into_data_stream();
+    Body::from_stream(futures::stream::poll_fn(move |context| {
+        if ended.is_terminated() || ended.poll_unpin(context).is_ready() {
+            return Poll::Ready(Some(Err(axum::Error::new("the login has ended"))));
+        }
+        chunks.poll_next_unpin(context)
+    }))
 }

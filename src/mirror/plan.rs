@@ -59,7 +59,8 @@ fn alternatives(pattern: &str) -> String {
 
 /// A pattern that matches names as a whole; the error is a sentence.
 pub fn whole(option: &str, pattern: &str) -> Result<Regex, String> {
-    Regex::new(&format!("^(?:{pattern})$")).map_err(|error| format!("{option}: {error}"))
+    Regex::new(&format!("^(?:{pattern})$"))
+        .map_err(|error| format!("{option}: {}", crate::terminal::regex_error(&error)))
 }
 
 /// One of several mirrors that divide the partitions among them.

@@ -1,6 +1,6 @@
 //! `loggos acl`: allow, deny, list, delete.
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::{Args, Subcommand};
 use loggos_broker::security::AUTHORIZER_CONFIG;
@@ -16,6 +16,7 @@ use super::Failure;
 use super::json::{self, Shown};
 use super::options::Bootstrap;
 use crate::telemetry::complain;
+use crate::terminal;
 
 pub const NOT_ENFORCED: &str = "ACLs are not enforced in this cluster until `loggos security required`";
 
@@ -245,6 +246,6 @@ fn print(acls: &[Acl], prefix: &str, as_json: bool) -> Result<(), Failure> {
     if as_json {
         return json::print(&acls.iter().map(to_json).collect());
     }
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     Ok(acls.iter().try_for_each(|acl| writeln!(out, "{prefix}{acl}"))?)
 }

@@ -15,6 +15,7 @@ use serde_json::json;
 use super::json::{self, Shown};
 use super::options::Bootstrap;
 use super::{Failure, table};
+use crate::terminal;
 
 const FETCH_BYTES: usize = 1 << 20;
 const FETCH_WAIT: Duration = Duration::from_secs(1);
@@ -58,7 +59,7 @@ impl Findings {
     }
 
     fn print(&self) -> io::Result<()> {
-        let mut out = io::stdout().lock();
+        let mut out = terminal::stdout();
         let mut rows = vec![["BROKER", "STARTED (MS)", "ENTRIES", "LAST HASH"].map(String::from)];
         rows.extend(self.verifier.chains().map(|chain| {
             [

@@ -1,7 +1,7 @@
 //! `loggos broker`: list, describe, drain.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::{Args, Subcommand};
 use loggos_client::admin::{Admin, ConfigOwner, Election};
@@ -18,6 +18,7 @@ use super::reassign::{refuse_failures, wait};
 use super::table;
 use crate::inspect::Inspector;
 use crate::inspect::model::broker::summaries;
+use crate::terminal;
 
 /// The subcommands of `loggos broker`.
 #[derive(Subcommand)]
@@ -88,7 +89,7 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
             (one.address.unwrap_or("not there".to_owned()), one.rack.unwrap_or("-".to_owned()));
         rows.push([one.broker.to_string(), address, rack, leads, keeps, out_of_sync, mark.to_owned()]);
     }
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     table::print(&mut out, &rows)?;
     Ok(out.flush()?)
 }
@@ -112,8 +113,9 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
         let kept = topic.partitions.iter().filter(|(_, known)| known.replicas.contains(&id));
         kept.map(move |(number, known)| (name, number, known.leader == Some(id), known.isr.contains(&id)))
     });
-    let mut out = io::stdout().lock();
-    writeln!(out, "broker {id}\naddress {}", node.address())?;
+    let mut out = terminal::stdout();
+    writeln!(out, "broker {id}")?;
+    writeln!(out, "address {}", node.address())?;
     writeln!(out, "rack {}", node.rack.as_deref().unwrap_or("-"))?;
     writeln!(out, "controller {}", if cluster.controller == id { "yes" } else { "no" })?;
     for (name, number, leads, in_sync) in replicas {
@@ -133,9 +135,9 @@ async fn drain(options: Drain) -> Result<(), Failure> {
     let plan = DrainPlan::new(&admin, BrokerId::new(options.named.broker), options.replicas).await?;
     for (partition, replicas) in &plan.moves {
         let shown: Vec<String> = replicas.iter().flatten().map(ToString::to_string).collect();
-        writeln!(io::stdout(), "{partition}: -> {}", shown.join(","))?;
+        writeln!(terminal::stdout(), "{partition}: -> {}", shown.join(","))?;
     }
-    writeln!(io::stdout(), "{} partitions get another leader", plan.led.len())?;
+    writeln!(terminal::stdout(), "{} partitions get another leader", plan.led.len())?;
     if options.dry_run { Ok(()) } else { plan.run(&admin).await }
 }
 

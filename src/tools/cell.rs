@@ -135,7 +135,8 @@ fn swapped(status: &Value, old: u64, new: u64) -> Result<Vec<u64>, Failure> {
 }
 
 fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+    loggos_protocol::printable::escape(&value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+        .into()
 }
 
 fn show_status(status: &Value) -> String {

@@ -23,7 +23,7 @@ pub struct Options {
 
 /// Prints the files; fails at the end if something in them is damaged.
 pub fn run(options: &Options) -> Result<(), Failure> {
-    let mut out = BufWriter::new(io::stdout().lock());
+    let mut out = crate::terminal::Escaping(BufWriter::new(io::stdout().lock()));
     let mut damaged = 0;
     for file in &options.files {
         damaged += dump(file, options.records, &mut out)?;

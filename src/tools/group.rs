@@ -1,7 +1,7 @@
 //! `loggos group`: list, describe, reset-offsets, delete.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write};
+use std::io::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
@@ -18,6 +18,7 @@ use super::options::{Bootstrap, topic_name};
 use super::{Failure, ends};
 use crate::inspect::model::group::{Group, Member};
 use crate::inspect::{Inspector, Scope};
+use crate::terminal;
 
 /// The subcommands of `loggos group`.
 #[derive(Subcommand)]
@@ -142,17 +143,18 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
     if json {
         return json::print(&json!(group));
     }
-    let (summary, mut out) = (&group.summary, io::stdout().lock());
+    let (summary, mut out) = (&group.summary, terminal::stdout());
     let idle = group.members.iter().filter(|member| member.partitions == 0).count();
     let without = if idle == 0 { String::new() } else { format!(", {idle} without partitions") };
     let assignor = if group.assignor.is_empty() { String::new() } else { format!(", {}", group.assignor) };
-    writeln!(out, "group {}\nstate {}", summary.group, summary.state)?;
-    writeln!(out, "protocol {}{assignor}\nbroker {}", summary.protocol, summary.broker)?;
+    writeln!(out, "group {}", summary.group)?;
+    writeln!(out, "state {}", summary.state)?;
+    writeln!(out, "protocol {}{assignor}", summary.protocol)?;
+    writeln!(out, "broker {}", summary.broker)?;
     writeln!(out, "members {}{without}", group.members.len())?;
     for finding in &summary.findings {
-        // Clients choose their names, which must not control the terminal.
-        let sentence = finding.sentence.replace(char::is_control, " ");
-        writeln!(out, "{}: {sentence}\n  {}", finding.reason, finding.remedy)?;
+        writeln!(out, "{}: {}", finding.reason, finding.sentence)?;
+        writeln!(out, "  {}", finding.remedy)?;
     }
     print(&partition_rows(&group))
 }
@@ -247,7 +249,7 @@ async fn reset(options: Reset) -> Result<(), Failure> {
     }));
     print(&rows)?;
     if !options.execute {
-        let mut out = io::stdout().lock();
+        let mut out = terminal::stdout();
         writeln!(out, "nothing was changed; add --execute to make it so")?;
     }
     if missing.is_empty() { Ok(()) } else { Err(Failure::Failed(missing.join("; "))) }
@@ -280,7 +282,7 @@ async fn delete(named: Named) -> Result<(), Failure> {
 }
 
 fn print<const N: usize>(rows: &[[String; N]]) -> Result<(), Failure> {
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     super::table::print(&mut out, rows)?;
     Ok(out.flush()?)
 }

@@ -1,18 +1,16 @@
 //! `loggos health`: asks `/readyz`, for container images that have no shell and no curl.
 
-use std::io::{self, Write};
+use std::fmt::Display;
+use std::io::Write;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use clap::Args;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::endpoints;
+use super::http;
 use crate::exit::Failure;
-
-/// Bytes of the response that are read.
-const RESPONSE_BYTES_MAX: u64 = 64 << 10;
+use crate::{endpoints, terminal};
 
 /// Options of `loggos health`.
 #[derive(Args)]
@@ -33,20 +31,23 @@ pub struct Options {
 /// Prints the server's answer, and fails unless it is healthy.
 pub async fn run(options: &Options) -> Result<(), Failure> {
     let address = dialable(&options.http);
-    let asking = get(&address, if options.live { "/healthz" } else { "/readyz" });
-    let response = tokio::time::timeout(Duration::from_millis(options.timeout_ms), asking)
-        .await
-        .unwrap_or_else(|elapsed| Err(elapsed.into()))
-        .map_err(|error| Failure::Failed(format!("{address} does not answer: {error}")))?;
-    match response.split_once("\r\n\r\n") {
-        Some((head, body)) if head.split(' ').nth(1) == Some("200") => {
-            Ok(io::stdout().write_all(body.as_bytes())?)
-        }
-        Some((_, body)) => Err(Failure::Failed(body.trim_end().to_owned())),
-        None => {
-            Err(Failure::Failed(format!("{address} does not speak HTTP; give the address of --http-listen")))
-        }
+    let failed = |why: &dyn Display| Failure::Failed(format!("{address} does not answer: {why}"));
+    let request = async {
+        let socket = TcpStream::connect(&address).await.map_err(|error| failed(&error))?;
+        let path = if options.live { "/healthz" } else { "/readyz" };
+        http::send(socket.into(), "GET", path, None).await.map_err(|error| match error {
+            http::Error::NotHttp => {
+                Failure::Failed(format!("{address} does not speak HTTP; give the address of --http-listen"))
+            }
+            error => failed(&error),
+        })
+    };
+    let timeout = Duration::from_millis(options.timeout_ms);
+    let response = tokio::time::timeout(timeout, request).await.map_err(|elapsed| failed(&elapsed))??;
+    if response.status != 200 {
+        return Err(Failure::Failed(response.body.trim_end().to_owned()));
     }
+    Ok(response.body.lines().try_for_each(|line| writeln!(terminal::stdout(), "{line}"))?)
 }
 
 fn dialable(text: &str) -> String {
@@ -61,12 +62,4 @@ fn dialable(text: &str) -> String {
         Ok(address) => address.to_string(),
         Err(_) => text.to_owned(),
     }
-}
-
-async fn get(address: &str, path: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).await?;
-    let mut response = String::new();
-    stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).await?;
-    Ok(response)
 }

@@ -9,7 +9,7 @@
 //! | `group` | `loggos group list, describe, reset-offsets, delete` |
 //! | `transaction` | `loggos transaction list, describe, abort, find-hanging` |
 //! | `consume`, `consume_group`, `output` | `loggos consume`: records to lines; as a member of a group; the printing |
-//! | `user` | `loggos user create, renew, list, describe, delete` |
+//! | `user` | `loggos user create, renew, refresh, list, describe, delete` |
 //! | `credentials`, `http` | who a tool is; requests to the HTTP port |
 //! | `acl`, `why`, `quota`, `audit` | `loggos acl`, `loggos why`, `loggos quota`, `loggos audit verify` |
 //! | `perf` | `loggos perf`, `loggos perf produce, consume` |

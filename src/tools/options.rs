@@ -69,7 +69,7 @@ impl Bootstrap {
         match cluster {
             Err(error) if error.is_login_failure() && access.file.security.settings().sasl.is_none() => {
                 Err(Failure::Failed(format!(
-                    "{error}\n  pass it with --client-config FILE, or use --data-dir DIR on a server"
+                    "{error}; pass it with --client-config FILE, or use --data-dir DIR on a server"
                 )))
             }
             cluster => Ok((cluster?, access)),

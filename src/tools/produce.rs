@@ -108,14 +108,14 @@ impl Tally {
     }
 
     /// Which lines were not written and why, if any.
-    fn failures(&mut self, files: &[PathBuf]) -> Option<String> {
+    fn failures(&mut self, files: &[PathBuf]) -> Option<(String, Vec<String>)> {
         self.listed.sort();
         let each = self
             .listed
             .iter()
-            .map(|((file, line), why)| format!("\n  {}, line {line}: {why}", name(files, *file)));
-        let list: String = each.collect();
-        (self.failed > 0).then(|| format!("{} of {} records were not written:{list}", self.failed, self.sent))
+            .map(|((file, line), why)| format!("{}, line {line}: {why}", name(files, *file)));
+        let sentence = format!("{} of {} records were not written:", self.failed, self.sent);
+        (self.failed > 0).then(|| (sentence, each.collect()))
     }
 }
 
@@ -154,9 +154,10 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     }
     bar.finish_and_clear();
     // Lines read before a file failed are written; the failure is still reported.
-    let failures: Vec<String> = input.err().into_iter().chain(tally.failures(&options.files)).collect();
+    let (sentence, lines) = tally.failures(&options.files).unzip();
+    let failures: Vec<String> = input.err().into_iter().chain(sentence).collect();
     if !failures.is_empty() {
-        return Err(Failure::Failed(failures.join("; ")));
+        return Err(Failure::Listed(failures.join("; "), lines.unwrap_or_default()));
     }
     if options.verbose {
         let seconds = started.elapsed().as_secs_f64();

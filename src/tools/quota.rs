@@ -1,7 +1,7 @@
 //! `loggos quota`: set, delete, list, top.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::{Args, Subcommand};
 use loggos_client::admin::Admin;
@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 use super::json::{self, Shown};
 use super::options::Bootstrap;
 use super::{Failure, table};
+use crate::terminal;
 
 /// Units of bytes, the largest first.
 const UNITS: [(&str, f64); 7] = [
@@ -165,7 +166,7 @@ async fn delete(whose: &Whose, as_json: bool) -> Result<(), Failure> {
     if as_json {
         print(&removed, true)
     } else {
-        Ok(writeln!(io::stdout(), "deleted the quotas of {entity}")?)
+        Ok(writeln!(terminal::stdout(), "deleted the quotas of {entity}")?)
     }
 }
 
@@ -198,7 +199,7 @@ fn print(quotas: &Quotas, as_json: bool) -> Result<(), Failure> {
     rows.extend(
         all.map(|(entity, quota, limit)| [entity.to_string(), quota.to_owned(), shown(quota, limit)]),
     );
-    Ok(table::print(&mut io::stdout().lock(), &rows)?)
+    Ok(table::print(&mut terminal::stdout(), &rows)?)
 }
 
 async fn top(bootstrap: &Bootstrap, as_json: bool) -> Result<(), Failure> {
@@ -221,5 +222,5 @@ async fn top(bootstrap: &Bootstrap, as_json: bool) -> Result<(), Failure> {
         let (time, limit) = (format!("{:.1} s", one.throttle_ms as f64 / 1e3), shown(&one.quota, one.limit));
         [one.client, broker.to_string(), time, one.quota, limit, one.set_for]
     }));
-    Ok(table::print(&mut io::stdout().lock(), &rows)?)
+    Ok(table::print(&mut terminal::stdout(), &rows)?)
 }

@@ -2,7 +2,7 @@
 //! itself.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
@@ -15,6 +15,7 @@ use super::Failure;
 use super::options::{Bootstrap, topic_name};
 use super::placement::{self, Placed};
 use crate::inspect::Inspector;
+use crate::terminal;
 
 /// Between two looks at how far it is.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -229,7 +230,7 @@ async fn release(admin: &Admin, set: Set) -> Result<(), Failure> {
 
 /// One line per partition that changes, and one for those that `moving` counts.
 fn print(now: &Placed, wanted: &Placed, moving: usize) -> Result<(), Failure> {
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     let shown =
         |replicas: &[BrokerId]| replicas.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     for (id, replicas) in wanted {

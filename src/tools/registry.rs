@@ -9,6 +9,7 @@ use loggos_registry::{RegistryError, Session, Znode};
 
 use super::credentials::{Access, Credentials};
 use super::{Failure, registry_access, registry_user};
+use crate::terminal;
 
 /// How long the ensemble keeps our session when we vanish.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -147,7 +148,7 @@ async fn list(ls: &Ls) -> Result<(), Failure> {
         return Err(failed(path, &RegistryError::Absent));
     }
     let names = session.children(path).await.map_err(|error| failed(path, &error))?;
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     for name in names {
         if !ls.long {
             writeln!(out, "{name}")?;
@@ -207,7 +208,7 @@ async fn follow(watch: &Watch) -> Result<(), Failure> {
     while left > 0 {
         let changed = changes.changed().await.ok_or_else(|| failed(path, &RegistryError::Expired))?;
         let node = session.get(&changed).await.map_err(|error| failed(&changed, &error))?;
-        let mut out = io::stdout().lock();
+        let mut out = terminal::stdout();
         match node {
             Some(node) => writeln!(out, "{} {changed}", described(&node))?,
             None => writeln!(out, "{:>8} {changed}", "gone")?,

@@ -1,6 +1,6 @@
 //! `loggos topic`: create, list, describe, alter, delete; `reassign` is in the file of that name.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -16,6 +16,7 @@ use super::json::{self, Shown};
 use super::options::{Bootstrap, pair, topic_name};
 use super::{Failure, compaction, ends, reassign, table};
 use crate::inspect::Inspector;
+use crate::terminal;
 
 /// How long a command waits until what it did is seen by the broker that it asks; nothing fails after that.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(5);
@@ -144,7 +145,7 @@ async fn create(options: Create) -> Result<(), Failure> {
 
 /// Prints a confirmation.
 fn say(sentence: &str) -> Result<(), Failure> {
-    Ok(writeln!(io::stdout().lock(), "{sentence}")?)
+    Ok(writeln!(terminal::stdout(), "{sentence}")?)
 }
 
 /// How many partitions there are, and how many copies of each.
@@ -176,7 +177,7 @@ async fn list(Shown { options, json }: Shown<List>) -> Result<(), Failure> {
     }
     let topics = admin.list_topics().await?;
     let topics = topics.iter().filter(|(_, topic)| options.internal || !topic.internal);
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     for (name, _) in topics {
         writeln!(out, "{name}")?;
     }
@@ -227,7 +228,7 @@ async fn describe(Shown { options: named, json }: Shown<Named>) -> Result<(), Fa
             ends.shown(&at(*number)),
         ]);
     }
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     writeln!(out, "topic {name}")?;
     writeln!(out, "id {}", topic.id)?;
     table::print(&mut out, &rows)?;

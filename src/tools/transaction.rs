@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::json::{self, Shown};
 use super::options::{Bootstrap, topic_name};
 use super::{Failure, table};
+use crate::terminal;
 
 /// The subcommands of `loggos transaction`.
 #[derive(Subcommand)]
@@ -134,7 +135,7 @@ async fn describe(Shown { options, json }: Shown<Describe>) -> Result<(), Failur
         "partitions",
     ];
     Ok(table::print(
-        &mut io::stdout().lock(),
+        &mut terminal::stdout(),
         &fields.map(|field| [field.replace('_', " "), cell(&shown[field])]),
     )?)
 }
@@ -164,7 +165,7 @@ async fn abort(Shown { options, json }: Shown<Abort>) -> Result<(), Failure> {
             ));
         }
     };
-    if json { json::print(&shown) } else { Ok(writeln!(io::stdout().lock(), "{message}")?) }
+    if json { json::print(&shown) } else { Ok(writeln!(terminal::stdout(), "{message}")?) }
 }
 
 async fn abort_hanging(
@@ -230,14 +231,13 @@ fn print<const N: usize>(json: bool, fields: [&str; N], objects: Vec<Value>) -> 
     }
     let mut rows = vec![fields.map(|field| field.replace('_', " "))];
     rows.extend(objects.iter().map(|object| fields.map(|field| cell(&object[field]))));
-    Ok(table::print(&mut io::stdout().lock(), &rows)?)
+    Ok(table::print(&mut terminal::stdout(), &rows)?)
 }
 
 fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
-        // Clients choose the ids.
-        Value::String(text) => text.replace(char::is_control, "?"),
+        Value::String(text) => text.clone(),
         other => other.to_string(),
     }
 }

@@ -1,6 +1,6 @@
 //! `loggos why`: whether a user may do something, and which ACL says so. Runs the broker's authorizer on its ACLs.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr};
 
 use clap::Args;
@@ -15,6 +15,7 @@ use super::Failure;
 use super::acl::{NOT_ENFORCED, Settings};
 use super::json::{self, Shown};
 use super::options::Bootstrap;
+use crate::terminal;
 
 /// Options of `loggos why`.
 #[derive(Args)]
@@ -69,7 +70,7 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
         value["enforced"] = settings.is_enforced.into();
         return json::print(&value);
     }
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     writeln!(out, "{}: {}", if explanation.allowed { "yes" } else { "no" }, explanation.reason)?;
     for note in explanation.notes {
         writeln!(out, "  {note}")?;
@@ -109,7 +110,7 @@ fn explain(settings: &Settings, acls: &[Acl], action: Action<'_>, resource: Reso
                 Decision::NoMatch,
                 if count == 1 { "" } else { "s" }
             );
-            (false, reason, Some(allow_command(action.user, action.operation, resource)))
+            (false, reason, allow_command(action.user, action.operation, resource))
         }
         (_, denial) => {
             (false, denial.to_string(), Some("remove that ACL with `loggos acl delete`".to_owned()))

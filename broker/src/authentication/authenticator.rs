@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use futures::future::OptionFuture;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use loggos_trust::password::Password;
@@ -15,6 +16,7 @@ use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::server::ClientHello;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 
 use super::backoff::Backoff;
 use super::outcome::{Basis, Failure, Grant};
@@ -121,11 +123,11 @@ impl Authenticator {
                 return Err(Failure::new("it has no server certificate", "give it the cluster's secret"));
             }
             (_, Some(leaf)) if self.settings.protocol != Some(Protocol::SaslSsl) => {
-                return self.map_subject(leaf).map(Some);
+                return Ok(Some(Grant::new(self.map_subject(leaf)?, Basis::Truststore(chain))));
             }
             _ => return Ok(None),
         };
-        Ok(Some(Grant::new(principal, Basis::Certificate(chain))))
+        Ok(Some(Grant::by_certificate(principal, chain)))
     }
 
     fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Subject> {
@@ -133,7 +135,7 @@ impl Authenticator {
     }
 
     /// The user of a certificate from the truststore's authorities.
-    fn map_subject(&self, leaf: &[u8]) -> Result<Grant, Failure> {
+    fn map_subject(&self, leaf: &[u8]) -> Result<Principal, Failure> {
         // A resumed TLS session skips the verification, and may outlive the certificate.
         let is_valid = self.settings.tls.as_ref().is_some_and(Tls::has_truststore)
             && principal::validity(leaf)
@@ -147,7 +149,7 @@ impl Authenticator {
                 "extend ssl.principal.mapping.rules",
             )
         })?;
-        Ok(Grant::new(Principal::user(&user), Basis::Fixed))
+        Ok(Principal::user(&user))
     }
 
     /// Checks a password against the listener's fixed users, or else the SCRAM credentials.
@@ -225,6 +227,10 @@ impl Authenticator {
                 }
                 _ => Some("its certificate is no longer valid"),
             },
+            Basis::Truststore(chain) => {
+                let is_trusted = self.settings.tls.as_ref().is_some_and(|tls| tls.trusts(chain));
+                (!is_trusted).then_some("the truststore no longer accepts its certificate")
+            }
         }
     }
 
@@ -232,11 +238,31 @@ impl Authenticator {
         (self.shared.trust.mode() == Mode::Required).then_some("the cluster now requires TLS and a login")
     }
 
+    /// What admits a client of a listener that requires a certificate besides the login.
+    pub(crate) fn admission(&self, stream: &Stream) -> Option<Grant> {
+        let is_required = self.settings.protocol == Some(Protocol::SaslSsl)
+            && self.settings.tls.as_ref().is_some_and(Tls::requires_certificate);
+        let chain = is_required.then(|| stream.peer_certificates()).filter(|chain| !chain.is_empty())?;
+        let basis = if self.identify(&chain).is_some() { Basis::Certificate } else { Basis::Truststore };
+        Some(Grant::new(Principal::Unauthenticated, basis(chain)))
+    }
+
+    /// Waits until a grant is withdrawn or expires. For responses that stream, where nobody can log in again.
+    pub async fn ended(&self, grant: &Grant, is_encrypted: bool) {
+        let withdrawn = self.withdrawn(grant, is_encrypted);
+        match grant.expires {
+            Some(expiry) => _ = tokio::time::timeout_at(expiry.into(), withdrawn).await,
+            None => _ = withdrawn.await,
+        }
+    }
+
     /// Waits until a connection with this grant may not go on, and says why.
     pub(crate) async fn withdrawn(&self, grant: &Grant, is_encrypted: bool) -> &'static str {
         let Shared { trust, security, revocations, .. } = &*self.shared;
         let (mut modes, mut users, mut revoked) =
             (trust.changes(), security.store.changes(), revocations.changes());
+        let tls = self.settings.tls.as_ref().filter(|_| matches!(grant.basis, Basis::Truststore(_)));
+        let mut reloads = tls.map(Tls::changes);
         let needs_open_mode = !is_encrypted && self.settings.protocol.is_none();
         loop {
             if let Some(why) =
@@ -244,11 +270,12 @@ impl Authenticator {
             {
                 return why;
             }
-            // `self` keeps all three senders alive.
+            // `self` keeps all senders alive.
             tokio::select! {
                 _ = modes.changed() => {}
                 _ = users.changed(), if matches!(grant.basis, Basis::Credential(..)) => {}
                 _ = revoked.changed(), if matches!(grant.basis, Basis::Certificate(_)) => {}
+                Some(_) = OptionFuture::from(reloads.as_mut().map(watch::Receiver::changed)) => {}
             }
         }
     }

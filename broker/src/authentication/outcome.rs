@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::time::Instant;
 
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::printable;
 use loggos_trust::sasl::scram::{Credential, Hash};
 use loggos_trust::sasl::{Mechanism, SaslError};
 use rustls::pki_types::CertificateDer;
@@ -31,11 +32,23 @@ pub(crate) enum Basis {
     Credential(Hash, Credential),
     /// A certificate chain from the cluster's authority.
     Certificate(Vec<CertificateDer<'static>>),
+    /// A certificate chain from an authority in the listener's truststore.
+    Truststore(Vec<CertificateDer<'static>>),
 }
 
 impl Grant {
     pub(crate) const fn new(principal: Principal, basis: Basis) -> Self {
         Self { principal, basis, expires: None }
+    }
+
+    /// For a client without a login, until the cluster requires one.
+    pub const fn guest() -> Self {
+        Self::new(Principal::Guest, Basis::OpenMode)
+    }
+
+    /// For a verified chain of the cluster's authority.
+    pub const fn by_certificate(principal: Principal, chain: Vec<CertificateDer<'static>>) -> Self {
+        Self::new(principal, Basis::Certificate(chain))
     }
 
     pub(crate) fn by_credential(user: &str, hash: Hash, credential: Credential) -> Self {
@@ -59,7 +72,7 @@ pub struct Failure {
 impl Failure {
     pub(crate) fn new(what: impl Display, remedy: &'static str) -> Self {
         Self {
-            what: printable(&what.to_string()),
+            what: bounded(&what.to_string()),
             remedy,
             user: None,
             code: ErrorCode::SASL_AUTHENTICATION_FAILED,
@@ -72,7 +85,7 @@ impl Failure {
     }
 
     pub(crate) fn of(self, user: &str) -> Self {
-        Self { user: Some(printable(user)), ..self }
+        Self { user: Some(bounded(user)), ..self }
     }
 
     pub(crate) fn with_code(self, code: ErrorCode) -> Self {
@@ -87,7 +100,7 @@ impl From<SaslError> for Failure {
 }
 
 /// Text that a client has influenced, made fit for one line of the log.
-fn printable(text: &str) -> String {
+fn bounded(text: &str) -> String {
     const CHARACTERS_MAX: usize = 400;
-    text.chars().take(CHARACTERS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+    text.chars().take(CHARACTERS_MAX).map(|c| if printable::is_control(c) { ' ' } else { c }).collect()
 }

@@ -99,14 +99,12 @@ impl Tls {
     }
 
     /// Whether the current truststore accepts this client chain now.
-    #[allow(dead_code, reason = "for ending the connections of a removed authority")]
     pub fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
         let verifier = self.current.lock().verifier.clone();
         verifier.is_some_and(|verifier| verifier.truststore_accepts(chain, UnixTime::now()))
     }
 
     /// Tells of each change of the truststore's certificates.
-    #[allow(dead_code, reason = "for ending the connections of a removed authority")]
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }

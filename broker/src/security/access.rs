@@ -175,20 +175,21 @@ impl Access {
     pub(crate) fn ruling(&self, operation: Operation, resource: Resource<'_>) -> Ruling {
         let state = self.security.store.state();
         let ground = self.ground(&state.authorizer, operation, resource);
+        let command = allow_command(self.principal().name(), operation, resource);
         let resource = Resource { name: &printable(resource.name), ..resource };
-        let command = allow_command(&printable(self.principal().name()), operation, resource);
-        let remedy = match ground {
-            Ground::NoLogin => LOGIN_REMEDY.to_owned(),
-            Ground::AuditTopic => "use another topic".to_owned(),
-            Ground::Acls(Decision::Acl(..)) => {
+        let remedy = match (ground, command) {
+            (Ground::NoLogin, _) => LOGIN_REMEDY.to_owned(),
+            (Ground::AuditTopic, _) => "use another topic".to_owned(),
+            (Ground::Acls(Decision::Acl(..)), _) => {
                 "to allow it, remove that ACL with `loggos acl delete`".to_owned()
             }
             _ if operation == Operation::IdempotentWrite => "allow it to write a topic".to_owned(),
+            (_, None) => "let the client use an ordinary name".to_owned(),
             // Producers and consumers describe first, and then need more.
-            _ if operation == Operation::Describe && resource != Resource::CLUSTER => {
+            (_, Some(command)) if operation == Operation::Describe && resource != Resource::CLUSTER => {
                 format!("{command} (or read for a consumer, write for a producer)")
             }
-            _ => command,
+            (_, Some(command)) => command,
         };
         let code = Ruling::code_for(resource);
         let action = format!("{} {resource}", operation.word());

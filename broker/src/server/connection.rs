@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use loggos_trust::Mode;
 use loggos_trust::stream::{Stream, starts_with_tls};
@@ -63,6 +64,7 @@ impl Port {
         let mut supervisor = FuturesUnordered::from_iter([self.supervise(
             gate.grants(),
             gate.excess().cloned(),
+            self.authenticator.admission(stream),
             stream.is_tls(),
         )]);
         let end = tokio::select! {
@@ -120,6 +122,7 @@ impl Port {
         &self,
         mut grants: watch::Receiver<Option<Grant>>,
         excess: Option<Reason>,
+        admission: Option<Grant>,
         is_encrypted: bool,
     ) -> End {
         loop {
@@ -127,7 +130,13 @@ impl Port {
             let end = async {
                 match &grant {
                     None => End::Refused(login_overdue(excess.clone()).await),
-                    Some(grant) => withdrawal(grant, self.authenticator.withdrawn(grant, is_encrypted).await),
+                    Some(grant) => {
+                        let withdrawn = |grant| self.authenticator.withdrawn(grant, is_encrypted);
+                        tokio::select! {
+                            why = withdrawn(grant) => withdrawal(grant, why),
+                            Some(why) = OptionFuture::from(admission.as_ref().map(withdrawn)) => withdrawal(grant, why),
+                        }
+                    }
                 }
             };
             tokio::select! {

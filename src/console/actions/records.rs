@@ -103,7 +103,7 @@ struct Match {
 
 /// The records that the request's search finds, by partition and offset.
 async fn matches(request: &Request, topic: &TopicName) -> Result<Vec<Match>> {
-    let (consumer, _permit) = (request.consumer()?, record_query::permit(&request.console.searches)?);
+    let (consumer, _slot) = (request.consumer()?, request.slot(&request.console.searches)?);
     let Resolved { mut query, missing } = record_query::resolve(request, topic).await?;
     missing.map_or(Ok(()), |missing| Err(Error::unavailable(missing)))?;
     let limit = request.number("limit")?.unwrap_or(usize::MAX);

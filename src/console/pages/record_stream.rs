@@ -1,9 +1,11 @@
-//! Streams a search or a live tail into a response. It goes at the reader's pace, and ends when the reader leaves.
+//! Streams a search or a live tail into a response. It goes at the reader's pace, and ends when the reader leaves
+//! or may no longer read the topic.
 //!
 //! A page is streamed too: each report of progress is a table row that the style sheet hides once there is a newer one.
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -12,12 +14,15 @@ use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{PartitionId, TopicName, TopicPartition};
 use maud::{Markup, html};
 use serde_json::json;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use crate::console::layout;
 use crate::console::link::Link;
 use crate::console::record_query::After;
+use crate::console::request::Request;
+use crate::console::slots::Slot;
+use crate::console::state::{Console, User};
 use crate::console::widgets::{self, preview};
 use crate::inspect::model::humanize::{count, duration, number};
 use crate::records::encoding;
@@ -63,7 +68,9 @@ pub struct Output {
     buffer: String,
     has_records: bool,
     chunks: mpsc::Sender<Chunk>,
-    _permit: OwnedSemaphorePermit,
+    console: Arc<Console>,
+    user: User,
+    _slot: Slot,
 }
 
 enum Chunk {
@@ -74,7 +81,7 @@ enum Chunk {
 impl Output {
     /// An output and its body. Unless it is finished, the body ends in an error, so that a partial export can't pass
     /// for a whole one.
-    pub fn new(format: Format, topic: TopicName, permit: OwnedSemaphorePermit) -> (Self, Body) {
+    pub fn new(request: &Request, format: Format, topic: TopicName, slot: Slot) -> (Self, Body) {
         let (chunks, mut received) = mpsc::channel(2);
         let body = futures::stream::poll_fn(move |context| {
             received.poll_recv(context).map(|chunk| match chunk {
@@ -83,8 +90,18 @@ impl Output {
                 None => Some(Err(io::Error::other("the search was broken off"))),
             })
         });
+        let (console, user) = (Arc::clone(&request.console), request.user.clone());
         (
-            Self { format, topic, buffer: String::new(), has_records: false, chunks, _permit: permit },
+            Self {
+                format,
+                topic,
+                buffer: String::new(),
+                has_records: false,
+                chunks,
+                console,
+                user,
+                _slot: slot,
+            },
             Body::from_stream(body),
         )
     }
@@ -108,8 +125,9 @@ impl Output {
         self.has_records = true;
     }
 
-    /// `None` if the reader is gone.
+    /// `None` if the reader is gone, or has lost the right to read.
     async fn flush(&mut self) -> Option<()> {
+        self.console.backend.may_read(&self.user, &self.topic).then_some(())?;
         self.chunks.send_timeout(Chunk::Text(std::mem::take(&mut self.buffer)), SEND_TIMEOUT).await.ok()
     }
 

@@ -43,9 +43,8 @@ pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
         return Err(error.into());
     }
     let is_tail = request.text("format") == "tail";
-    let permit =
-        record_query::permit(if is_tail { &request.console.tails } else { &request.console.searches })?;
-    let (mut output, body) = Output::new(format, topic.clone(), permit);
+    let slot = request.slot(if is_tail { &request.console.tails } else { &request.console.searches })?;
+    let (mut output, body) = Output::new(request, format, topic.clone(), slot);
     if format == Format::Page {
         output.push(&(layout::opening(request, topic.as_str()) + &controls(request, &topic).0));
     }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use loggos_protocol::printable::escape;
 use serde::Serialize;
 
 /// How bad a result is. The worst one is the command's exit code.
@@ -52,7 +53,7 @@ impl fmt::Display for Check {
             Status::Warning => "warning",
             Status::Error => "error",
         };
-        write!(f, "{status:<9}{}", self.finding)?;
-        self.remedy.iter().try_for_each(|remedy| write!(f, "\n{:<9}-> {remedy}", ""))
+        write!(f, "{status:<9}{}", escape(&self.finding))?;
+        self.remedy.iter().try_for_each(|remedy| write!(f, "\n{:<9}-> {}", "", escape(remedy)))
     }
 }

@@ -1,7 +1,7 @@
 //! The effects of mode `required`. Anybody could create users and ACLs while the cluster was open, so they are listed too.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::io::Write;
 
 use loggos_protocol::acl::{Acl, ResourcePattern, ResourceType, WILDCARD};
 use loggos_protocol::registry::policy_path::REGISTRY_USERS;
@@ -42,8 +42,7 @@ pub async fn print(cluster: &SecuredCluster, servers: &[Server]) -> Result<(), F
 }
 
 fn section(title: &str, lines: Vec<String>) -> Result<(), Failure> {
-    let mut out = io::stdout().lock();
+    let mut out = crate::terminal::stdout();
     writeln!(out, "{title}:{}", if lines.is_empty() { " none" } else { "" })?;
-    // Clients chose parts of these lines.
-    Ok(lines.iter().try_for_each(|line| writeln!(out, "  {}", line.replace(char::is_control, " ")))?)
+    Ok(lines.iter().try_for_each(|line| writeln!(out, "  {line}"))?)
 }

@@ -9,6 +9,7 @@ use clap::Args;
 
 use super::profile::{File, Format, Profile};
 use crate::exit::Failure;
+use crate::terminal;
 
 /// Which files to write.
 #[derive(Args)]
@@ -56,16 +57,21 @@ impl Destination {
                 "--output: these clients need several files; name a directory".to_owned(),
             ));
         }
-        let delivery = Delivery { files, to_stdout };
+        Delivery::stage(files, to_stdout)
+    }
+}
+
+impl Delivery {
+    /// Writes the files under their temporary names.
+    pub fn stage(files: Vec<File>, to_stdout: bool) -> Result<Self, Failure> {
+        let delivery = Self { files, to_stdout };
         for file in delivery.on_disk() {
             loggos_trust::write_private(&staged(file), file.text.expose().as_bytes())
                 .map_err(|error| unwritten(file, &error))?;
         }
         Ok(delivery)
     }
-}
 
-impl Delivery {
     /// Fails if a file with other content would be replaced.
     pub fn refuse_to_replace(&self) -> Result<(), Failure> {
         let is_same =
@@ -82,12 +88,12 @@ impl Delivery {
     pub fn deliver(self, summary: &str) -> Result<(), Failure> {
         if self.to_stdout {
             self.files.iter().try_for_each(|file| io::stdout().write_all(file.text.expose().as_bytes()))?;
-            return Ok(writeln!(io::stderr(), "{summary}")?);
+            return Ok(writeln!(terminal::Escaping(io::stderr()), "{summary}")?);
         }
         for file in &self.files {
             replace(file).map_err(|error| unwritten(file, &error))?;
         }
-        let (mut out, here) = (io::stdout().lock(), std::env::current_dir().unwrap_or_default());
+        let (mut out, here) = (terminal::stdout(), std::env::current_dir().unwrap_or_default());
         writeln!(out, "{summary}")?;
         for File { path, purpose, .. } in &self.files {
             writeln!(out, "wrote {}: {purpose}", path.strip_prefix(&here).unwrap_or(path).display())?;

@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use loggos_client::cluster::Node;
 use loggos_client::{Admin, Cluster, ClusterConfig, Security};
+use loggos_protocol::acl::Acl;
 use loggos_trust::client::ClientConfigFile;
 use loggos_trust::password::Password;
 
+use super::grants;
 use super::profile::{Login, Profile};
 use crate::exit::Failure;
 use crate::telemetry::complain;
@@ -47,17 +49,25 @@ fn endpoint(url: &str) -> Result<String, &'static str> {
 }
 
 impl LoginOptions {
-    /// The settings of `user`'s client. Changes nothing in the cluster.
-    pub async fn profile(&self, user: &str, admin: &Admin, access: &Access) -> Result<Profile, Failure> {
+    /// The settings of the client of a user with these ACLs. Changes nothing in the cluster.
+    pub async fn profile(
+        &self,
+        user: &str,
+        acls: &[Acl],
+        admin: &Admin,
+        access: &Access,
+    ) -> Result<Profile, Failure> {
         let http = access.local_address("http").unwrap_or_default();
+        let connect_group = grants::connect_group(acls);
         Ok(Profile {
             user: user.to_owned(),
             login: self.login(user, access).map_err(Failure::Refused)?,
             brokers: admin.describe_cluster().await?.brokers.iter().map(Node::address).collect(),
             http_port: http.rsplit_once(':').map_or(DEFAULT_HTTP_PORT, |(_, port)| port).to_owned(),
             is_tls: self.ca.is_some() || access.file.security.settings().tls.is_some(),
-            authority: self.authority(access).map_err(|error| Failure::Refused(error.to_string()))?,
-            group: None,
+            authority: authority(self.ca.as_deref(), access)?,
+            is_connect_worker: connect_group.is_some(),
+            group: connect_group.or_else(|| grants::only_group(acls)),
         })
     }
 
@@ -83,18 +93,20 @@ impl LoginOptions {
             None => Login::Password(secret),
         })
     }
+}
 
-    fn authority(&self, access: &Access) -> Result<Option<String>, loggos_client::ConfigError> {
-        match (&self.ca, &access.server) {
-            (Some(path), _) => {
-                let mut file = ClientConfigFile::default();
-                file.properties.set("ssl.ca.location", path);
-                file.trusted_pem()
-            }
-            (None, Some(server)) => Ok(Some(server.authority().pem().to_owned())),
-            (None, None) => access.file.trusted_pem(),
+/// The authorities for a client to trust, in PEM: those of `--ca`, or else those that this tool trusts.
+pub fn authority(ca: Option<&str>, access: &Access) -> Result<Option<String>, Failure> {
+    let pem = match (ca, &access.server) {
+        (Some(path), _) => {
+            let mut file = ClientConfigFile::default();
+            file.properties.set("ssl.ca.location", path);
+            file.trusted_pem()
         }
-    }
+        (None, Some(server)) => Ok(Some(server.authority().pem().to_owned())),
+        (None, None) => access.file.trusted_pem(),
+    };
+    pem.map_err(|error| Failure::Refused(error.to_string()))
 }
 
 fn read_password(path: &Path) -> Result<Password, String> {

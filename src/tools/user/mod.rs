@@ -1,22 +1,25 @@
-//! `loggos user create, renew, list, describe, delete`. A user is its SCRAM credentials and its ACLs, as in Kafka.
+//! `loggos user create, renew, refresh, list, describe, delete`. A user is its SCRAM credentials and its ACLs, as in Kafka.
 //!
 //! | file | job |
 //! |---|---|
 //! | `grants` | from `--produce` and its kin to ACLs |
 //! | `issue` | the new password or certificate |
 //! | `profile`, `delivery` | the text of the client's files; writing them |
+//! | `refresh` | a new authority in files that exist |
 
 mod delivery;
 mod grants;
 mod issue;
 mod profile;
+mod refresh;
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::{Args, Subcommand};
 use loggos_client::{Admin, ClientError, ErrorCode};
 use loggos_protocol::acl::{Acl, AclFilter, Permission, WILDCARD};
+use loggos_protocol::printable;
 use loggos_trust::password::Password;
 use serde_json::{Value, json};
 
@@ -24,6 +27,7 @@ use self::profile::{Format, Login, Profile};
 use super::json::{self, Shown};
 use super::options::Bootstrap;
 use super::{Failure, table};
+use crate::terminal;
 
 /// The subcommands of `loggos user`.
 #[derive(Subcommand)]
@@ -32,6 +36,8 @@ pub enum Command {
     Create(Box<Create>),
     /// Give a user a new password or certificate, and write its file again. The old password stops working at once
     Renew(Box<Issue>),
+    /// Put the cluster's current authority into users' files, after `loggos secret rotate`. Passwords stay
+    Refresh(refresh::Options),
     /// List the users that have a password, a certificate or ACLs
     List(Shown<Bootstrap>),
     /// Print a user's mechanisms and ACLs
@@ -76,7 +82,7 @@ fn user_name(text: &str) -> Result<String, &'static str> {
         "ANONYMOUS" | "<default>" => Err("this name is reserved"),
         name if name.is_empty()
             || name != name.trim()
-            || name.contains(char::is_control)
+            || name.contains(printable::is_control)
             || name.contains(WILDCARD) =>
         {
             Err("a name is not empty, and has no *, no control characters and no spaces at its ends")
@@ -90,6 +96,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Create(options) => create(*options).await,
         Command::Renew(options) => renew(*options).await,
+        Command::Refresh(options) => refresh::run(&options).await,
         Command::List(options) => list(options).await,
         Command::Describe(options) => describe(options).await,
         Command::Delete(user) => delete(user).await,
@@ -97,6 +104,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 }
 
 async fn create(Create { grants, issue: options }: Create) -> Result<(), Failure> {
+    grants.check()?;
     let (cluster, access) = options.user.bootstrap.connect().await?;
     let (admin, name) = (Admin::new(cluster), &options.user.name);
     if admin.list_users().await?.contains_key(name) {
@@ -105,8 +113,7 @@ async fn create(Create { grants, issue: options }: Create) -> Result<(), Failure
         )));
     }
     let acls = grants.acls(name);
-    let profile =
-        Profile { group: grants::only_group(&acls), ..options.login.profile(name, &admin, &access).await? };
+    let profile = options.login.profile(name, &acls, &admin, &access).await?;
     let delivery = options
         .destination
         .stage(&profile, if grants.metrics { Format::Prometheus } else { Format::Java })?;
@@ -125,10 +132,7 @@ async fn renew(options: Issue) -> Result<(), Failure> {
     let (cluster, access) = options.user.bootstrap.connect().await?;
     let (admin, name) = (Admin::new(cluster), &options.user.name);
     let user = users(&admin).await?.remove(name).ok_or_else(|| unknown(name))?;
-    let profile = Profile {
-        group: grants::only_group(&user.acls),
-        ..options.login.profile(name, &admin, &access).await?
-    };
+    let profile = options.login.profile(name, &user.acls, &admin, &access).await?;
     let delivery = options.destination.stage(&profile, Format::Java)?;
     store_login(&admin, &profile, &user).await?;
     delivery.deliver(&match profile.login {
@@ -204,7 +208,7 @@ async fn list(Shown { options, json }: Shown<Bootstrap>) -> Result<(), Failure> 
     rows.extend(
         users.into_iter().map(|(name, user)| [name, user.credentials(), user.acls.len().to_string()]),
     );
-    Ok(table::print(&mut io::stdout().lock(), &rows)?)
+    Ok(table::print(&mut terminal::stdout(), &rows)?)
 }
 
 async fn describe(Shown { options: Named { name, bootstrap }, json }: Shown<Named>) -> Result<(), Failure> {
@@ -213,7 +217,7 @@ async fn describe(Shown { options: Named { name, bootstrap }, json }: Shown<Name
     if json {
         return json::print(&user.to_json(&name));
     }
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     writeln!(out, "User:{name}, credentials: {}", user.credentials())?;
     Ok(user.acls.iter().try_for_each(|acl| writeln!(out, "  {acl}"))?)
 }
@@ -228,5 +232,5 @@ async fn delete(Named { name, bootstrap }: Named) -> Result<(), Failure> {
     if !had_credentials && acls.is_empty() {
         return Err(unknown(&name));
     }
-    Ok(writeln!(io::stdout(), "deleted User:{name} and {} of its ACLs", acls.len())?)
+    Ok(writeln!(terminal::stdout(), "deleted User:{name} and {} of its ACLs", acls.len())?)
 }

@@ -10,9 +10,12 @@ use serde_json::json;
 
 const MECHANISM: &str = "SCRAM-SHA-512";
 const JAVA_PACKAGE: &str = "org.apache.kafka.common.security";
+/// The properties in which Java's file holds the authority and the user's certificate.
+pub const JAVA_AUTHORITY: &str = "ssl.truststore.certificates";
+pub const JAVA_CERTIFICATE: &str = "ssl.keystore.certificate.chain";
 /// The extensions of the PEM files.
-const AUTHORITY: &str = "ca.pem";
-const CERTIFICATE: &str = "crt.pem";
+pub const AUTHORITY: &str = "ca.pem";
+pub const CERTIFICATE: &str = "crt.pem";
 const KEY: &str = "key.pem";
 
 /// A family of clients.
@@ -62,6 +65,8 @@ pub struct Profile {
     /// The authorities to trust, in PEM; the system's if `None`.
     pub authority: Option<String>,
     pub group: Option<String>,
+    /// Whether the client is a Connect worker, whose connectors' clients don't inherit its settings.
+    pub is_connect_worker: bool,
 }
 
 /// A file to write.
@@ -79,7 +84,7 @@ impl Profile {
         let mut files = if format == Format::Java { Vec::new() } else { self.pem_files(path) };
         let (lines, purpose): (Vec<String>, _) = match format {
             Format::Java => (
-                self.java().iter().map(|(key, value)| format!("{key}={}", escape(value))).collect(),
+                self.java_file(),
                 "addresses, certificate and login, for Java clients, kafka-*.sh and --client-config",
             ),
             Format::Librdkafka => (
@@ -132,7 +137,7 @@ impl Profile {
             }
             Login::Certificate { chain, key } => lines.extend([
                 ("ssl.keystore.type", "PEM".to_owned()),
-                ("ssl.keystore.certificate.chain", chain.clone()),
+                (JAVA_CERTIFICATE, chain.clone()),
                 ("ssl.keystore.key", key.expose().to_owned()),
             ]),
             Login::OAuth { client_id, secret, .. } => {
@@ -145,12 +150,20 @@ impl Profile {
         }
         lines.extend(self.group.clone().map(|group| ("group.id", group)));
         if let Some(pem) = &self.authority {
-            lines.extend([
-                ("ssl.truststore.type", "PEM".to_owned()),
-                ("ssl.truststore.certificates", pem.clone()),
-            ]);
+            lines.extend([("ssl.truststore.type", "PEM".to_owned()), (JAVA_AUTHORITY, pem.clone())]);
         }
         lines
+    }
+
+    fn java_file(&self) -> Vec<String> {
+        let lines = self.java();
+        let line = |prefix, (key, value): &(_, String)| format!("{prefix}{key}={}", escape(value));
+        let mut file: Vec<_> = lines.iter().map(|pair| line("", pair)).collect();
+        for prefix in ["producer.", "consumer.", "admin."].into_iter().filter(|_| self.is_connect_worker) {
+            let login = lines.iter().filter(|(key, _)| !["bootstrap.servers", "group.id"].contains(key));
+            file.extend(login.map(|pair| line(prefix, pair)));
+        }
+        file
     }
 
     /// The PEM files beside `path`, for the formats that can't hold them.
@@ -222,7 +235,7 @@ impl Profile {
     }
 }
 
-fn beside(path: &Path, extension: &str) -> String {
+pub fn beside(path: &Path, extension: &str) -> String {
     path.with_extension(extension).display().to_string()
 }
 

@@ -2,7 +2,7 @@
 
 mod connect;
 mod erasure;
-mod jvm;
+pub mod jvm;
 mod policies;
 mod readers;
 mod replicas;

@@ -3,7 +3,10 @@
 mod fixture;
 mod keystores;
 mod own_clients;
+mod revocation;
 mod shipping;
+mod streams_and_connect;
 mod third_party;
 mod token_endpoint;
 mod user_command;
+mod users_text;

@@ -23,6 +23,7 @@ pub struct TokenEndpoint {
     pub url: String,
     /// The flags of a server that trusts it.
     pub server_flags: String,
+    key: Arc<dyn SigningKey>,
     granted: Arc<AtomicUsize>,
     _runtime: Runtime,
 }
@@ -33,7 +34,7 @@ impl TokenEndpoint {
         let public = BASE64.encode(key.public_key().expect("known").last_chunk::<32>().expect("32 bytes"));
         let keys = json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": public }] });
         let granted = Arc::new(AtomicUsize::new(0));
-        let counter = Arc::clone(&granted);
+        let (counter, signer) = (Arc::clone(&granted), Arc::clone(&key));
         let grant = move |headers: HeaderMap, form: String| async move {
             let expected = format!("Basic {}", BASE64_STANDARD.encode(format!("app:{CLIENT_SECRET}")));
             if headers["authorization"] != expected || !form.contains("grant_type=client_credentials") {
@@ -43,7 +44,7 @@ impl TokenEndpoint {
             (
                 StatusCode::OK,
                 Json(
-                    json!({ "access_token": token(&*key, lifetime_seconds), "expires_in": lifetime_seconds }),
+                    json!({ "access_token": token(&*signer, "app", lifetime_seconds), "expires_in": lifetime_seconds }),
                 ),
             )
         };
@@ -56,7 +57,12 @@ impl TokenEndpoint {
             "--set sasl.oauthbearer.expected.issuer=test --set sasl.oauthbearer.expected.audience=kafka \
              --set sasl.oauthbearer.jwks.endpoint.url={base}/keys"
         );
-        Self { url: format!("{base}/token"), server_flags, granted, _runtime: runtime }
+        Self { url: format!("{base}/token"), server_flags, key, granted, _runtime: runtime }
+    }
+
+    /// A token for any user.
+    pub fn token(&self, user: &str, lifetime_seconds: u64) -> String {
+        token(&*self.key, user, lifetime_seconds)
     }
 
     pub fn granted(&self) -> usize {
@@ -64,10 +70,10 @@ impl TokenEndpoint {
     }
 }
 
-fn token(key: &dyn SigningKey, lifetime_seconds: u64) -> String {
+fn token(key: &dyn SigningKey, user: &str, lifetime_seconds: u64) -> String {
     let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
     let claims =
-        json!({ "iss": "test", "aud": "kafka", "sub": "app", "iat": now, "exp": now + lifetime_seconds });
+        json!({ "iss": "test", "aud": "kafka", "sub": user, "iat": now, "exp": now + lifetime_seconds });
     let signed = [json!({ "alg": "EdDSA" }), claims].map(|part| BASE64.encode(part.to_string())).join(".");
     let signature =
         key.choose_scheme(&[SignatureScheme::ED25519]).expect("its scheme").sign(signed.as_bytes());

@@ -80,3 +80,66 @@ fn a_secret_that_was_only_found_does_not_keep_a_tool_from_other_clusters() {
         site.dir.run(&format!("{line} --data-dir loggos-data"), 1, &["TLS"]);
     }
 }
+
+#[test]
+fn users_files_get_the_new_authority_and_keep_their_passwords() {
+    let (site, other) = (Fixture::start(Scratch::new(), "").with_app(), Server::secured(&[]));
+    site.dir.ok("user create metrics --metrics");
+    site.dir.write("app.properties", site.read("app.properties") + "acks=all\n");
+    site.dir.write("late.properties", site.read("app.properties"));
+    site.dir.ok("secret rotate");
+    site.dir.run(
+        "user refresh app.properties app.conf metrics.scrape.yml",
+        0,
+        &["app.ca.pem", "metrics.scrape.ca.pem"],
+    );
+    site.dir.ok("secret rotate --drop-old");
+    site.run_as("late.properties", "topic list", 1, "certificate");
+
+    let before = site.read("late.properties");
+    site.dir.run(
+        &format!("user refresh late.properties --ca {}", other.ca_file().display()),
+        1,
+        &["doesn't fit"],
+    );
+    site.dir.run("user refresh late.properties password", 1, &["no authority", "nothing was changed"]);
+    assert_eq!(site.read("late.properties"), before);
+    site.dir.ok("user refresh late.properties --ca loggos-data/ca.pem");
+    for file in ["app.properties", "app.conf", "late.properties"] {
+        site.run_as(file, "topic list", 0, "orders");
+    }
+    assert!(site.read("app.properties").ends_with("\nacks=all\n"));
+}
+
+#[test]
+fn streams_and_connect_get_what_they_need_and_nothing_of_others() {
+    let site = Fixture::start(Scratch::new(), "");
+    site.dir.ok("user create app --streams count --consume orders");
+    site.dir.run("user create worker --connect etl --consume orders", 2, &["connect-CONNECTOR"]);
+    site.dir.ok("user create worker --connect etl --consume orders --group connect-sink");
+    site.dir.ok("user create named --connect old --connect-topics configs,offsets,statuses");
+    for (question, answer) in [
+        ("app read group count", "yes:"),
+        ("app delete topic count-store-repartition", "yes:"),
+        ("app write transactional-id count-3f2a-1", "yes:"),
+        ("app read topic counters", "no:"),
+        ("app delete topic orders", "no:"),
+        ("worker describe-configs topic etl-status", "yes:"),
+        ("worker write transactional-id connect-cluster-etl", "yes:"),
+        ("worker write transactional-id etl-file-0", "yes:"),
+        ("worker delete topic etl-offsets", "no:"),
+        ("named create topic statuses", "yes:"),
+        ("named create topic old-status", "no:"),
+    ] {
+        site.dir.run(&format!("why {question}"), 0, &[answer]);
+    }
+    site.dir.ok("user renew worker");
+    let file = site.read("worker.properties");
+    assert!(file.contains("\ngroup.id=etl\n") && !file.contains(".group.id"));
+    assert!(
+        ["producer", "consumer", "admin"]
+            .iter()
+            .all(|client| file.contains(&format!("\n{client}.sasl.jaas.config=")))
+    );
+    site.run_as("worker.properties", "topic create etl-configs", 0, "etl-configs");
+}

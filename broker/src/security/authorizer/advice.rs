@@ -4,17 +4,32 @@ use std::net::IpAddr;
 
 use loggos_protocol::acl::{Acl, Operation, PatternType, Resource, ResourceType, WILDCARD};
 use loggos_protocol::ids::TopicName;
+use loggos_protocol::printable::{self, shell_word};
 
 use super::USER_TYPE;
 
-/// The command that allows a user an operation, quoted for a shell: clients choose the names in it.
-pub fn allow_command(user: &str, operation: Operation, resource: Resource<'_>) -> String {
-    let quoted = |name: &str| {
-        let is_plain = name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-@/".contains(letter));
-        if is_plain { name.to_owned() } else { format!("'{}'", name.replace('\'', r"'\''")) }
+/// The longest name in an advised command, in bytes.
+const NAME_BYTES_MAX: usize = 400;
+
+/// The command that allows exactly this user this operation on this resource, quoted for a shell: clients choose the
+/// names in it. `None` if no ACL is that exact, as for a group named `*`, or if a name can't be printed as it is.
+pub fn allow_command(user: &str, operation: Operation, resource: Resource<'_>) -> Option<String> {
+    let Resource { resource_type, name } = resource;
+    let fits = |name: &str| {
+        (1..=NAME_BYTES_MAX).contains(&name.len())
+            && name != WILDCARD
+            && !name.contains(printable::is_control)
     };
-    let resource = Resource { name: &quoted(resource.name), ..resource };
-    format!("loggos acl allow {} {} {resource}", quoted(user), operation.word())
+    if !fits(user) || !fits(name) || resource_type == ResourceType::Topic && !TopicName::is_valid(name) {
+        return None;
+    }
+    // Without its type, such a name would be read as a whole principal, or as an option.
+    let user_type = if user.contains(':') || user.starts_with('-') { USER_TYPE } else { "" };
+    let literal = if name.ends_with(WILDCARD) { "--literal " } else { "" };
+    let end_of_options = if name.starts_with('-') { "-- " } else { "" };
+    let resource =
+        Resource { name: &format!("{literal}{end_of_options}{}", shell_word(name)), resource_type };
+    Some(format!("loggos acl allow {user_type}{} {} {resource}", shell_word(user), operation.word()))
 }
 
 /// Why an ACL that Kafka accepts matches no request.

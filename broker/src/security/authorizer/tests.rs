@@ -115,5 +115,15 @@ fn super_users_that_match_nobody_are_refused() {
 #[test]
 fn a_suggested_command_is_safe_to_paste() {
     let command = allow_command("CN=a b", Operation::Read, Resource::group("it's $HOME"));
-    assert_eq!(command, r"loggos acl allow 'CN=a b' read group 'it'\''s $HOME'");
+    assert_eq!(command.unwrap(), r"loggos acl allow 'CN=a b' read group 'it'\''s $HOME'");
+}
+
+#[test]
+fn no_command_is_suggested_that_would_allow_something_else() {
+    let long = "a".repeat(401);
+    for name in ["*", "", "a\nb", "a\u{202e}", &long] {
+        assert_eq!(allow_command("shop", Operation::Read, Resource::group(name)), None, "{name:?}");
+        assert_eq!(allow_command(name, Operation::Read, Resource::group("shop")), None, "{name:?}");
+    }
+    assert_eq!(allow_command("shop", Operation::Read, Resource::topic("pay*")), None);
 }

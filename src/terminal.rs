@@ -1,0 +1,49 @@
+//! Output for people. Clients choose many of the names in it, so control characters are shown as text.
+
+use std::fmt;
+use std::io::{self, Write};
+
+use loggos_protocol::printable;
+
+/// A writer on which each `writeln!` makes exactly one line, whatever its arguments hold.
+pub struct Escaping<W>(pub W);
+
+/// Standard output, for everything but payloads, files and JSON.
+pub fn stdout() -> Escaping<io::StdoutLock<'static>> {
+    Escaping(io::stdout().lock())
+}
+
+/// The error on one line, without the lines that point into the pattern.
+pub fn regex_error(error: &regex::Error) -> String {
+    error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned()
+}
+
+impl<W: Write> Write for Escaping<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(bytes);
+        let (line, end) = text.strip_suffix('\n').map_or((&*text, ""), |line| (line, "\n"));
+        write!(self.0, "{}{end}", printable::escape(line))?;
+        Ok(bytes.len())
+    }
+
+    /// Writes all pieces at once, since only the last one may end the line.
+    fn write_fmt(&mut self, text: fmt::Arguments<'_>) -> io::Result<()> {
+        self.write_all(text.to_string().as_bytes())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_end_of_the_format_ends_a_line() {
+        let (mut out, name) = (Escaping(Vec::new()), "a\n\x1b[35m\n".to_owned());
+        writeln!(out, "{name} and {name}").expect("memory");
+        assert_eq!(out.0, b"a\\n\\x1b[35m\\n and a\\n\\x1b[35m\\n\n");
+    }
+}
