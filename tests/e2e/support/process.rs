@@ -137,7 +137,11 @@ impl Server {
     pub fn start_limited(data_dir: &Path, extra: &[&str], descriptors: Option<u32>) -> Self {
         let shell = |limit| format!("ulimit -n {limit} && exec \"$0\" \"$@\"");
         let wrapper = descriptors.map_or_else(Vec::new, |limit| vec!["sh".into(), "-c".into(), shell(limit)]);
-        let mut server = Self::at(data_dir, Addresses::free(), wrapper, extra);
+        let mut addresses = Addresses::free();
+        if extra.iter().any(|word| word.contains("listeners=")) {
+            addresses.kafka.set_port(0);
+        }
+        let mut server = Self::at(data_dir, addresses, wrapper, extra);
         server.restart();
         server
     }
