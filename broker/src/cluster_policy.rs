@@ -75,7 +75,8 @@ async fn apply(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
     let differs = || {
         BrokerError::Config("--secret: the cluster has another secret; copy the file `secret` from a working server into the data directory".to_owned())
     };
-    let (policy, trust) = (Policy::open(&record, &own.secret).ok_or_else(differs)?, trust.clone());
+    let (policy, trust) =
+        (Policy::open_as(&record, &own.secret, trust.exchange_key()).ok_or_else(differs)?, trust.clone());
     if policy == own {
         return Ok(());
     }
@@ -95,6 +96,7 @@ pub(crate) async fn follow(id: BrokerId, registry: Registry, trust: Trust, is_al
             }
             let now = trust.policy().map(|policy| (registry.session().id(), policy.epoch));
             if let Some((_, epoch)) = now.filter(|_| now != reported) {
+                registry.publish_exchange_key(id, trust.exchange_key().public()).await?;
                 report(id, &registry, epoch).await?;
                 reported = now;
             }

@@ -68,6 +68,8 @@ pub(crate) enum Reason {
     OtherCell { seen: i64 },
     /// It can't prove who it is.
     Credentials { scheme: String },
+    /// Its password or certificate is not a registry user's.
+    LoginFailed { mechanism: &'static str, user: String },
     /// It asks for an operation that isn't served.
     Operation { code: i32 },
     /// It doesn't read what it is sent.
@@ -170,6 +172,11 @@ impl fmt::Display for Reason {
                 f,
                 "it has seen zxid {seen:#x}, which this cell never issued, and is told that its session has expired: its \
                  cell was wiped or restored, or its connection string mixes two cells"
+            ),
+            Self::LoginFailed { mechanism, user } => write!(
+                f,
+                "its login as registry user {user:?} by {mechanism} has failed: see `loggos registry user list`; \
+                 `loggos registry user create --replace` makes a new password or certificate"
             ),
             Self::Credentials { scheme } => write!(
                 f,

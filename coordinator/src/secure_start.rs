@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use loggos_trust::{Mode, PeerTls, Trust};
+use loggos_trust::{Mode, PeerTls, SecretOrigin, Trust};
 
 use crate::bootstrap::{self, Listening};
 use crate::config::CoordinatorOptions;
@@ -89,6 +89,16 @@ async fn is_alone(exchange: &SecretExchange) -> bool {
 
 /// A single server has nobody to agree with: it has its secret, and obeys `--secure`, before its start returns.
 async fn secure_alone(exchange: &SecretExchange) -> Result<(), CoordinatorError> {
+    let trust = &exchange.trust;
+    if trust.is_open_despite_flag()
+        && trust.credentials().is_some()
+        && trust.origin() != SecretOrigin::Supplied
+    {
+        tracing::warn!(
+            "this server has run open, so any server that ever joined it has the cluster secret; \
+             `loggos secret replace` locks them out"
+        );
+    }
     let stored = exchange.change(|trust| {
         trust.generate_secret()?;
         trust.raise_peer_tls(PeerTls::Required)?;

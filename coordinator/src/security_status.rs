@@ -2,10 +2,10 @@
 
 use std::io::{self, ErrorKind};
 
-use loggos_trust::{ClusterSecret, Mode, PeerTls, Trust};
+use loggos_trust::{ClusterSecret, Mode, PeerTls, Recipient, Trust};
 
 use crate::peer::ask;
-use crate::peer::exchange::{announcement_of, ask_data};
+use crate::peer::exchange::{Announcement, announcement_of, ask_data};
 use crate::peer::handshake::{Answer, Question};
 
 /// The security state of one coordination server.
@@ -18,6 +18,10 @@ pub struct SecurityStatus {
     pub address: String,
     /// The epoch of its policy, or why it can't follow a change of the policy.
     pub epoch: Result<u64, String>,
+    /// How it receives a replaced secret; `None` if it is unavailable, or too old for that.
+    pub recipient: Option<Recipient>,
+    /// Whether the operator has supplied its secret, so that it has given it to nobody.
+    pub is_supplied: bool,
     /// The addresses of its ZooKeeper clients that lack TLS or a login.
     pub unauthenticated: Vec<String>,
 }
@@ -31,7 +35,8 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
     let mut all = Vec::new();
     for member in &info.config.members {
         let address = if member.id == info.server { first } else { &member.peer };
-        let epoch = epoch_of(address, secret).await;
+        let announced = announcement_of(address, false).await;
+        let epoch = epoch_of(announced.as_ref(), secret);
         let mut unauthenticated = Vec::new();
         if epoch.is_ok() {
             unauthenticated =
@@ -41,14 +46,18 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
             server: member.id.raw(),
             address: member.peer.clone(),
             epoch,
+            is_supplied: announced.as_ref().is_ok_and(|other| other.is_supplied),
+            recipient: announced
+                .ok()
+                .and_then(|other| Some(Recipient { key: other.hpke_key?, is_witness: other.is_witness })),
             unauthenticated,
         });
     }
     Ok(all)
 }
 
-async fn epoch_of(address: &str, secret: &ClusterSecret) -> Result<u64, String> {
-    let problem = match announcement_of(address, false).await {
+fn epoch_of(announced: Result<&Announcement, &io::Error>, secret: &ClusterSecret) -> Result<u64, String> {
+    let problem = match announced {
         Ok(other) if !other.has_secret() => "has no cluster secret yet",
         Ok(other) if !secret.ids().iter().any(|id| other.secret_ids.contains(id)) => {
             "has another cluster secret"
@@ -56,6 +65,8 @@ async fn epoch_of(address: &str, secret: &ClusterSecret) -> Result<u64, String> 
         Ok(other) if other.peer_tls < PeerTls::Required => {
             "waits for the other servers before it changes to TLS"
         }
+        // A crash between its two files leaves a server with the new epoch and the old secret.
+        Ok(other) if secret.is_replacing() && !other.secret_ids.contains(&secret.ids()[0]) => return Ok(0),
         Ok(other) => return Ok(other.epoch),
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => "runs an older version; update it",
         Err(error) => return Err(format!("is unavailable: {error}")),

@@ -25,7 +25,10 @@ pub(crate) async fn accept(tcp: TcpStream, credentials: Option<Arc<Credentials>>
 
 /// The holder of the client's certificate, if that is valid under these credentials.
 pub(crate) fn subject(stream: &Stream, credentials: Option<Arc<Credentials>>) -> Option<Subject> {
-    credentials?.authority().identify(&stream.peer_certificates())
+    credentials?
+        .authority()
+        .identify(&stream.peer_certificates())
+        .filter(|subject| *subject != Subject::Superseded)
 }
 
 /// Returns when `is_allowed` is false, which is asked now and after each change of the policy.

@@ -12,6 +12,8 @@ use crate::ids::{GroupId, Offset, PartitionId, Timestamp, TopicName, TopicPartit
 
 /// The tagged field. Kafka numbers its own from 0, and the decoder refuses tags above 16,384.
 pub const TAG: i32 = 9644;
+/// An empty tagged field of a DescribeCluster request. A broker repeats it if it runs with `--secure` in an open cluster.
+pub const UNSECURED_TAG: i32 = 9645;
 /// The most probes, and the most groups, of one query. Further ones are not answered.
 pub const ITEMS_MAX: usize = 20_000;
 

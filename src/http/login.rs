@@ -245,9 +245,14 @@ impl Guard {
             (Backend::Broker(broker), _) => broker.admit(peer, route, login, is_required).await,
             (Backend::Unavailable, _) if is_required || route == Route::Console => Err(Refusal::Starting),
             _ if !is_required => Ok(peer.calls_as(Principal::Guest, "none")),
-            (_, Some(Subject::User { name, .. })) if route == Route::Metrics => {
-                Ok(peer.calls_as(Principal::user(&name), "certificate"))
-            }
+            (
+                _,
+                Some(
+                    Subject::User { name, .. }
+                    | Subject::RegistryUser { name, .. }
+                    | Subject::UnmarkedUser { name, .. },
+                ),
+            ) if route == Route::Metrics => Ok(peer.calls_as(Principal::user(&name), "certificate")),
             _ => Err(Refusal::NoUsers),
         }
     }

@@ -34,6 +34,10 @@ const PAGES: [(&str, &str); 3] = [
     ("/readyz", "whether it serves its clients, and what is wrong"),
 ];
 
+/// What `/readyz` adds for a server that serves anonymous clients although it has `--secure`.
+const OPEN_DESPITE_FLAG: &str = "the cluster is OPEN although this server has --secure: anybody may connect without a \
+     login; finish with `loggos security required`";
+
 /// A reason for a 503 from `/readyz`.
 pub struct NotReady {
     pub reason: String,
@@ -136,6 +140,7 @@ struct Shared {
     /// Where the role's routes run.
     runtime: Handle,
     data_dir: Option<PathBuf>,
+    trust: Trust,
 }
 
 impl Shared {
@@ -149,6 +154,7 @@ impl Shared {
             more_metrics: Slot::default(),
             runtime: Handle::current(),
             data_dir,
+            trust: Trust::default(),
         })
     }
 
@@ -192,7 +198,8 @@ impl Port {
     ) -> Result<Self, String> {
         let listener = bind(address).await?;
         let address = listener.local_addr().map_err(|error| format!("--http-listen: {error}"))?;
-        let shared = Shared { guard: Arc::new(Guard::new(trust)), ..Shared::new(Some(data_dir))? };
+        let shared =
+            Shared { guard: Arc::new(Guard::new(trust.clone())), trust, ..Shared::new(Some(data_dir))? };
         let ((stop, stopped), (end, ended)) = (oneshot::channel(), oneshot::channel());
         let theirs = shared.clone();
         let start = || {
@@ -389,5 +396,8 @@ async fn show_readiness(
     }
     // Problems elsewhere are no reason to send clients away from here.
     let troubles = shared.role.get().filter(|_| shows_details).into_iter().flat_map(|role| (role.troubles)());
+    // Still ready, or a rolling restart that adds the flag would stop at the first server.
+    let troubles =
+        shared.trust.is_open_despite_flag().then(|| OPEN_DESPITE_FLAG.to_owned()).into_iter().chain(troubles);
     (StatusCode::OK, format!("ready\n{}", troubles.map(|trouble| trouble + "\n").collect::<String>()))
 }

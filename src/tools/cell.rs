@@ -86,7 +86,11 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Recover(options) => super::recover::run(options).await,
         Command::Remove(change) => {
             request_change(&change.server, "remove", change.numbers.iter().map(|number| u64::from(*number)))
-                .await
+                .await?;
+            crate::telemetry::complain(
+                "in a secured cluster a removed server still has the secret: stop it, then run `loggos secret replace`",
+            );
+            Ok(())
         }
         Command::Transfer(change) => {
             request_change(&change.server, "transfer", change.number.map(u64::from)).await

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args, Subcommand};
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::registry::path;
-use loggos_protocol::registry::policy_path::{self, REGISTRY_USERS};
+use loggos_protocol::registry::policy_path::{self, FORMER_REGISTRY_USERS, REGISTRY_USERS};
 use loggos_trust::client::properties::escape;
 use loggos_trust::password::Password;
-use loggos_trust::{Authority, RegistryUser, write_private};
+use loggos_trust::{Authority, IssuedCertificate, RegistryUser, write_private};
 
 use super::security::cluster::{SecuredCluster, Target, failed};
 use super::{Failure, table};
@@ -21,7 +21,7 @@ pub enum Command {
     Create(Box<Create>),
     /// List the users and their subtrees
     List(Target),
-    /// Delete a user, and end its connections. Its nodes stay
+    /// Delete a user, and end its connections and sessions. Its persistent nodes stay
     Delete {
         /// The user's name
         name: String,
@@ -98,6 +98,16 @@ async fn find(cluster: &SecuredCluster, node: &str) -> Result<Option<RegistryUse
     Ok(found.and_then(|found| RegistryUser::open(&found.data, &cluster.policy.secret, node)))
 }
 
+/// Before a user's record goes: keeps its unmarked certificate, if it has one, from ever counting as a Kafka user's.
+async fn retire_certificate(cluster: &SecuredCluster, name: &str) -> Result<(), Failure> {
+    let Some(since) = find(cluster, &node_of(name)?).await?.and_then(|user| user.unmarked_since()) else {
+        return Ok(());
+    };
+    let (path, session) = (format!("{FORMER_REGISTRY_USERS}/{name}"), cluster.registry.session());
+    session.create_path(&path).await.map_err(failed)?;
+    session.set(&path, since.to_string().as_bytes(), None).await.map(drop).map_err(failed)
+}
+
 async fn create(cluster: &SecuredCluster, options: &Create) -> Result<(), Failure> {
     let (name, node, session) = (&options.name, node_of(&options.name)?, cluster.registry.session());
     let dir =
@@ -109,24 +119,48 @@ async fn create(cluster: &SecuredCluster, options: &Create) -> Result<(), Failur
             dir.display()
         )));
     }
-    let (mut user, password) = (options.user(), options.password()?);
-    if let Some(password) = &password {
+    let (mut user, authority) = (options.user(), cluster.credentials.authority());
+    let login = if let Some(password) = options.password()? {
         user.set_password(name, password.expose());
+        Login::Password(password)
     } else {
-        user.not_before = loggos_registry::clock::now().raw() / 1000;
-    }
+        user.not_before = fresh_second().await;
+        let issued = authority.issue_registry_client(name).map_err(failed)?;
+        cluster.registry.record_certificate(issued.leaf()).await.map_err(failed)?;
+        Login::Certificate(issued)
+    };
     for path in options.path.iter().map(String::as_str).filter(|path| *path != "/").chain([node.as_str()]) {
         session.create_path(path).await.map_err(|error| failed(format!("{path}: {error}")))?;
     }
     // The files come first: a user whose password was never saved is of no use.
-    write_files(&dir, name, password.as_ref(), cluster.credentials.authority())
+    write_files(&dir, name, &login, authority)
         .map_err(|error| failed(format!("{}: {error}", dir.display())))?;
+    retire_certificate(cluster, name).await?;
     session.set(&node, &user.seal(&cluster.policy.secret, &node), None).await.map_err(failed)?;
     Ok(writeln!(
         io::stdout(),
         "created the registry user {name}; its client's files are in {}",
         dir.display()
     )?)
+}
+
+/// How a new user logs in.
+enum Login {
+    Password(Password),
+    Certificate(IssuedCertificate),
+}
+
+/// Waits for the next second and returns it. Certificates count in seconds, and a namesake's earlier one must not pass.
+async fn fresh_second() -> i64 {
+    let now = || loggos_registry::clock::now().raw();
+    let next = now() / 1000 + 1;
+    while now() < next * 1000 {
+        tokio::time::sleep(std::time::Duration::from_millis(
+            (next * 1000 - now()).clamp(1, 1000).unsigned_abs(),
+        ))
+        .await;
+    }
+    next
 }
 
 impl Create {
@@ -139,6 +173,7 @@ impl Create {
             write: self.path.iter().cloned().chain(groups).collect(),
             password_hash: None,
             not_before: i64::MAX,
+            is_certificate_marked: true,
         }
     }
 
@@ -159,31 +194,34 @@ impl Create {
 }
 
 /// Writes `client.properties`, `ca.pem`, and either `jaas.conf` or `client.pem`.
-fn write_files(dir: &Path, name: &str, password: Option<&Password>, authority: &Authority) -> io::Result<()> {
+fn write_files(dir: &Path, name: &str, login: &Login, authority: &Authority) -> io::Result<()> {
     std::fs::create_dir_all(dir)?;
     let write = |file: &str, text: &str| {
         let path = dir.join(file);
         write_private(&path, text.as_bytes()).map(|()| escape(&path.to_string_lossy()))
     };
-    let login = if let Some(password) = password.map(Password::expose) {
-        let [user, secret] = [name, password].map(|text| text.replace('\\', r"\\").replace('"', "\\\""));
-        let module = "org.apache.zookeeper.server.auth.DigestLoginModule";
-        write(
-            "jaas.conf",
-            &format!("Client {{\n  {module} required username=\"{user}\" password=\"{secret}\";\n}};\n"),
-        )?;
-        // Java's client refuses DIGEST-MD5 in its FIPS mode, which is the default in 3.9.5.
-        format!(
-            "zookeeper.fips-mode=false\ndigest.username={}\ndigest.password={}",
-            escape(name),
-            escape(password)
-        )
-    } else {
-        let issued = authority.issue_client(name).map_err(io::Error::other)?;
-        format!(
-            "zookeeper.ssl.keyStore.location={}",
-            write("client.pem", &(issued.key_pem + &issued.chain_pem))?
-        )
+    let login = match login {
+        Login::Password(password) => {
+            let password = password.expose();
+            let [user, secret] = [name, password].map(|text| text.replace('\\', r"\\").replace('"', "\\\""));
+            let module = "org.apache.zookeeper.server.auth.DigestLoginModule";
+            write(
+                "jaas.conf",
+                &format!("Client {{\n  {module} required username=\"{user}\" password=\"{secret}\";\n}};\n"),
+            )?;
+            // Java's client refuses DIGEST-MD5 in its FIPS mode, which is the default in 3.9.5.
+            format!(
+                "zookeeper.fips-mode=false\ndigest.username={}\ndigest.password={}",
+                escape(name),
+                escape(password)
+            )
+        }
+        Login::Certificate(issued) => {
+            format!(
+                "zookeeper.ssl.keyStore.location={}",
+                write("client.pem", &format!("{}{}", issued.key_pem, issued.chain_pem))?
+            )
+        }
     };
     let properties = format!(
         "zookeeper.client.secure=true\nzookeeper.clientCnxnSocket=org.apache.zookeeper.ClientCnxnSocketNetty\n\
@@ -208,6 +246,7 @@ async fn delete(cluster: &SecuredCluster, name: &str) -> Result<(), Failure> {
     if session.get_latest(&node).await.map_err(failed)?.is_none() {
         return Err(failed(format!("there is no registry user {name}")));
     }
+    retire_certificate(cluster, name).await?;
     session.delete(&node).await.map_err(failed)?;
     Ok(writeln!(io::stdout(), "deleted the registry user {name}")?)
 }

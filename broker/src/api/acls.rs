@@ -21,6 +21,7 @@ use loggos_protocol::kafka::messages::{
 use super::{Context, invalid_request, names, told};
 use crate::controller::AdminError;
 use crate::security::AclChange;
+use crate::security::audit::Transitions;
 use crate::security::authorizer::why_ineffective;
 
 /// The longest name, principal or host.
@@ -63,7 +64,11 @@ fn described(acls: &[Acl]) -> DescribeAclsResource {
         .with_acls(entries.collect())
 }
 
-pub(super) async fn create(context: Arc<Context>, request: CreateAclsRequest) -> CreateAclsResponse {
+pub(super) async fn create(
+    context: Arc<Context>,
+    request: CreateAclsRequest,
+    log: Transitions,
+) -> CreateAclsResponse {
     let acls: Vec<Result<Acl, String>> = request.creations.iter().map(acl_of).collect();
     let valid: Vec<Acl> = acls.iter().flatten().cloned().collect();
     if let Some((acl, why)) = valid.iter().find_map(|acl| Some((acl, why_ineffective(acl)?))) {
@@ -72,7 +77,7 @@ pub(super) async fn create(context: Arc<Context>, request: CreateAclsRequest) ->
     if !valid.is_empty() && !context.security.is_enforcing() {
         tracing::warn!("ACLs are stored but not enforced until `loggos security required`");
     }
-    let failures = context.security.store.alter_acls(AclChange::Create, valid).await;
+    let failures = context.security.store.alter_acls(AclChange::Create, valid, &log).await;
     let results = acls.into_iter().map(|acl| {
         let stored = |acl: Acl| failures.get(&acl.pattern).cloned().map_or(Ok(()), Err);
         let (code, message) = told(acl.map_err(invalid_request).and_then(stored));
@@ -81,7 +86,11 @@ pub(super) async fn create(context: Arc<Context>, request: CreateAclsRequest) ->
     CreateAclsResponse::default().with_results(results.collect())
 }
 
-pub(super) async fn delete(context: Arc<Context>, request: DeleteAclsRequest) -> DeleteAclsResponse {
+pub(super) async fn delete(
+    context: Arc<Context>,
+    request: DeleteAclsRequest,
+    log: Transitions,
+) -> DeleteAclsResponse {
     let is_current = context.security.store.catch_up().await;
     let mut doomed = BTreeSet::new();
     let mut selections = Vec::new();
@@ -96,7 +105,8 @@ pub(super) async fn delete(context: Arc<Context>, request: DeleteAclsRequest) ->
         selections.push(selected);
         tokio::task::consume_budget().await;
     }
-    let failures = context.security.store.alter_acls(AclChange::Delete, doomed.into_iter().collect()).await;
+    let failures =
+        context.security.store.alter_acls(AclChange::Delete, doomed.into_iter().collect(), &log).await;
     let results = selections.into_iter().map(|selected| {
         let acls = || selected.iter().flatten();
         let matching = acls().filter(|acl| !failures.contains_key(&acl.pattern)).map(deleted).collect();

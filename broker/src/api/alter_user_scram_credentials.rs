@@ -15,6 +15,7 @@ use super::{Context, names, told};
 use crate::authentication::{NAME_BYTES_MAX, credential_in, revoke_certificates};
 use crate::config::Configs;
 use crate::controller::AdminError;
+use crate::security::audit::Transitions;
 
 /// The longest salt.
 const SALT_BYTES_MAX: usize = 1024;
@@ -31,6 +32,7 @@ type Changes = BTreeMap<Hash, Option<Credential>>;
 pub(super) async fn handle(
     context: Arc<Context>,
     request: AlterUserScramCredentialsRequest,
+    log: Transitions,
 ) -> AlterUserScramCredentialsResponse {
     let mut users: BTreeMap<&str, Vec<Alteration>> = BTreeMap::new();
     for one in &request.deletions {
@@ -45,7 +47,7 @@ pub(super) async fn handle(
     let (mut results, mut wait) = (Vec::new(), Duration::ZERO);
     for (user, alterations) in users {
         let (code, message) =
-            told(alter(&context, user, &alterations).await.map(|until| wait = wait.max(until)));
+            told(alter(&context, user, &alterations, &log).await.map(|until| wait = wait.max(until)));
         let result = AlterUserScramCredentialsResult::default().with_user(names::text(user));
         results.push(result.with_error_code(code.raw()).with_error_message(names::optional(message)));
     }
@@ -59,6 +61,7 @@ async fn alter(
     context: &Context,
     user: &str,
     alterations: &[Alteration<'_>],
+    log: &Transitions,
 ) -> Result<Duration, AdminError> {
     let (store, changes) = (&context.security.store, validate(user, alterations)?);
     let mut wait = Duration::ZERO;
@@ -71,7 +74,7 @@ async fn alter(
             wait = revoke_certificates(&context.registry, user).await?;
         }
     }
-    store.alter_user(user, &|configs| apply(&changes, configs)).await?;
+    store.alter_user(user, &|configs| apply(&changes, configs), log).await?;
     Ok(wait)
 }
 

@@ -7,7 +7,7 @@ use loggos_protocol::kafka::{ApiKey, Request, RequestHeader};
 use super::guard::{Amendment, Check, Guarded, Verdict};
 use super::{Context, Outcome, reply, throttling};
 use crate::partition::Partition;
-use crate::security::audit::{Event, EventKind};
+use crate::security::audit::{Event, EventKind, Transitions};
 use crate::security::{Access, Enforcement, Principal, Throttle};
 
 /// Why a request doesn't reach its handler.
@@ -108,7 +108,11 @@ impl<'a> Call<'a> {
                 errors,
                 ..self.access.event(EventKind::Change, self.header.api.name)
             };
-            Box::new(PendingChange { access: self.access.clone(), event })
+            Box::new(PendingChange {
+                access: self.access.clone(),
+                event,
+                transitions: Transitions::default(),
+            })
         })
     }
 }
@@ -117,11 +121,12 @@ impl<'a> Call<'a> {
 struct PendingChange {
     access: Access,
     event: Event,
+    transitions: Transitions,
 }
 
 impl Drop for PendingChange {
     fn drop(&mut self) {
-        self.access.audit(self.event.clone());
+        self.access.audit(Event { changes: self.transitions.take(), ..self.event.clone() });
     }
 }
 
@@ -137,6 +142,11 @@ impl<T: Guarded> Responder<T> {
     /// Whether the guard has something to add to the response.
     pub(super) const fn is_amended(&self) -> bool {
         self.amendment.is_some()
+    }
+
+    /// Where the handler notes the values that it changes.
+    pub(super) fn transitions(&self) -> Transitions {
+        self.change.as_ref().map(|change| change.transitions.clone()).unwrap_or_default()
     }
 
     pub(super) fn reply(self, mut response: T::Response) -> Outcome {

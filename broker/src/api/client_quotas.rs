@@ -17,6 +17,7 @@ use loggos_protocol::quota::{CLIENT_ID, ClientEntity, EntityName, IP, QuotaType,
 use super::{Context, invalid_request, names, told};
 use crate::config::Configs;
 use crate::controller::AdminError;
+use crate::security::audit::Transitions;
 
 /// The match types of a filter: a name, the default, or either.
 const EXACT: i8 = 0;
@@ -93,17 +94,23 @@ fn selects(request: &DescribeClientQuotasRequest, entity: &ClientEntity) -> bool
 pub(super) async fn alter(
     context: Arc<Context>,
     request: AlterClientQuotasRequest,
+    log: Transitions,
 ) -> AlterClientQuotasResponse {
     let mut results = Vec::new();
     for entry in &request.entries {
-        let (code, message) = told(alter_entity(&context, entry, request.validate_only).await);
+        let (code, message) = told(alter_entity(&context, entry, request.validate_only, &log).await);
         results
             .push(result_for(entry).with_error_code(code.raw()).with_error_message(names::optional(message)));
     }
     AlterClientQuotasResponse::default().with_entries(results)
 }
 
-async fn alter_entity(context: &Context, entry: &EntryData, validate_only: bool) -> Result<(), AdminError> {
+async fn alter_entity(
+    context: &Context,
+    entry: &EntryData,
+    validate_only: bool,
+    log: &Transitions,
+) -> Result<(), AdminError> {
     let entity = entity_of(entry).map_err(invalid_request)?;
     let mut values = BTreeMap::new();
     for op in &entry.ops {
@@ -119,7 +126,7 @@ async fn alter_entity(context: &Context, entry: &EntryData, validate_only: bool)
         configs.extend(values.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))));
         Ok(())
     };
-    context.security.store.alter_entity(&entity, &change).await
+    context.security.store.alter_entity(&entity, &change, log).await
 }
 
 /// The value as Kafka stores it, or `None` for a removal.

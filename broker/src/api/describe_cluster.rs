@@ -21,7 +21,10 @@ pub(super) async fn handle(
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
     let query = request.unknown_tagged_fields.get(&facts::TAG).and_then(|bytes| Query::from_bytes(bytes));
-    let response = describe(&context, client, request);
+    let is_unsecured = request.unknown_tagged_fields.contains_key(&facts::UNSECURED_TAG)
+        && context.trust.is_open_despite_flag();
+    let mut response = describe(&context, client, request);
+    response.unknown_tagged_fields.extend(is_unsecured.then(|| (facts::UNSECURED_TAG, bytes::Bytes::new())));
     let Some(query) = query else { return response };
     let may_describe =
         Box::new(move |resource: Resource<'_>| origin.access.allows(Operation::Describe, resource));

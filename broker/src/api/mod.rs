@@ -94,6 +94,7 @@ use crate::listeners::ListenerSpec;
 use crate::log::{Backpressure, LogSlice};
 use crate::metadata::Metadata;
 use crate::partition::{Partition, Table};
+use crate::security::audit::Transitions;
 use crate::security::{Access, Security, Throttle};
 use crate::transaction::Transactions;
 
@@ -324,6 +325,18 @@ where
     Ok(Answer::later(work.map(|response| responder.reply(response))))
 }
 
+/// The same for a handler that tells the audit log which values it has changed.
+fn changing<T, F>(request: Call<'_>, handler: impl FnOnce(T, Transitions) -> F) -> Result<Answer, Stopped>
+where
+    T: Guarded + Send + 'static,
+    T::Response: Send,
+    F: Future<Output = T::Response> + Send + 'static,
+{
+    let (body, responder) = request.admit::<T>()?;
+    let work = handler(body, responder.transitions());
+    Ok(Answer::later(work.map(|response| responder.reply(response))))
+}
+
 /// How long an administrator's request may take.
 fn patience(timeout_ms: i32) -> Duration {
     Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(MAX_WAIT)
@@ -400,10 +413,12 @@ fn dispatch(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Call<'_>)
             in_time(request, move |body| describe_configs::handle(context, client, body))
         }
         ApiKey::DescribeAcls => in_time(request, move |body| acls::describe(context, body)),
-        ApiKey::CreateAcls => in_time(request, move |body| acls::create(context, body)),
-        ApiKey::DeleteAcls => in_time(request, move |body| acls::delete(context, body)),
+        ApiKey::CreateAcls => changing(request, move |body, log| acls::create(context, body, log)),
+        ApiKey::DeleteAcls => changing(request, move |body, log| acls::delete(context, body, log)),
         ApiKey::DescribeClientQuotas => in_time(request, move |body| client_quotas::describe(context, body)),
-        ApiKey::AlterClientQuotas => in_time(request, move |body| client_quotas::alter(context, body)),
+        ApiKey::AlterClientQuotas => {
+            changing(request, move |body, log| client_quotas::alter(context, body, log))
+        }
         ApiKey::AlterConfigs => in_time(request, move |body| alter_configs::handle(context, body)),
         ApiKey::IncrementalAlterConfigs => {
             in_time(request, move |body| incremental_alter_configs::handle(context, body))
@@ -431,7 +446,7 @@ fn dispatch(context: &Arc<Context>, sessions: &Arc<Sessions>, request: Call<'_>)
             in_time(request, move |body| describe_user_scram_credentials::handle(context, body))
         }
         ApiKey::AlterUserScramCredentials => {
-            in_time(request, move |body| alter_user_scram_credentials::handle(context, body))
+            changing(request, move |body, log| alter_user_scram_credentials::handle(context, body, log))
         }
         ApiKey::DescribeQuorum => {
             in_time(request, move |body| describe_quorum::handle(context, version, body))

@@ -11,14 +11,13 @@ use loggos_registry::clock;
 use loggos_trust::password::Password;
 use loggos_trust::sasl::{Mechanism, SaslError};
 use loggos_trust::stream::{Stream, handshake_advice};
-use loggos_trust::{Mode, SERVER_ALPN, Subject, Trust, principal};
+use loggos_trust::{Backoff, Mode, SERVER_ALPN, Subject, Trust, principal};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::server::ClientHello;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use super::backoff::Backoff;
 use super::outcome::{Basis, Failure, Grant};
 use super::revocations::Revocations;
 use super::settings::Settings;
@@ -122,6 +121,11 @@ impl Authenticator {
             _ if is_internal => {
                 return Err(Failure::new("it has no server certificate", "give it the cluster's secret"));
             }
+            (Some(subject), _) => {
+                let what = format_args!("its certificate is that of {subject}, and doesn't count here");
+                let failure = Failure::new(what, "issue one with loggos user renew NAME --certificate");
+                return Err(Failure { user: subject.user_name().map(str::to_owned), ..failure });
+            }
             (_, Some(leaf)) if self.settings.protocol != Some(Protocol::SaslSsl) => {
                 return Ok(Some(Grant::new(self.map_subject(leaf)?, Basis::Truststore(chain))));
             }
@@ -131,7 +135,7 @@ impl Authenticator {
     }
 
     fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Subject> {
-        self.shared.trust.credentials()?.authority().identify(chain)
+        self.shared.security.identify(chain)
     }
 
     /// The user of a certificate from the truststore's authorities.

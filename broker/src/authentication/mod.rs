@@ -5,10 +5,9 @@
 //! | `authenticator` | one listener's checks of certificates, passwords and tokens |
 //! | `settings`, `tls` | its configs; its certificates and their reload |
 //! | `users`, `revocations` | credentials and revoked certificates in the registry |
-//! | `outcome`, `backoff` | grants and failures; the delay after a failure |
+//! | `outcome` | grants and failures |
 
 mod authenticator;
-mod backoff;
 mod outcome;
 mod revocations;
 mod settings;

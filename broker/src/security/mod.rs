@@ -8,15 +8,19 @@
 //! | `store` | the watched copy of ACLs, users and quotas |
 //! | `access` | one client's rights in the cluster's mode, and the reporting of denials |
 //! | `quotas`, `token_bucket` | client quotas |
+//! | `certificates` | which of the cluster's certificates are Kafka users', and the record of those in use |
+//! | `registry_users` | the audit of the coordinator's users |
 //! | `report` | who would be refused if security were required |
 //! | [`audit`] | the audit log |
 
 mod access;
 pub mod audit;
 pub mod authorizer;
+mod certificates;
 mod config;
 mod identity;
 mod quotas;
+mod registry_users;
 mod report;
 mod store;
 mod token_bucket;
@@ -76,9 +80,16 @@ impl Security {
             has_default_listener,
         });
         let own = Arc::clone(&security);
+        let registry_users = own.store.state().registry_users.clone();
         let work = async move {
-            let reporting = report::publish(me, registry, &own.refusals);
-            tokio::join!(watching, reporting, own.quotas.expire(), own.audit.merge_repeats());
+            tokio::join!(
+                watching,
+                report::publish(me, registry.clone(), &own.refusals),
+                own.record_certificates(&registry),
+                own.quotas.expire(),
+                own.audit_registry_users(registry_users),
+                own.audit.run(),
+            );
         };
         Ok((security, Box::pin(work)))
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::path::{self, BROKER_IDS};
-use loggos_protocol::registry::policy_path::{self, POLICY, POLICY_IN_FORCE};
-use loggos_trust::Policy;
+use loggos_protocol::registry::policy_path::{self, CERTIFICATES, POLICY, POLICY_IN_FORCE};
+use loggos_trust::{Fingerprint, Policy, Recipient};
 
 use super::{Registry, RegistryError};
 
@@ -27,12 +27,59 @@ impl Registry {
     /// # Errors
     /// `Conflict` if another has followed it already.
     pub async fn set_policy(&self, before: &Policy, policy: &Policy) -> Result<(), RegistryError> {
+        self.set_policy_for(before, policy, &[]).await
+    }
+
+    /// The same for a policy that replaces the secret, which only `recipients` learn.
+    ///
+    /// # Errors
+    /// `Conflict` if another has followed `before` already.
+    pub async fn set_policy_for(
+        &self,
+        before: &Policy,
+        policy: &Policy,
+        recipients: &[Recipient],
+    ) -> Result<(), RegistryError> {
         self.session.create_path(POLICY).await?;
         let node = self.session.get_latest(POLICY).await?.ok_or(RegistryError::Conflict)?;
         if Policy::open(&node.data, &before.secret).is_some_and(|stored| stored.epoch > before.epoch) {
             return Err(RegistryError::Conflict);
         }
-        self.session.set(POLICY, &policy.seal(), Some(node.version)).await.map(drop)
+        self.session.set(POLICY, &policy.seal_for(recipients), Some(node.version)).await.map(drop)
+    }
+
+    /// Publishes a broker's exchange key. It counts while this session holds the broker's registration.
+    ///
+    /// # Errors
+    /// A connection or session error.
+    pub async fn publish_exchange_key(&self, broker: BrokerId, key: &[u8]) -> Result<(), RegistryError> {
+        let path = policy_path::broker_key(broker);
+        self.session.create_path(&path).await?;
+        self.session.set(&path, &[&self.session.id().to_be_bytes(), key].concat(), None).await.map(drop)
+    }
+
+    /// A live broker's exchange key; `None` if it runs an older version.
+    ///
+    /// # Errors
+    /// A connection or session error.
+    pub async fn exchange_key(&self, broker: BrokerId) -> Result<Option<Vec<u8>>, RegistryError> {
+        let Some(registration) = self.session.get(&path::broker(broker)).await? else { return Ok(None) };
+        let node = self.session.get(&policy_path::broker_key(broker)).await?;
+        Ok(node
+            .and_then(|node| node.data.strip_prefix(&registration.owner.to_be_bytes()).map(<[u8]>::to_vec)))
+    }
+
+    /// Records a user's certificate, so that it outlives a replacement of the secret. Returns whether it was unknown.
+    ///
+    /// # Errors
+    /// A connection or session error.
+    pub async fn record_certificate(&self, certificate: &[u8]) -> Result<bool, RegistryError> {
+        let path = format!("{CERTIFICATES}/{}", Fingerprint::of(certificate));
+        if self.session.get(&path).await?.is_some() {
+            return Ok(false);
+        }
+        self.session.create_path(CERTIFICATES).await?;
+        self.session.create_if_absent(&path, certificate).await.map(|()| true)
     }
 
     /// Reports that a broker has applied a policy. The report counts while this session holds its registration.

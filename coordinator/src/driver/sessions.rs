@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use loggos_protocol::ids::SessionId;
 use loggos_protocol::zookeeper::broker_session::declaring_session;
+use loggos_trust::Mode;
 
 use super::replica::{Replica, clocks};
 use crate::metrics;
@@ -42,6 +43,8 @@ pub(super) struct Ping {
 pub(super) struct Sessions {
     /// Deadlines; empty unless this server leads.
     expiry: SessionExpiry,
+    /// In mode `required`, the sessions that were last extended by a move, which needs no login. That counts only once.
+    moved: BTreeSet<SessionId>,
     /// The last session of the latest batch of expiries.
     last_expiring: Option<SessionId>,
     /// Sessions heard from here that the leader hasn't registered yet.
@@ -64,6 +67,7 @@ impl Sessions {
     /// A client of this server sent a request.
     pub fn touch(&mut self, replica: &Replica, session: SessionId) {
         if replica.view.leading {
+            self.moved.remove(&session);
             self.expiry.touch(session, replica.uptime());
         } else {
             self.changed |= self.touched.insert(session);
@@ -111,6 +115,7 @@ impl Sessions {
     pub fn on_touched(&mut self, replica: &Replica, mut payload: &[u8]) {
         let now = replica.uptime();
         while let Ok(session) = payload.try_get_i64() {
+            self.moved.remove(&SessionId::new(session));
             self.expiry.touch(SessionId::new(session), now);
         }
     }
@@ -118,10 +123,10 @@ impl Sessions {
     /// Follows the sessions that a command has created, moved or ended.
     pub fn on_applied(&mut self, replica: &Replica, command: &Command, applied: &Applied) {
         if let Some(session) = applied.session().filter(|_| replica.view.leading && !applied.skipped) {
-            if matches!(command, Command::Attach { .. }) {
-                self.touch(replica, session);
-            } else {
+            if !matches!(command, Command::Attach { .. }) {
                 self.track(replica, session);
+            } else if replica.trust.mode() != Mode::Required || self.moved.insert(session) {
+                self.expiry.touch(session, replica.uptime());
             }
         }
         if replica.view.leading {
@@ -131,6 +136,7 @@ impl Sessions {
         for session in &applied.ended {
             self.expiry.forget(*session);
             self.touched.remove(session);
+            self.moved.remove(session);
         }
     }
 
@@ -175,6 +181,7 @@ impl Sessions {
     /// The next leader must hear of all sessions that are connected here.
     pub fn on_step_down(&mut self, connected: impl Iterator<Item = SessionId>) {
         self.expiry = SessionExpiry::default();
+        self.moved.clear();
         self.touched.extend(connected);
         self.changed = true;
     }

@@ -190,9 +190,7 @@ async fn answer(question: Question, shared: &Shared) -> Answer {
         Question::Announcement { needs_secret } => {
             exchange.announce(needs_secret).map(|own| Answer::json(&own))
         }
-        Question::Policy { for_witness } => {
-            exchange.policy(for_witness).map(|policy| Answer::Data(policy.seal().into()))
-        }
+        Question::Policy { for_witness } => exchange.record(for_witness).map(Answer::Data),
         _ => return ask_driver(question, shared).await,
     };
     answer.unwrap_or_else(|| Answer::Refused("it has no cluster secret".to_owned()))

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_client::admin::ConfigOwner;
-use loggos_protocol::facts::Query;
+use loggos_protocol::facts::{Query, UNSECURED_TAG};
 use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_protocol::kafka::corruption::{MISSING_TAG, MissingOffsets};
 use loggos_protocol::kafka::messages::describe_quorum_request::{PartitionData, TopicData};
-use loggos_protocol::kafka::messages::{DescribeLogDirsRequest, DescribeQuorumRequest};
+use loggos_protocol::kafka::messages::{
+    DescribeClusterRequest, DescribeLogDirsRequest, DescribeQuorumRequest,
+};
 use loggos_registry::clock;
 use serde::Serialize;
 
@@ -36,6 +38,8 @@ pub struct Survey {
     topics: BTreeMap<TopicName, Topic>,
     voters: Option<usize>,
     missing: Vec<(BrokerId, MissingOffsets)>,
+    /// The brokers that run with `--secure` in an open cluster.
+    unsecured: Vec<BrokerId>,
 }
 
 #[derive(Serialize)]
@@ -55,10 +59,11 @@ impl Survey {
     pub async fn take(bootstrap: &Bootstrap) -> Result<Self, Failure> {
         let collect = async |inspector: &Inspector| {
             let (mut clock_skews_ms, mut broker_configs) = (BTreeMap::new(), BTreeMap::new());
-            let mut missing = Vec::new();
+            let (mut missing, mut unsecured) = (Vec::new(), Vec::new());
             for &id in inspector.metadata.brokers.keys() {
                 missing
                     .extend(missing_offsets(inspector, id).await.into_iter().flatten().map(|one| (id, one)));
+                unsecured.extend(is_unsecured(inspector, id).await.then_some(id));
                 broker_configs
                     .insert(id, config::changed(&inspector.all_configs(ConfigOwner::Broker(id)).await));
                 clock_skews_ms.extend(clock_skew_ms(inspector, id).await.map(|skew| (id, skew)));
@@ -71,6 +76,7 @@ impl Survey {
                 topics,
                 voters,
                 missing,
+                unsecured,
             })
         };
         Ok(Inspector::settled(&bootstrap.cluster().await?, collect).await?)
@@ -118,6 +124,13 @@ impl Survey {
                 "versions",
                 format!("brokers run versions {}", some_of(&versions)),
                 "finish the upgrade",
+            ));
+        }
+        if !self.unsecured.is_empty() {
+            checks.push(Check::error(
+                "security",
+                format!("the cluster is open to anybody, without a login, although these brokers have --secure: {}", some_of(&self.unsecured)),
+                "finish on a server's machine: loggos security required",
             ));
         }
         checks.extend(self.clock_skews_ms.iter().max_by_key(|(_, skew)| **skew).map(|(broker, skew)| {
@@ -182,6 +195,13 @@ async fn clock_skew_ms(inspector: &Inspector, broker: BrokerId) -> Option<i64> {
     let before = clock::now().raw();
     let theirs = inspector.facts(broker, &Query::default()).await?.now.raw();
     Some(before.saturating_sub(theirs).max(theirs.saturating_sub(clock::now().raw())).max(0))
+}
+
+async fn is_unsecured(inspector: &Inspector, broker: BrokerId) -> bool {
+    let request =
+        DescribeClusterRequest::default().with_unknown_tagged_field(UNSECURED_TAG, bytes::Bytes::new());
+    let response = inspector.ask(broker, &request).await;
+    response.is_some_and(|response| response.unknown_tagged_fields.contains_key(&UNSECURED_TAG))
 }
 
 async fn missing_offsets(inspector: &Inspector, broker: BrokerId) -> Option<Vec<MissingOffsets>> {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use loggos_registry::{Registry, RegistryError, RegistrySecurity, SessionOptions};
-use loggos_trust::{Credentials, Mode, Policy, Trust, TrustOptions};
+use loggos_trust::{Credentials, Mode, Policy, Recipient, Trust, TrustOptions};
 
 use crate::exit::Failure;
 use crate::telemetry::complain;
@@ -49,7 +49,13 @@ pub struct Server {
     /// Why it isn't at the policy's epoch.
     pub problem: Option<String>,
     /// Whether it runs with the secret, and so will catch up.
-    follows: bool,
+    pub follows: bool,
+    /// Whether it has a later policy than the server that this command has asked.
+    pub is_ahead: bool,
+    /// How it receives a replaced secret; `None` if it is too old for that, or not ready.
+    pub recipient: Option<Recipient>,
+    /// Whether it may have handed the secret to servers that joined while the cluster was open.
+    pub shares_secret: bool,
     /// The addresses of its ZooKeeper clients without TLS or a login.
     pub unauthenticated: Vec<String>,
 }
@@ -103,28 +109,36 @@ impl Target {
 impl SecuredCluster {
     /// All coordination servers and live brokers, compared with `policy`.
     pub async fn servers(&self, policy: &Policy) -> Result<Vec<Server>, Failure> {
-        let server = |name, epoch: Result<u64, String>, unauthenticated| Server {
+        let server = |name, epoch: Result<u64, String>, recipient| Server {
             name,
             follows: epoch.is_ok(),
+            is_ahead: epoch.as_ref().is_ok_and(|epoch| *epoch > policy.epoch),
             problem: epoch.map_or_else(Some, |epoch| {
                 (epoch < policy.epoch).then(|| "has not applied the last change yet".to_owned())
             }),
-            unauthenticated,
+            recipient,
+            shares_secret: false,
+            unauthenticated: Vec::new(),
         };
         let mut servers = Vec::new();
         if let Some(peer) = &self.peer {
             let cell = loggos_coordinator::security_status(peer, &policy.secret).await;
             for one in cell.map_err(|error| failed(format!("can't ask the cell at {peer}: {error}")))? {
-                servers.push(server(
-                    format!("server {} at {}", one.server, one.address),
-                    one.epoch,
-                    one.unauthenticated,
-                ));
+                servers.push(Server {
+                    shares_secret: one.epoch.is_ok() && !one.is_supplied,
+                    unauthenticated: one.unauthenticated,
+                    ..server(format!("server {} at {}", one.server, one.address), one.epoch, one.recipient)
+                });
             }
         }
         for (id, epoch) in self.registry.policy_epochs().await.map_err(failed)? {
             let epoch = epoch.ok_or_else(|| "has no cluster secret yet; if that lasts, restart it with this version (a broker alone with --secret)".to_owned());
-            servers.push(server(format!("broker {id}"), epoch, Vec::new()));
+            let key = self.registry.exchange_key(id).await.map_err(failed)?;
+            servers.push(server(
+                format!("broker {id}"),
+                epoch,
+                key.map(|key| Recipient { key, is_witness: false }),
+            ));
         }
         Ok(servers)
     }
@@ -142,11 +156,20 @@ impl SecuredCluster {
 
     /// Stores the next policy, and waits for every server that can follow it.
     pub async fn change(&self, policy: Policy) -> Result<(), Failure> {
+        self.change_for(policy, &[]).await
+    }
+
+    /// The same for a policy that replaces the secret, which only `recipients` learn.
+    pub async fn change_for(&self, policy: Policy, recipients: &[Recipient]) -> Result<(), Failure> {
         let policy = Policy { epoch: self.policy.epoch + 1, ..policy };
-        self.registry.set_policy(&self.policy, &policy).await.map_err(|error| match error {
-            RegistryError::Conflict => failed("another command is changing the security settings; try again"),
-            error => failed(format!("{error}; `loggos security` shows whether the change was made")),
-        })?;
+        self.registry.set_policy_for(&self.policy, &policy, recipients).await.map_err(
+            |error| match error {
+                RegistryError::Conflict => {
+                    failed("another command is changing the security settings; try again")
+                }
+                error => failed(format!("{error}; `loggos security` shows whether the change was made")),
+            },
+        )?;
         let deadline = Instant::now() + APPLY_DEADLINE;
         loop {
             tokio::time::sleep(APPLY_POLL).await;
@@ -170,8 +193,7 @@ impl SecuredCluster {
 }
 
 fn problems(servers: &[Server]) -> String {
-    servers
-        .iter()
-        .filter_map(|server| Some(format!("\n  {} {}", server.name, server.problem.as_ref()?)))
-        .collect()
+    let problems =
+        servers.iter().filter_map(|server| Some(format!(" {} {}", server.name, server.problem.as_ref()?)));
+    problems.collect::<Vec<_>>().join(";")
 }

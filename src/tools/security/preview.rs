@@ -41,7 +41,8 @@ pub async fn print(cluster: &SecuredCluster, servers: &[Server]) -> Result<(), F
     section("Registry users", registry.session().children(REGISTRY_USERS).await.map_err(failed)?)
 }
 
-fn section(title: &str, lines: Vec<String>) -> Result<(), Failure> {
+/// Prints a list under its title.
+pub fn section(title: &str, lines: Vec<String>) -> Result<(), Failure> {
     let mut out = crate::terminal::stdout();
     writeln!(out, "{title}:{}", if lines.is_empty() { " none" } else { "" })?;
     Ok(lines.iter().try_for_each(|line| writeln!(out, "  {line}"))?)

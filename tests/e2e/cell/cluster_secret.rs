@@ -2,28 +2,19 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
-use std::sync::mpsc;
-use std::time::Duration;
+use std::process::Command;
 
 use loggos_trust::ClusterSecret;
 use tempfile::TempDir;
 
 use crate::support::combined_cluster::cluster;
 use crate::support::paths::root;
-use crate::support::process::{DEADLINE, STEADY, Server, binary, eventually, free_port, loggos, loggos_ok};
+use crate::support::process::{DEADLINE, STEADY, Server, eventually, free_port, http_get, loggos, loggos_ok};
 use crate::support::scratch::{Running, Scratch};
+use crate::support::secured::{Traffic, wait_until_ready};
 
 const ANY_PORTS: &str =
     "--coordinator-listen 127.0.0.1:0 --http-listen 127.0.0.1:0 --bulk-listen 127.0.0.1:0";
-
-fn wait_until_ready(data_dir: &std::path::Path, count: usize) {
-    eventually("all servers are ready", || {
-        std::thread::sleep(Duration::from_millis(200));
-        let status = loggos(&["security", "--data-dir", &data_dir.to_string_lossy()]).stdout;
-        String::from_utf8_lossy(&status).lines().filter(|line| line.ends_with(" ready")).count() == count
-    });
-}
 
 fn says(server: &Running, words: &str) {
     eventually(words, || server.said().contains(words));
@@ -115,16 +106,7 @@ fn a_cluster_is_secured_and_opened_again_under_load() {
     wait_until_ready(servers[0].data_dir(), 6);
     scratch.ok(&format!("topic create orders --partitions 3 {plain}"));
     scratch.ok(&format!("user create shop --produce orders {own}"));
-    let mut producer = Command::new(binary());
-    producer.args(["produce", "orders", "--client-config"]).arg(scratch.path("shop.properties"));
-    let mut producer = producer.stdin(Stdio::piped()).spawn().unwrap();
-    let (mut input, (stop, stopped)) = (producer.stdin.take().unwrap(), mpsc::channel::<()>());
-    let load = std::thread::spawn(move || {
-        let goes_on = |_: &usize| {
-            stopped.recv_timeout(Duration::from_millis(20)) == Err(mpsc::RecvTimeoutError::Timeout)
-        };
-        (0..).take_while(goes_on).inspect(|number| writeln!(input, "{number}").unwrap()).collect::<Vec<_>>()
-    });
+    let traffic = Traffic::start("orders", &scratch.path("shop.properties"));
     let data_dir = servers[0].data_dir().to_str().unwrap();
     let registrations = || loggos_ok(&["registry", "ls", "-l", "/brokers/ids", "--data-dir", data_dir]);
     let before = registrations();
@@ -137,16 +119,9 @@ fn a_cluster_is_secured_and_opened_again_under_load() {
     scratch.ok(&format!("security open --yes {own}"));
     scratch.run(&format!("topic list {plain}"), 0, &["orders"]);
 
-    drop(stop);
-    let sent = load.join().unwrap();
-    assert!(producer.wait().unwrap().success());
+    let sent = traffic.stop();
     scratch.ok(&format!("secret rotate --drop-old {own}"));
-    let count = sent.len().to_string();
-    let read =
-        loggos_ok(&["consume", "orders", "--from", "beginning", "--max", &count, "--data-dir", data_dir]);
-    let mut read: Vec<usize> = read.lines().map(|line| line.parse().unwrap()).collect();
-    read.sort_unstable();
-    assert_eq!(read, sent);
+    sent.assert_stored(&servers[0]);
     assert_eq!(registrations(), before, "no broker has lost its session");
 }
 
@@ -180,4 +155,108 @@ fn released_data_is_secured_and_a_broker_alone_needs_the_secret() {
     wait_until_ready(server.data_dir(), 3);
     scratch.ok("secret rotate --data-dir data");
     assert_eq!(&ClusterSecret::read(&scratch.path("alone/secret")).unwrap(), server.credentials().secret());
+}
+
+#[test]
+fn securing_a_cluster_locks_out_a_former_server_and_keeps_its_clients() {
+    let (scratch, peer) = (Scratch::new(), format!("127.0.0.1:{}", free_port()));
+    let open = [&["--names", "cluster.example", "--peer-listen", &peer], &STEADY[..]].concat();
+    let server = Server::start(&open);
+    let (own, coordinator) = (server.as_server(), server.addresses().coordinator.unwrap().to_string());
+    let join = |name: &str, flags: &str| {
+        scratch.start(&format!(
+            "coordinator {ANY_PORTS} --data-dir {name} --peer-listen 127.0.0.1:{} --join {peer} {flags}",
+            free_port()
+        ))
+    };
+    let secret = |name: &str| ClusterSecret::read(&scratch.path(&format!("{name}/secret"))).unwrap();
+    let former = join("former", "");
+    wait_until_ready(server.data_dir(), 3);
+    scratch.ok(&format!("coordinator remove 2 {own}"));
+    drop(former);
+    let (_second, _witness) = (join("second", ""), join("witness", "--witness"));
+    let alone =
+        [&["--coordinator", &coordinator, "--secret", &server.secret_file()], &STEADY[..]].concat().join(" ");
+    let _alone = scratch.start(&format!("serve --data-dir alone --listen 127.0.0.1:0 {ANY_PORTS} {alone}"));
+    wait_until_ready(server.data_dir(), 5);
+    scratch.ok(&format!("user create shop --admin {own}"));
+    scratch.ok(&format!("user create job --admin --certificate {own}"));
+    scratch.ok(&format!("registry user create solr --path /solr --certificate {own}"));
+    let preview = format!("security required {own}");
+    eventually("both certificates are known", || {
+        let listed = loggos(&preview.split(' ').collect::<Vec<_>>()).stdout;
+        ["user job, SHA-256", "registry user solr, SHA-256"]
+            .iter()
+            .all(|line| String::from_utf8_lossy(&listed).contains(line))
+    });
+    let old = server.credentials();
+    let forged = old.authority().issue_client("job").unwrap();
+    scratch.write("forged.pem", format!("{}{}", forged.key_pem, forged.chain_pem));
+
+    scratch.run(&format!("{preview} --yes"), 0, &["has a new secret"]);
+    let new = server.credentials().secret().clone();
+    assert!(!new.is_rotating() && new.ids() != old.secret().ids());
+    assert_eq!(
+        [secret("second"), secret("alone"), secret("witness")],
+        [new.clone(), new.clone(), new.for_witness()]
+    );
+    assert_eq!(&secret("former"), old.secret());
+    let (kafka, registry) =
+        (format!("--bootstrap {}", server.bootstrap()), format!("--coordinator {coordinator}"));
+    let clients_work = || {
+        scratch.ok("topic list --client-config shop.properties");
+        scratch.ok("topic list --client-config job.properties");
+        scratch.ok(&format!("registry ls /solr {registry} --client-config solr-registry/client.properties"));
+    };
+    clients_work();
+    scratch.run(&format!("topic list --data-dir former {kafka}"), 1, &[]);
+    scratch.run(&format!("registry ls / --data-dir former {registry}"), 1, &[]);
+    scratch.write("forged", server.certificate_login(&scratch.path("forged.pem")));
+    scratch.run("topic list --client-config forged", 1, &[]);
+
+    scratch.run(&format!("secret replace {own}"), 1, &["user job", "--yes"]);
+    scratch.ok(&format!("secret replace --yes {own}"));
+    assert_ne!(secret("alone").ids(), new.ids());
+    clients_work();
+}
+
+#[test]
+fn a_supplied_secret_was_never_handed_out_and_is_kept() {
+    let scratch = Scratch::new();
+    scratch.ok("secret new secret");
+    let server =
+        Server::start(&[&["--secret", scratch.path("secret").to_str().unwrap()], &STEADY[..]].concat());
+    wait_until_ready(server.data_dir(), 2);
+    scratch.ok(&format!("security required --yes {}", server.as_server()));
+    assert_eq!(server.credentials().secret(), &ClusterSecret::read(&scratch.path("secret")).unwrap());
+}
+
+#[test]
+fn a_server_with_the_secure_flag_says_that_its_cluster_is_open() {
+    let (dir, scratch) = (TempDir::new().unwrap(), Scratch::new());
+    let mut servers = cluster(&dir, &[&["--names", "cluster.example"], &STEADY[..]].concat());
+    wait_until_ready(servers[0].data_dir(), 6);
+    let readiness = |server: &Server| http_get(server.addresses().http, "/readyz");
+    let doctor = |server: &Server| {
+        let output = loggos(&["doctor", "--data-dir", &server.data_dir().to_string_lossy()]);
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    let authority = std::fs::read(servers[1].ca_file()).unwrap();
+    assert_eq!(servers[1].stop(), Some(0));
+    let arguments = servers[1].arguments();
+    servers[1].restart_with(&arguments.iter().map(String::as_str).chain(["--secure"]).collect::<Vec<_>>());
+    assert_eq!(std::fs::read(servers[1].ca_file()).unwrap(), authority, "ca.pem outlives a restart");
+    servers[1].logs(&["this cluster is open", "loggos security required"]);
+    eventually(
+        "it is ready, so that a rolling restart goes on",
+        || matches!(readiness(&servers[1]), (200, body) if body.contains("loggos security required")),
+    );
+    assert!(!readiness(&servers[0]).1.contains("secur"));
+    eventually("the doctor says so on any server", || {
+        doctor(&servers[0]).contains("loggos security required")
+    });
+
+    wait_until_ready(servers[0].data_dir(), 6);
+    scratch.ok(&format!("security required --yes {}", servers[0].as_server()));
+    assert!(!readiness(&servers[1]).1.contains("secur") && !doctor(&servers[0]).contains("--secure"));
 }

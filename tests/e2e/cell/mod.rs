@@ -1,6 +1,7 @@
 //! Coordination servers as processes.
 
 mod address_change;
+mod certificate_kinds;
 mod cluster_secret;
 mod election_time;
 mod full_disk;
@@ -13,8 +14,11 @@ mod network_partitions;
 mod reconfig;
 mod recovery;
 mod refused_clients;
+mod registry_logins;
 mod resources;
 mod secured_clients;
+mod secured_upgrade;
+mod security_audit;
 mod spares;
 mod third_party_clients;
 mod witness;

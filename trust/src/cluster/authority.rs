@@ -1,8 +1,10 @@
 //! A certificate authority whose P-256 key is derived from the cluster secret, and so is the same on every server.
 //!
 //! During a rotation the previous authority cross-signs the current one, and every chain includes that certificate.
-//! Whoever trusts either authority accepts the chain.
+//! Whoever trusts either authority accepts the chain. The authority of a replaced secret goes on cross-signing in the same
+//! way, but servers accept only those of its certificates that are pinned in the secret.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -13,22 +15,31 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
-    IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SerialNumber, date_time_ymd,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber, date_time_ymd,
 };
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
+use tokio::sync::watch;
 use x509_parser::extensions::GeneralName;
 use zeroize::Zeroizing;
 
 use super::error::TrustError;
 use super::sealing::{self, Key};
+use super::secret::ClusterSecret;
+use super::subject::{Fingerprint, Subject};
 
 /// The DNS name that marks a server's certificate. Users' certificates have no DNS names.
 pub(super) const SERVER_NAME: &str = "server.loggos.invalid";
+/// The URIs that mark the kind of a user's certificate. The subject has only the name, since ACLs match it.
+const KAFKA_USER: &str = "urn:loggos:kafka-user";
+const REGISTRY_USER: &str = "urn:loggos:registry-user";
+/// The most users' certificates that are remembered.
+const SEEN_MAX: usize = 10_000;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Certificates are valid from this long before they are issued, for clocks that are behind.
 const BACKDATING: Duration = DAY.saturating_mul(30);
@@ -36,28 +47,21 @@ const BACKDATING: Duration = DAY.saturating_mul(30);
 const SERVER_LIFETIME: Duration = DAY.saturating_mul(90);
 const CLIENT_LIFETIME: Duration = DAY.saturating_mul(365);
 
-/// The holder of a certificate of the cluster's authority.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Subject {
-    /// A server of the cluster, or a tool that has its secret.
-    Server,
-    /// A user.
-    User {
-        /// The name, without `User:`.
-        name: String,
-        /// When the certificate was issued, in seconds since 1970.
-        issued_at: i64,
-    },
-}
-
 /// A certificate with its private key.
 #[derive(Clone)]
 pub struct IssuedCertificate {
-    /// The certificate, followed by the cross-signed authority during a rotation.
+    /// The certificate, followed by the cross-signed authorities, if any.
     pub chain_pem: String,
     /// The key in PKCS#8.
     pub key_pem: String,
     pub(super) certified: Arc<CertifiedKey>,
+}
+
+impl IssuedCertificate {
+    /// The certificate itself, in DER.
+    pub fn leaf(&self) -> &[u8] {
+        &self.certified.cert[0]
+    }
 }
 
 impl fmt::Debug for IssuedCertificate {
@@ -69,13 +73,17 @@ impl fmt::Debug for IssuedCertificate {
 /// Issues and verifies the certificates of one cluster.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    cross_signed: Option<Certificate>,
+    cross_signed: Vec<Certificate>,
     roots: Vec<CertificateDer<'static>>,
     pem: String,
     fingerprint: String,
     pub(super) root_store: Arc<RootCertStore>,
     /// Accepts clients with a certificate of this authority, or without any.
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
+    /// The same without the superseded authorities.
+    trusted: Arc<dyn ClientCertVerifier>,
+    pinned: BTreeSet<Fingerprint>,
+    seen: watch::Sender<BTreeMap<Fingerprint, Vec<u8>>>,
 }
 
 impl fmt::Debug for Authority {
@@ -85,42 +93,48 @@ impl fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// The authority of the first seed, which also trusts that of the second.
-    pub(super) fn new(seeds: &[Key]) -> Result<Self, TrustError> {
-        let key = key_from_seed(&seeds[0])?;
-        let params = root_params(&key);
-        let mut certificates = vec![params.self_signed(&key)?];
-        let mut cross_signed = None;
-        if let Some(seed) = seeds.get(1) {
-            let previous = key_from_seed(seed)?;
-            certificates.push(root_params(&previous).self_signed(&previous)?);
-            cross_signed = Some(params.signed_by(&key, &Issuer::new(root_params(&previous), previous))?);
-        }
+    pub(super) fn new(secret: &ClusterSecret) -> Result<Self, TrustError> {
+        let (seeds, trusted_count) = secret.authority_seeds();
+        let keys = seeds.iter().map(key_from_seed).collect::<Result<Vec<_>, _>>()?;
+        let pinned = secret.pinned().clone();
+        let accepted_count = if pinned.is_empty() { trusted_count } else { keys.len() };
+        let certificates = keys[..accepted_count].iter().map(|key| root_params(key).self_signed(key));
+        let certificates = certificates.collect::<Result<Vec<_>, _>>()?;
+        let cross_signed = keys.iter().zip(&keys[1..]).map(|(key, earlier)| {
+            root_params(key).signed_by(key, &Issuer::new(root_params(earlier), earlier))
+        });
+        let cross_signed = cross_signed.collect::<Result<_, _>>()?;
         let roots: Vec<_> = certificates.iter().map(|root| root.der().clone()).collect();
-        let mut root_store = RootCertStore::empty();
-        roots.iter().try_for_each(|root| root_store.add(root.clone()))?;
-        let root_store = Arc::new(root_store);
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&root_store), provider())
-            .allow_unauthenticated()
-            .build()
-            .expect("there is a root certificate");
+        let root_store = store_of(&roots[..trusted_count])?;
+        let key = keys.into_iter().next().expect("a secret has a current key");
         Ok(Self {
             fingerprint: format!("SHA256:{}", key_hash(&key)),
-            issuer: Issuer::new(params, key),
-            pem: certificates.iter().map(Certificate::pem).collect(),
+            issuer: Issuer::new(root_params(&key), key),
+            pem: certificates[..trusted_count].iter().map(Certificate::pem).collect(),
+            verifier: client_verifier(store_of(&roots)?),
+            trusted: client_verifier(Arc::clone(&root_store)),
+            seen: watch::Sender::default(),
             cross_signed,
             roots,
             root_store,
-            verifier,
+            pinned,
         })
     }
 
-    /// The root certificates as PEM: the content of `ca.pem`.
+    /// Whether a PEM file has exactly the trusted roots. Their bytes can't be compared, since signatures are random.
+    pub(super) fn is_in(&self, pem: &[u8]) -> bool {
+        let Ok(roots) = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() else {
+            return false;
+        };
+        store_of(&roots).is_ok_and(|store| store.roots == self.root_store.roots)
+    }
+
+    /// The trusted root certificates as PEM: the content of `ca.pem`.
     pub fn pem(&self) -> &str {
         &self.pem
     }
 
-    /// The root certificates: one, or two during a rotation.
+    /// The roots for clients' TLS handshakes. Only [`identify`](Self::identify) says whether a certificate counts.
     pub fn roots(&self) -> &[CertificateDer<'static>] {
         &self.roots
     }
@@ -130,10 +144,28 @@ impl Authority {
         &self.fingerprint
     }
 
-    /// Issues a user's certificate for one year.
+    /// Issues a Kafka user's certificate for one year.
     pub fn issue_client(&self, user: &str) -> Result<IssuedCertificate, TrustError> {
+        self.issue_user(user, Some(KAFKA_USER))
+    }
+
+    /// Issues a registry user's certificate for one year.
+    pub fn issue_registry_client(&self, user: &str) -> Result<IssuedCertificate, TrustError> {
+        self.issue_user(user, Some(REGISTRY_USER))
+    }
+
+    /// Issues a certificate without a kind, as older versions did.
+    #[doc(hidden)]
+    pub fn issue_unmarked_client(&self, user: &str) -> Result<IssuedCertificate, TrustError> {
+        self.issue_user(user, None)
+    }
+
+    fn issue_user(&self, user: &str, kind: Option<&str>) -> Result<IssuedCertificate, TrustError> {
         let mut params = expiring(named(user), CLIENT_LIFETIME);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        if let Some(kind) = kind {
+            params.subject_alt_names = vec![SanType::URI(kind.try_into()?)];
+        }
         self.issue(params)
     }
 
@@ -141,15 +173,27 @@ impl Authority {
     /// proved that the client has its key.
     pub fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Subject> {
         let (leaf, intermediates) = chain.split_first()?;
-        self.verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).ok()?;
-        let (_, leaf) = x509_parser::parse_x509_certificate(leaf).ok()?;
-        let names = leaf.subject_alternative_name().ok()?;
-        if names.is_some_and(|names| names.value.general_names.contains(&GeneralName::DNSName(SERVER_NAME))) {
-            return Some(Subject::Server);
+        let (now, fingerprint) = (UnixTime::now(), Fingerprint::of(leaf));
+        if self.trusted.verify_client_cert(leaf, intermediates, now).is_err() {
+            self.verifier.verify_client_cert(leaf, intermediates, now).ok()?;
+            if !self.pinned.contains(&fingerprint) {
+                return Some(Subject::Superseded);
+            }
         }
-        let name = leaf.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
-        let issued_at = leaf.validity().not_before.timestamp().saturating_add_unsigned(BACKDATING.as_secs());
-        Some(Subject::User { name, issued_at })
+        let subject = subject_of(leaf)?;
+        if subject != Subject::Server {
+            self.seen.send_if_modified(|seen| {
+                let is_new = seen.len() < SEEN_MAX && !seen.contains_key(&fingerprint);
+                seen.extend(is_new.then(|| (fingerprint, leaf.to_vec())));
+                is_new
+            });
+        }
+        Some(subject)
+    }
+
+    /// The users' certificates that it has identified, in DER. A replacement of the secret pins those that are known.
+    pub fn seen(&self) -> watch::Receiver<BTreeMap<Fingerprint, Vec<u8>>> {
+        self.seen.subscribe()
     }
 
     /// The certificate that servers show each other. No wrong clock makes it invalid.
@@ -177,6 +221,35 @@ impl Authority {
         let chain_pem = chain().map(Certificate::pem).collect();
         Ok(IssuedCertificate { chain_pem, key_pem: key.serialize_pem(), certified: Arc::new(certified) })
     }
+}
+
+fn subject_of(leaf: &[u8]) -> Option<Subject> {
+    let (_, leaf) = x509_parser::parse_x509_certificate(leaf).ok()?;
+    let names = leaf.subject_alternative_name().ok()?;
+    let has = |name| names.as_ref().is_some_and(|names| names.value.general_names.contains(&name));
+    if has(GeneralName::DNSName(SERVER_NAME)) {
+        return Some(Subject::Server);
+    }
+    let name = leaf.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
+    let issued_at = leaf.validity().not_before.timestamp().saturating_add_unsigned(BACKDATING.as_secs());
+    Some(if has(GeneralName::URI(KAFKA_USER)) {
+        Subject::User { name, issued_at }
+    } else if has(GeneralName::URI(REGISTRY_USER)) {
+        Subject::RegistryUser { name, issued_at }
+    } else {
+        Subject::UnmarkedUser { name, issued_at }
+    })
+}
+
+fn store_of(roots: &[CertificateDer<'_>]) -> Result<Arc<RootCertStore>, rustls::Error> {
+    let mut store = RootCertStore::empty();
+    roots.iter().try_for_each(|root| store.add(root.clone()))?;
+    Ok(Arc::new(store))
+}
+
+fn client_verifier(roots: Arc<RootCertStore>) -> Arc<dyn ClientCertVerifier> {
+    let builder = WebPkiClientVerifier::builder_with_provider(roots, provider());
+    builder.allow_unauthenticated().build().expect("there is a root certificate")
 }
 
 pub(super) fn provider() -> Arc<CryptoProvider> {

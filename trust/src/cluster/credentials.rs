@@ -41,7 +41,7 @@ pub struct Credentials {
 impl Credentials {
     /// The credentials of a server that clients reach by these host names and addresses.
     pub fn new(secret: ClusterSecret, names: &[String]) -> Result<Self, TrustError> {
-        let authority = Authority::new(&secret.derived("authority"))?;
+        let authority = Authority::new(&secret)?;
         let identity = authority.issue_identity()?;
         let client_config = client_config(&authority, &identity)?;
         let verifier = Arc::clone(&authority.verifier);

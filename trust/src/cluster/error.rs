@@ -1,18 +1,35 @@
 //! Errors of the cluster secret and its certificates.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// Why a secret can't be read, stored or used. No message contains a part of the secret.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TrustError {
-    /// A file can't be read or written, or has the wrong content.
-    #[error("{}: {why}", path.display())]
+    /// A file can't be read or written.
+    #[error("{}: {error}", path.display())]
     File {
         /// The file.
         path: PathBuf,
         /// The problem.
-        why: String,
+        error: io::Error,
+    },
+    /// A file doesn't hold a secret.
+    #[error("{}: {error}", path.display())]
+    Secret {
+        /// The file.
+        path: PathBuf,
+        /// The problem.
+        error: SecretError,
+    },
+    /// The file with the server's mode is corrupt.
+    #[error("{}: {error}; copy this file from another server", path.display())]
+    State {
+        /// The file.
+        path: PathBuf,
+        /// The problem.
+        error: serde_json::Error,
     },
     /// A certificate can't be issued.
     #[error("can't issue a certificate: {0}")]
@@ -23,7 +40,25 @@ pub enum TrustError {
 }
 
 impl TrustError {
-    pub(super) fn file(path: &Path, why: impl ToString) -> Self {
-        Self::File { path: path.to_owned(), why: why.to_string() }
+    pub(super) fn file(path: &Path, error: io::Error) -> Self {
+        Self::File { path: path.to_owned(), error }
     }
+}
+
+/// Why a text is not a cluster secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SecretError {
+    /// The line with this number fails its checksum.
+    #[error("line {0} is corrupt; copy the secret again")]
+    Corrupt(usize),
+    /// The line with this number is something else.
+    #[error("line {0} is not a cluster secret; `loggos secret new` makes one")]
+    UnknownLine(usize),
+    /// There is no secret.
+    #[error("the file holds no secret; `loggos secret new` makes one")]
+    Empty,
+    /// There are more secrets than a rotation has, or of different kinds.
+    #[error("the file mixes several secrets; copy it from a server again")]
+    Mixed,
 }

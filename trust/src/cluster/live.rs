@@ -3,20 +3,26 @@
 //! Every change is on disk before it is visible, so a server that restarts is never more open than it was.
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::credentials::Credentials;
 use super::error::TrustError;
+use super::exchange_key::ExchangeKey;
 use super::files::{AUTHORITY_FILE, SECRET_FILE, STATE_FILE, write_private, write_public};
+use super::notice::Notice;
 use super::policy::{Mode, Policy};
 use super::secret::ClusterSecret;
+
+/// The most notices of failed logins that wait. Changes of the policy have as many again, so that none is crowded out.
+const NOTICES_MAX: usize = 1024;
 
 /// How far a server is in the change to mutual TLS on the peer ports. It only moves forward.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -88,6 +94,9 @@ struct Shared {
     /// Held during a change, which waits for the disk.
     changing: Mutex<()>,
     changes: watch::Sender<()>,
+    exchange_key: OnceLock<ExchangeKey>,
+    notices: Mutex<Vec<Notice>>,
+    noticed: Notify,
 }
 
 /// The handle on a server's mode and credentials. Clones share them; the default is mode `Local`.
@@ -187,6 +196,35 @@ impl Trust {
         self.0.changes.subscribe()
     }
 
+    /// The key for which this process is sent the secret.
+    pub fn exchange_key(&self) -> &ExchangeKey {
+        self.0.exchange_key.get_or_init(ExchangeKey::generate)
+    }
+
+    /// Whether the server was started with `--secure`, and its cluster is open all the same.
+    pub fn is_open_despite_flag(&self) -> bool {
+        self.0.options.secure && self.mode() != Mode::Required
+    }
+
+    /// Passes a failed login on to the audit log, unless too many wait.
+    pub fn report_failed_login(&self, peer: SocketAddr, mechanism: &'static str, user: Option<String>) {
+        let mut notices = self.0.notices.lock();
+        if notices.len() < NOTICES_MAX {
+            notices.push(Notice::LoginFailed { peer, mechanism, user });
+            self.0.noticed.notify_one();
+        }
+    }
+
+    /// The notices since the last call. They include every change that [`mode`](Self::mode) has shown.
+    pub fn take_notices(&self) -> Vec<Notice> {
+        std::mem::take(&mut self.0.notices.lock())
+    }
+
+    /// Waits until there may be new notices.
+    pub async fn noticed(&self) {
+        self.0.noticed.notified().await;
+    }
+
     /// Puts `--secure` into effect, unless an operator has changed the cluster's policy since.
     pub fn secure_if_asked(&self) -> Result<(), TrustError> {
         self.change(&|stored, _| {
@@ -238,6 +276,11 @@ impl Trust {
         if stored == before.stored && new_secret.is_none() {
             return Ok(());
         }
+        let notice = old_secret.map(|old| Notice::PolicyChanged {
+            modes: [before.stored.mode, stored.mode],
+            secrets: [old, new_secret.as_ref().unwrap_or(old)].map(ClusterSecret::describe),
+        });
+        let notice = notice.filter(|_| before.stored.mode != stored.mode || new_secret.is_some());
         // The mode goes first: a crash between the two files must not leave the secret on an open server.
         self.write(STATE_FILE, &serde_json::to_vec(&stored).expect("the state is valid JSON"))?;
         let mut state = State { stored, ..before };
@@ -248,7 +291,12 @@ impl Trust {
         }
         let authority = state.credentials.as_ref().map(|own| own.authority().fingerprint());
         tracing::info!(mode = %stored.mode, peer_tls = ?stored.peer_tls, authority, "the security settings have changed");
+        let mut notices = self.0.notices.lock();
         self.publish(state);
+        if notices.len() < 2 * NOTICES_MAX {
+            notices.extend(notice);
+            self.0.noticed.notify_one();
+        }
         Ok(())
     }
 
@@ -271,9 +319,11 @@ impl Trust {
         write_private(&path, bytes).map_err(|error| TrustError::file(&path, error))
     }
 
-    /// The server doesn't need this file, so a full disk doesn't stop its start.
+    /// The server doesn't need this file, so a full disk doesn't stop its start. An equivalent file is kept, for
+    /// tools that watch it.
     fn write_authority(&self, state: &State) {
         if let (Some(dir), Some(credentials)) = (&self.0.options.data_dir, &state.credentials)
+            && !std::fs::read(dir.join(AUTHORITY_FILE)).is_ok_and(|pem| credentials.authority().is_in(&pem))
             && let Err(error) =
                 write_public(&dir.join(AUTHORITY_FILE), credentials.authority().pem().as_bytes())
         {
@@ -285,9 +335,9 @@ impl Trust {
 fn read_directory(dir: &Path) -> Result<(Stored, Option<ClusterSecret>), TrustError> {
     let (state, secret) = (dir.join(STATE_FILE), dir.join(SECRET_FILE));
     let stored = match std::fs::read(&state) {
-        Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
-            TrustError::file(&state, format!("{error}; copy this file from another server"))
-        })?,
+        Ok(bytes) => {
+            serde_json::from_slice(&bytes).map_err(|error| TrustError::State { path: state, error })?
+        }
         Err(error) if error.kind() == ErrorKind::NotFound => Stored::default(),
         Err(error) => return Err(TrustError::file(&state, error)),
     };

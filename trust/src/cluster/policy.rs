@@ -2,6 +2,9 @@
 //!
 //! In the registry a policy is sealed under each secret that it trusts. So only servers can write one, even in an open
 //! cluster, and a server that has the previous secret learns the current one from it.
+//!
+//! During a replacement that would include former servers. The policy is then sealed under the new secret only, and the
+//! key to it is encrypted for each [`Recipient`].
 
 use std::fmt;
 
@@ -10,10 +13,13 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::sealing;
+use super::exchange_key::ExchangeKey;
+use super::sealing::{self, Key};
 use super::secret::ClusterSecret;
 
 const PURPOSE: &str = "policy";
+/// The context under which the previous secret vouches for an addressed key.
+const ADDRESSED: &str = "addressed";
 
 /// What a cluster demands of its clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,12 +55,24 @@ pub struct Policy {
     pub secret: ClusterSecret,
 }
 
+/// A running process that is to receive a replaced secret.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Recipient {
+    /// Its public [`ExchangeKey`].
+    pub key: Vec<u8>,
+    /// Whether it gets only a witness's part.
+    pub is_witness: bool,
+}
+
 #[derive(Serialize, Deserialize)]
 struct Record {
     version: u32,
     /// For readers without the secret. It proves nothing.
     mode: Mode,
     sealed: Vec<String>,
+    /// For each recipient, the key that opens one of `sealed`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    addressed: Vec<String>,
 }
 
 impl Policy {
@@ -76,19 +94,51 @@ impl Policy {
 
     /// The record for the registry.
     pub fn seal(&self) -> Vec<u8> {
-        let seal = |key| BASE64.encode(sealing::seal(&key, "", &self.encode()));
-        let sealed = self.secret.derived(PURPOSE).into_iter().map(seal).collect();
-        serde_json::to_vec(&Record { version: 1, mode: self.mode, sealed }).expect("a record is valid JSON")
+        self.seal_for(&[])
+    }
+
+    /// The same. During a replacement, these recipients are the only holders of the previous secret that can open it.
+    pub fn seal_for(&self, recipients: &[Recipient]) -> Vec<u8> {
+        let (keys, mut addressed) = (self.secret.derived(PURPOSE), Vec::new());
+        let sealed = if self.secret.is_replacing() {
+            // Witnesses are passed this record, since servers don't know who asks for it.
+            let witness = self.for_witness();
+            let witness_keys = witness.secret.derived(PURPOSE);
+            addressed.extend(recipients.iter().filter_map(|recipient| {
+                let keys = if recipient.is_witness { &witness_keys } else { &keys };
+                let encrypted = ExchangeKey::seal(&recipient.key, &*keys[0])?;
+                Some(BASE64.encode(sealing::seal(&keys[1], ADDRESSED, &encrypted)))
+            }));
+            vec![self.seal_under(&keys[0]), witness.seal_under(&witness_keys[0])]
+        } else {
+            keys.iter().map(|key| self.seal_under(key)).collect()
+        };
+        serde_json::to_vec(&Record { version: 1, mode: self.mode, sealed, addressed })
+            .expect("a record is valid JSON")
+    }
+
+    fn seal_under(&self, key: &Key) -> String {
+        BASE64.encode(sealing::seal(key, "", &self.encode()))
     }
 
     /// Reads a record; `None` unless it is sealed under the current key of `secret`.
     pub fn open(record: &[u8], secret: &ClusterSecret) -> Option<Self> {
-        let record: Record = serde_json::from_slice(record).ok()?;
-        let key = &secret.derived(PURPOSE)[0];
-        record
-            .sealed
-            .iter()
-            .find_map(|text| Self::decode(&sealing::open(key, "", &BASE64.decode(text).ok()?)?))
+        Self::open_with(&serde_json::from_slice(record).ok()?, &secret.derived(PURPOSE)[0])
+    }
+
+    /// The same, or a replacement of `secret` that is addressed to `own`.
+    pub fn open_as(record: &[u8], secret: &ClusterSecret, own: &ExchangeKey) -> Option<Self> {
+        let (record, key): (Record, _) = (serde_json::from_slice(record).ok()?, &secret.derived(PURPOSE)[0]);
+        let open_addressed = |text: &String| {
+            let new_key = own.open(&sealing::open(key, ADDRESSED, &BASE64.decode(text).ok()?)?)?;
+            Self::open_with(&record, &Key::new(new_key.as_slice().try_into().ok()?))
+        };
+        Self::open_with(&record, key).or_else(|| record.addressed.iter().find_map(open_addressed))
+    }
+
+    fn open_with(record: &Record, key: &Key) -> Option<Self> {
+        let open = |text: &String| Self::decode(&sealing::open(key, "", &BASE64.decode(text).ok()?)?);
+        record.sealed.iter().find_map(open)
     }
 
     /// The mode that a record claims, unverified.

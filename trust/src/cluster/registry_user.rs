@@ -17,6 +17,9 @@ pub struct RegistryUser {
     pub password_hash: Option<[u8; 16]>,
     /// Certificates that were issued earlier are refused. In seconds since 1970.
     pub not_before: i64,
+    /// Whether its certificate says that it is a registry user's. Older versions didn't mark that.
+    #[serde(default)]
+    pub is_certificate_marked: bool,
 }
 
 impl RegistryUser {
@@ -29,6 +32,11 @@ impl RegistryUser {
     pub fn has_password(&self, name: &str, password: &str) -> bool {
         let given = password_hash(name, REALM, password);
         self.password_hash.is_some_and(|own| verify_slices_are_equal(&own, &given).is_ok())
+    }
+
+    /// When it was given a certificate that doesn't say which kind of user it is for, if it logs in with one.
+    pub fn unmarked_since(&self) -> Option<i64> {
+        (self.password_hash.is_none() && !self.is_certificate_marked).then_some(self.not_before)
     }
 
     /// The data of its node at `path`.

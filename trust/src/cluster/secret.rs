@@ -2,7 +2,10 @@
 //!
 //! Each line is a kind, a colon, and 32 bytes with their CRC-32 in Base64. The first line signs; during a rotation a
 //! second one is still trusted. A dropped secret leaves only its wrapping key, so that stored values stay readable.
+//!
+//! A *replacement* is a rotation away from a secret that others may hold. Its lines are comments to older versions.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::Read;
 use std::path::Path;
@@ -11,13 +14,20 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use zeroize::Zeroizing;
 
-use super::error::TrustError;
+use super::error::{SecretError, TrustError};
 use super::sealing::{self, Key, derive};
+use super::subject::Fingerprint;
 
 const FULL: &str = "loggos-secret-1";
 const WITNESS: &str = "loggos-witness-1";
 const RETIRED: &str = "loggos-retired-1";
+const SUPERSEDED: &str = "#loggos-superseded-1";
+const PINNED: &str = "#loggos-pinned-1";
+const REPLACING: &str = "#loggos-replacing-1";
 const WRAPPING: &str = "wrapping";
+const AUTHORITY: &str = "authority";
+/// Each superseded authority lengthens every chain, and TLS libraries limit that length.
+const SUPERSEDED_MAX: usize = 3;
 /// No more is read of a file that is given as a secret.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -27,6 +37,12 @@ pub struct ClusterSecret {
     current: Key,
     previous: Option<Key>,
     retired: Vec<Key>,
+    /// The seeds of replaced authorities, the newest first. They only cross-sign, for clients that still trust them.
+    superseded: Vec<Key>,
+    /// The certificates of those authorities that still count.
+    pinned: BTreeSet<Fingerprint>,
+    /// Whether others may hold `previous`, so that nothing may be sealed under it.
+    is_replacing: bool,
     is_witness: bool,
 }
 
@@ -39,7 +55,19 @@ impl fmt::Debug for ClusterSecret {
 impl ClusterSecret {
     /// A new random secret.
     pub fn generate() -> Self {
-        Self { current: Key::new(sealing::random()), previous: None, retired: Vec::new(), is_witness: false }
+        Self::of(Key::new(sealing::random()))
+    }
+
+    const fn of(current: Key) -> Self {
+        Self {
+            current,
+            previous: None,
+            retired: Vec::new(),
+            superseded: Vec::new(),
+            pinned: BTreeSet::new(),
+            is_replacing: false,
+            is_witness: false,
+        }
     }
 
     /// Reads a secret's file.
@@ -48,41 +76,44 @@ impl ClusterSecret {
         std::fs::File::open(path)
             .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
             .map_err(|error| TrustError::file(path, error))?;
-        Self::parse(&bytes).map_err(|why| TrustError::file(path, why))
+        Self::parse(&bytes).map_err(|error| TrustError::Secret { path: path.to_owned(), error })
     }
 
     /// Reads the text format, in UTF-8 or UTF-16. Empty lines and `#` comments are skipped.
-    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
+    pub fn parse(bytes: &[u8]) -> Result<Self, SecretError> {
         let text = Zeroizing::new(encoding_rs::UTF_8.decode(bytes).0.into_owned());
-        let (mut active, mut retired) = (Vec::new(), Vec::new());
+        let (mut active, mut rest) = (Vec::new(), Self::of(Key::default()));
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-            let key =
-                |text| decode(text).ok_or_else(|| format!("line {number} is damaged; copy the secret again"));
+            let key = |text| decode(text).ok_or(SecretError::Corrupt(number));
             match line.split_once(':') {
-                _ if line.is_empty() || line.starts_with('#') => {}
                 Some((kind @ (FULL | WITNESS), text)) => active.push((kind, key(text)?)),
-                Some((RETIRED, text)) => retired.push(key(text)?),
-                _ => {
-                    return Err(format!(
-                        "line {number} is not a cluster secret; `loggos secret new` makes one"
-                    ));
-                }
+                Some((RETIRED, text)) => rest.retired.push(key(text)?),
+                Some((SUPERSEDED, text)) => rest.superseded.push(key(text)?),
+                Some((PINNED, text)) => drop(rest.pinned.insert(Fingerprint(*key(text)?))),
+                _ if line == REPLACING => rest.is_replacing = true,
+                _ if line.is_empty() || line.starts_with('#') => {}
+                _ => return Err(SecretError::UnknownLine(number)),
             }
         }
         let (kind, current, previous) = match active.as_slice() {
             [(kind, current)] => (kind, current, None),
             [(kind, current), (same, previous)] if kind == same => (kind, current, Some(previous.clone())),
-            [] => return Err("the file holds no secret; `loggos secret new` makes one".to_owned()),
-            _ => return Err("the file mixes several secrets; copy it from a server again".to_owned()),
+            [] => return Err(SecretError::Empty),
+            _ => return Err(SecretError::Mixed),
         };
-        Ok(Self { current: current.clone(), previous, retired, is_witness: *kind == WITNESS })
+        let is_replacing = rest.is_replacing && previous.is_some();
+        Ok(Self { current: current.clone(), previous, is_replacing, is_witness: *kind == WITNESS, ..rest })
     }
 
     /// The text format.
     pub fn to_text(&self) -> Zeroizing<String> {
         let kind = if self.is_witness { WITNESS } else { FULL };
-        let lines = self.active().map(|key| (kind, key)).chain(self.retired.iter().map(|key| (RETIRED, key)));
-        Zeroizing::new(lines.map(|(kind, key)| format!("{kind}:{}\n", encode(key))).collect())
+        let keys = (self.active().map(|key| (kind, &**key)))
+            .chain(self.retired.iter().map(|key| (RETIRED, &**key)))
+            .chain(self.superseded.iter().map(|key| (SUPERSEDED, &**key)))
+            .chain(self.pinned.iter().map(|fingerprint| (PINNED, &fingerprint.0)));
+        let lines = keys.map(|(kind, key)| format!("{kind}:{}\n", encode(key)));
+        Zeroizing::new(lines.chain(self.is_replacing.then(|| format!("{REPLACING}\n"))).collect())
     }
 
     /// The part that a witness needs. It opens the peer ports and nothing else.
@@ -92,7 +123,12 @@ impl ClusterSecret {
         }
         let reduce = |key: &Key| derive(&**key, "peers");
         let previous = self.previous.as_ref().map(reduce);
-        Self { current: reduce(&self.current), previous, retired: Vec::new(), is_witness: true }
+        Self {
+            previous,
+            is_replacing: self.is_replacing,
+            is_witness: true,
+            ..Self::of(reduce(&self.current))
+        }
     }
 
     /// Whether this is only a witness's part.
@@ -105,17 +141,65 @@ impl ClusterSecret {
         self.previous.is_some()
     }
 
+    /// Whether that rotation is a replacement.
+    pub const fn is_replacing(&self) -> bool {
+        self.is_replacing
+    }
+
+    /// Whether clients that trust only the authority of a replaced secret can still connect.
+    pub const fn has_superseded(&self) -> bool {
+        !self.superseded.is_empty()
+    }
+
     /// A new secret that still trusts the current one.
     pub fn rotated(&self) -> Self {
         let previous = Some(self.current.clone());
-        Self { current: Key::new(sealing::random()), previous, ..self.without_previous() }
+        Self { current: Key::new(sealing::random()), previous, ..self.retire_previous() }
     }
 
-    /// This secret at the end of its rotation.
+    /// This secret at the end of its rotation: nothing of an earlier authority counts.
     pub fn without_previous(&self) -> Self {
-        let mut next = self.clone();
+        Self { superseded: Vec::new(), pinned: BTreeSet::new(), ..self.retire_previous() }
+    }
+
+    /// The first step of a replacement: a rotation whose new secret only chosen recipients learn.
+    pub fn replacing(&self, pinned: BTreeSet<Fingerprint>) -> Self {
+        Self { pinned, is_replacing: true, ..self.supersede_previous().rotated() }
+    }
+
+    /// The second step: the previous authority still cross-signs, and only its pinned certificates count.
+    pub fn supersede_previous(&self) -> Self {
+        let mut superseded = self.authority_seeds().0.split_off(1);
+        superseded.truncate(SUPERSEDED_MAX);
+        Self { superseded, ..self.retire_previous() }
+    }
+
+    fn retire_previous(&self) -> Self {
+        let mut next = Self { is_replacing: false, ..self.clone() };
         next.retired.extend(next.previous.take().map(|key| derive(&*key, WRAPPING)));
         next
+    }
+
+    /// The seeds of all authorities, the newest first, and how many of them are trusted.
+    pub(super) fn authority_seeds(&self) -> (Vec<Key>, usize) {
+        let trusted = self.derived(AUTHORITY);
+        ([trusted.as_slice(), &self.superseded].concat(), trusted.len())
+    }
+
+    pub(super) const fn pinned(&self) -> &BTreeSet<Fingerprint> {
+        &self.pinned
+    }
+
+    /// A description for logs, which reveals nothing.
+    pub fn describe(&self) -> String {
+        let superseded = self.has_superseded().then(|| {
+            format!(
+                ", superseded authorities: {}, pinned certificates: {}",
+                self.superseded.len(),
+                self.pinned.len()
+            )
+        });
+        format!("id {}{}", self.ids().join(", also trusting id "), superseded.unwrap_or_default())
     }
 
     /// Public names of the trusted secrets, the current one first. A witness has the same.
@@ -149,8 +233,8 @@ impl ClusterSecret {
     }
 }
 
-fn encode(key: &Key) -> String {
-    BASE64.encode([&key[..], &crc32fast::hash(&**key).to_be_bytes()].concat())
+fn encode(key: &[u8; 32]) -> String {
+    BASE64.encode([&key[..], &crc32fast::hash(key).to_be_bytes()].concat())
 }
 
 fn decode(text: &str) -> Option<Key> {

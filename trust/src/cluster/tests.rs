@@ -74,12 +74,116 @@ fn a_restart_keeps_the_policy_and_a_failed_write_never_opens_a_server() {
     }
 }
 
+fn identify(secret: &ClusterSecret, certificate: &IssuedCertificate) -> Option<Subject> {
+    credentials(secret).authority().identify(&certificate.certified.cert)
+}
+
+#[test]
+fn a_certificate_says_which_kind_of_user_it_is_for() {
+    let own = credentials(&ClusterSecret::generate());
+    let (authority, seen) = (own.authority(), own.authority().seen());
+    let issued =
+        [Authority::issue_client, Authority::issue_registry_client, Authority::issue_unmarked_client].map(
+            |issue| authority.identify(&issue(authority, "ops").unwrap().certified.cert).unwrap().to_string(),
+        );
+    assert_eq!(issued, ["user ops", "registry user ops", "user or registry user ops"]);
+    assert_eq!(authority.identify(&own.identity().certified.cert), Some(Subject::Server));
+    assert_eq!(seen.borrow().len(), 3);
+}
+
+#[test]
+fn a_replacement_opens_only_for_its_recipients() {
+    let old = ClusterSecret::generate();
+    let [server, witness, former] = [(); 3].map(|()| ExchangeKey::generate());
+    let recipient = |key: &ExchangeKey, is_witness| Recipient { key: key.public().to_vec(), is_witness };
+    let policy = Policy { epoch: 1, mode: Mode::Required, secret: old.replacing([].into()) };
+    let record = policy.seal_for(&[recipient(&server, false), recipient(&witness, true)]);
+    assert_eq!(Policy::open_as(&record, &old, &server).as_ref(), Some(&policy));
+    assert_eq!(Policy::open_as(&record, &old.for_witness(), &witness), Some(policy.for_witness()));
+    assert_eq!(Policy::open(&record, &policy.secret).as_ref(), Some(&policy));
+    for record in [record, policy.seal(), policy.for_witness().seal()] {
+        assert_eq!(Policy::open_as(&record, &old, &former), None);
+        assert_eq!(Policy::open_as(&record, &old.for_witness(), &former), None);
+        assert_eq!(Policy::open_as(&record, &old, &witness), None);
+    }
+    let forged = Policy { secret: ClusterSecret::generate().replacing([].into()), ..policy };
+    assert_eq!(Policy::open_as(&forged.seal_for(&[recipient(&server, false)]), &old, &server), None);
+}
+
+#[test]
+fn a_replaced_secret_keeps_its_clients_and_makes_no_new_ones() {
+    let old = ClusterSecret::generate();
+    let former = credentials(&old);
+    let [known, forged] = [(); 2].map(|()| former.authority().issue_client("ops").unwrap());
+    let pinned = || [Fingerprint::of(known.leaf())].into();
+    let both = old.replacing(pinned());
+    assert!(accepts(&old, &both) && accepts(&both, &old));
+    let new = both.supersede_previous();
+    let again = new.rotated().replacing(pinned()).supersede_previous();
+    for secret in [&new, &new.rotated(), &again] {
+        assert_eq!(ClusterSecret::parse(secret.to_text().as_bytes()).as_ref(), Ok(secret));
+        assert!(accepts(&old, secret), "a client that has the old ca.pem trusts the servers");
+        assert!(matches!(identify(secret, &known), Some(Subject::User { .. })));
+        assert_eq!(identify(secret, &forged), Some(Subject::Superseded));
+        assert_eq!(identify(secret, former.identity()), Some(Subject::Superseded));
+        assert!(!accepts(&secret.for_witness(), &old.for_witness()), "the peer ports");
+    }
+    assert_eq!(credentials(&new).authority().pem().matches("BEGIN").count(), 1);
+    assert_eq!(identify(&new.without_previous(), &known), None);
+    assert_eq!(*new.unwrap("/a", &old.wrap("/a", b"value")).unwrap(), b"value");
+}
+
+#[test]
+fn the_authority_file_changes_with_the_secret_only() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = || {
+        Trust::open(TrustOptions { data_dir: Some(dir.path().to_owned()), ..TrustOptions::default() })
+            .unwrap()
+    };
+    let path = dir.path().join(AUTHORITY_FILE);
+    let read = || std::fs::read_to_string(&path).unwrap();
+    start().generate_secret().unwrap();
+    let first = read();
+    let policy = start().policy().unwrap();
+    assert_eq!(read(), first);
+    std::fs::write(&path, &first[..first.len() / 2]).unwrap();
+    start().apply(&policy).unwrap();
+    assert!(read().trim_end().ends_with("-----"), "a truncated file is written again");
+    start().apply(&Policy { secret: policy.secret.rotated(), ..policy }).unwrap();
+    assert_eq!(read().matches("BEGIN").count(), 2);
+}
+
+#[test]
+fn failed_logins_do_not_crowd_out_a_change_of_the_mode() {
+    let trust = Trust::fixed(Mode::Required, ClusterSecret::generate());
+    (0..5000).for_each(|_| trust.report_failed_login(([10, 0, 0, 1], 1).into(), "digest", None));
+    trust.apply(&Policy { epoch: 1, mode: Mode::Open, ..trust.policy().unwrap() }).unwrap();
+    let notices = trust.take_notices();
+    assert!(notices.len() < 5000 && trust.take_notices().is_empty());
+    assert!(matches!(
+        notices.last(),
+        Some(Notice::PolicyChanged { modes: [Mode::Required, Mode::Open], .. })
+    ));
+}
+
 proptest! {
+    #[test]
+    fn only_its_recipient_opens_an_unchanged_message(plain: Vec<u8>, at: prop::sample::Index) {
+        let key = ExchangeKey::generate();
+        let mut sealed = ExchangeKey::seal(key.public(), &plain).unwrap();
+        prop_assert_eq!(&*key.open(&sealed).unwrap(), &plain);
+        prop_assert!(ExchangeKey::generate().open(&sealed).is_none());
+        let at = at.index(sealed.len());
+        prop_assert!(key.open(&sealed[..at]).is_none());
+        sealed[at] ^= 1;
+        prop_assert!(key.open(&sealed).is_none());
+    }
+
     #[test]
     fn a_changed_character_is_noticed_and_not_quoted(at in 0..64_usize, character in b'0'..b'z') {
         let mut text = ClusterSecret::generate().to_text().as_bytes().to_vec();
         prop_assume!(std::mem::replace(&mut text[at], character) != character);
-        let error = ClusterSecret::parse(&text).unwrap_err();
+        let error = ClusterSecret::parse(&text).unwrap_err().to_string();
         prop_assert!(!error.contains(std::str::from_utf8(&text[30..40]).unwrap()));
     }
 }

@@ -1,13 +1,15 @@
-//! What an audit entry says. Names only: never config values, passwords or records.
+//! What an audit entry says. Never config values, passwords or records.
 
 use std::net::SocketAddr;
 
 use serde::Serialize;
 
-use crate::security::identity::Identity;
+use crate::security::identity::{Identity, Principal};
 
 /// Characters of a name that are kept.
 const NAME_MAX: usize = 400;
+/// Characters of an action, a reason, an error or a changed value.
+pub(super) const ITEM_LENGTH_MAX: usize = 2000;
 
 /// A text that a client chose, bounded and on one line.
 pub(crate) fn printable(text: &str) -> String {
@@ -22,11 +24,26 @@ pub(super) fn one_line(text: &str, length: usize) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum EventKind {
-    /// An administrative request was handled.
+    /// An administrative request was handled, or a change was seen in the registry.
     Change,
     Denied,
     Allowed,
     LoginFailed,
+}
+
+/// One changed value; `None` where it didn't exist.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(crate) struct Transition {
+    subject: String,
+    before: Option<String>,
+    after: Option<String>,
+}
+
+impl Transition {
+    pub(crate) fn new(subject: &str, before: Option<String>, after: Option<String>) -> Self {
+        let [before, after] = [before, after].map(|value| value.map(|text| one_line(&text, ITEM_LENGTH_MAX)));
+        Self { subject: printable(subject), before, after }
+    }
 }
 
 /// Who did what.
@@ -44,6 +61,8 @@ pub(crate) struct Event {
     pub reasons: Vec<String>,
     /// What failed of a change.
     pub errors: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<Transition>,
 }
 
 impl Event {
@@ -59,6 +78,21 @@ impl Event {
             actions: Vec::new(),
             reasons: Vec::new(),
             errors: Vec::new(),
+            changes: Vec::new(),
+        }
+    }
+
+    /// A change that didn't come through this broker. Only a holder of the secret can have made it.
+    pub(super) fn observed(action: String, change: Transition) -> Self {
+        let identity = Identity { principal: Principal::Server, ..Identity::default() };
+        Self {
+            host: String::new(),
+            listener: String::new(),
+            mechanism: String::new(),
+            api: "Registry".to_owned(),
+            actions: vec![action],
+            changes: vec![change],
+            ..Self::new(EventKind::Change, &identity, SocketAddr::from(([0; 4], 0)))
         }
     }
 }

@@ -4,6 +4,7 @@
 mod chain;
 mod event;
 mod topic;
+mod transition;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -12,16 +13,19 @@ use std::time::Duration;
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::BrokerId;
 use loggos_registry::clock;
-use loggos_trust::{Mode, Trust};
+use loggos_trust::{Mode, Notice, Trust};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::authorizer::{Action, Authorizer};
 use super::identity::{Identity, Principal};
 use chain::Link;
 pub use chain::{Chain, Verifier};
-pub(crate) use event::{Event, EventKind, printable};
+use event::ITEM_LENGTH_MAX;
+pub(crate) use event::{Event, EventKind, Transition, printable};
 pub(crate) use topic::TopicWriter;
+pub use transition::Transitions;
 
 /// The topic of audit entries. It has one partition.
 pub const TOPIC: &str = "__loggos_audit";
@@ -39,8 +43,10 @@ const FLUSH_DEADLINE: Duration = Duration::from_secs(2);
 const QUEUE_BYTES: usize = 8 << 20;
 /// Actions, reasons and errors in one entry. A larger change has several entries.
 const ITEMS_MAX: usize = 25;
-/// Characters of each. Together these keep an entry below the largest batch of the topic.
-const ITEM_LENGTH_MAX: usize = 2000;
+/// Changed values in one entry. With [`ITEM_LENGTH_MAX`], these keep an entry below the largest batch of the topic.
+const CHANGES_MAX: usize = 8;
+/// The listener in entries about the coordinator's port.
+const COORDINATOR: &str = "COORDINATOR";
 
 /// Whether the action is denied because it is on the audit topic, whatever that topic's ACLs say.
 pub fn protects(authorizer: &Authorizer, action: Action<'_>, resource: Resource<'_>) -> bool {
@@ -81,18 +87,25 @@ struct Queue {
     bytes: usize,
 }
 
+/// The events of this interval, and how often each has happened since its entry.
+type Repeats = BTreeMap<EventKind, BTreeMap<Event, u64>>;
+
 /// A broker's audit log.
 pub struct Audit {
     level: Level,
     trust: Trust,
     next: Mutex<Link>,
-    /// The events of this interval, and how often each has happened since its entry.
-    repeats: Mutex<BTreeMap<EventKind, BTreeMap<Event, u64>>>,
+    /// Held while an event is recorded, so that none follows the switch to mode `open`.
+    repeats: Mutex<Repeats>,
     queue: watch::Sender<Queue>,
 }
 
 impl Audit {
     pub(super) fn new(me: BrokerId, level: Level, trust: Trust) -> Self {
+        if trust.options().is_unused {
+            // The policy that a new server starts with is no change.
+            trust.take_notices();
+        }
         let next = Mutex::new(Link::first(me.raw(), clock::now().raw()));
         Self { level, trust, next, repeats: Mutex::default(), queue: watch::Sender::default() }
     }
@@ -110,12 +123,7 @@ impl Audit {
 
     /// Records a failed login.
     pub fn login_failed(&self, peer: SocketAddr, listener: &str, mechanism: &str, user: Option<&str>) {
-        let principal = user.map_or(Principal::Unauthenticated, Principal::user);
-        let identity = Identity { principal, listener: listener.into(), ..Identity::default() };
-        self.record(Event {
-            mechanism: printable(mechanism),
-            ..Event::new(EventKind::LoginFailed, &identity, peer)
-        });
+        self.record(failed_login(peer, listener, mechanism, user));
     }
 
     /// Records a command that came through the HTTP port.
@@ -124,12 +132,24 @@ impl Audit {
         self.record(Event { api, actions, errors, ..Event::new(EventKind::Change, identity, peer) });
     }
 
+    /// Records a change that didn't come through this broker.
+    pub(super) fn observed(&self, action: String, change: Transition) {
+        self.record(Event::observed(action, change));
+    }
+
     pub(crate) fn record(&self, event: Event) {
+        if self.records(event.event) {
+            let mut repeats = self.repeats.lock();
+            self.record_notices(&mut repeats);
+            self.record_locked(&mut repeats, event);
+        }
+    }
+
+    fn record_locked(&self, repeats: &mut Repeats, event: Event) {
         match event.event {
             kind if !self.records(kind) => {}
             EventKind::Change => self.record_change(event),
             kind => {
-                let mut repeats = self.repeats.lock();
                 let seen = repeats.entry(kind).or_default();
                 if let Some(count) = seen.get_mut(&event) {
                     *count += 1;
@@ -143,10 +163,39 @@ impl Audit {
         }
     }
 
+    fn record_notices(&self, repeats: &mut Repeats) {
+        for notice in self.trust.take_notices() {
+            match notice {
+                Notice::LoginFailed { peer, mechanism, user } => {
+                    self.record_locked(repeats, failed_login(peer, COORDINATOR, mechanism, user.as_deref()));
+                }
+                Notice::PolicyChanged { modes, secrets } => self.record_policy(repeats, modes, secrets),
+            }
+        }
+    }
+
+    fn record_policy(&self, repeats: &mut Repeats, modes: [Mode; 2], [old, new]: [String; 2]) {
+        if self.level == Level::Off || (self.level == Level::IfRequired && !modes.contains(&Mode::Required)) {
+            return;
+        }
+        if old != new {
+            let change = Transition::new("cluster secret", Some(old), Some(new));
+            self.record_change(Event::observed("rotate the cluster secret".to_owned(), change));
+        }
+        let [before, after] = modes;
+        if before != after {
+            self.append_repeats(repeats);
+            let change = Transition::new("security mode", Some(before.to_string()), Some(after.to_string()));
+            self.record_change(Event::observed(format!("change the security mode to {after}"), change));
+        }
+    }
+
     fn record_change(&self, mut event: Event) {
         let mut lists = [&mut event.actions, &mut event.reasons, &mut event.errors]
             .map(|list| std::mem::take(list).into_iter());
-        while lists.iter().any(|list| !list.as_slice().is_empty()) {
+        let mut changes = std::mem::take(&mut event.changes).into_iter();
+        while changes.len() > 0 || lists.iter().any(|list| !list.as_slice().is_empty()) {
+            event.changes = changes.by_ref().take(CHANGES_MAX).collect();
             [event.actions, event.reasons, event.errors] = lists.each_mut().map(|list| {
                 list.take(ITEMS_MAX).map(|item| event::one_line(&item, ITEM_LENGTH_MAX)).collect()
             });
@@ -168,17 +217,23 @@ impl Audit {
         });
     }
 
-    /// Writes an entry for each repeated event, once in each interval.
-    pub(super) async fn merge_repeats(&self) {
+    /// Records the server's notices, and the repeats of each interval.
+    pub(super) async fn run(&self) {
+        let mut next_merge = Instant::now() + MERGE_INTERVAL;
         loop {
-            tokio::time::sleep(MERGE_INTERVAL).await;
-            self.append_repeats();
+            if tokio::time::timeout_at(next_merge, self.trust.noticed()).await.is_ok() {
+                self.record_notices(&mut self.repeats.lock());
+            }
+            if Instant::now() >= next_merge {
+                self.append_pending();
+                next_merge = Instant::now() + MERGE_INTERVAL;
+            }
         }
     }
 
     /// Before a shutdown: writes the pending repeats, and gives the topic a moment to take everything.
     pub(crate) async fn flush(&self) {
-        self.append_repeats();
+        self.append_pending();
         let mut queue = self.queue.subscribe();
         if tokio::time::timeout(FLUSH_DEADLINE, queue.wait_for(|queue| queue.entries.is_empty()))
             .await
@@ -188,14 +243,26 @@ impl Audit {
         }
     }
 
-    fn append_repeats(&self) {
-        for seen in self.repeats.lock().values_mut() {
+    fn append_pending(&self) {
+        let mut repeats = self.repeats.lock();
+        self.record_notices(&mut repeats);
+        self.append_repeats(&mut repeats);
+    }
+
+    fn append_repeats(&self, repeats: &mut Repeats) {
+        for seen in repeats.values_mut() {
             seen.retain(|_, count| *count > 0);
             for (event, count) in seen {
                 self.append(event, std::mem::take(count));
             }
         }
     }
+}
+
+fn failed_login(peer: SocketAddr, listener: &str, mechanism: &str, user: Option<&str>) -> Event {
+    let principal = user.map_or(Principal::Unauthenticated, Principal::user);
+    let identity = Identity { principal, listener: listener.into(), ..Identity::default() };
+    Event { mechanism: printable(mechanism), ..Event::new(EventKind::LoginFailed, &identity, peer) }
 }
 
 fn count_dropped(reason: &'static str) {

@@ -1,4 +1,4 @@
-//! This broker's copy of the ACLs, users and quotas in the registry, and the changes to them.
+//! This broker's copy of the ACLs, users of both kinds and quotas in the registry, and the changes to them.
 //!
 //! Watches keep the copy current within milliseconds. A caller that is about to refuse a client calls
 //! [`Store::refresh`] first, so a user or an ACL works on every broker as soon as its creation is acknowledged.
@@ -23,6 +23,7 @@ use loggos_registry::{Registry, RegistryError};
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::{Mutex, Notify, watch};
 
+use super::audit::Transitions;
 use super::authorizer::Policy;
 use crate::config::Configs;
 use crate::controller::AdminError;
@@ -170,8 +171,13 @@ impl Store {
     ///
     /// # Errors
     /// Those of `change` and of the registry.
-    pub async fn alter_user(&self, user: &str, change: ConfigChange<'_>) -> Result<(), AdminError> {
-        self.alter_entity(&ClientEntity::user(user), change).await
+    pub async fn alter_user(
+        &self,
+        user: &str,
+        change: ConfigChange<'_>,
+        log: &Transitions,
+    ) -> Result<(), AdminError> {
+        self.alter_entity(&ClientEntity::user(user), change, log).await
     }
 
     /// Changes an entity's configs by compare-and-set, and waits until the state has them.
@@ -182,6 +188,7 @@ impl Store {
         &self,
         entity: &ClientEntity,
         change: ConfigChange<'_>,
+        log: &Transitions,
     ) -> Result<(), AdminError> {
         let path = access::entity_path(entity);
         if path.len() > PATH_BYTES_MAX {
@@ -203,7 +210,10 @@ impl Store {
             self.registry.create_parents(&path).await?;
             match self.registry.set_configs(&path, &configs, node.map(|node| node.version)).await {
                 Err(RegistryError::Conflict) if back_off(&mut attempt).await => {}
-                written => break written?,
+                written => {
+                    written?;
+                    break log.configs(entity, &before, &configs);
+                }
             }
         }
         self.catch_up().await;
@@ -215,6 +225,7 @@ impl Store {
         &self,
         change: AclChange,
         acls: Vec<Acl>,
+        log: &Transitions,
     ) -> BTreeMap<ResourcePattern, AdminError> {
         let mut patterns: BTreeMap<ResourcePattern, BTreeSet<AclEntry>> = BTreeMap::new();
         for Acl { pattern, entry } in acls {
@@ -222,7 +233,7 @@ impl Store {
         }
         let _writing = self.shared.writing.lock().await;
         let writes = futures::stream::iter(patterns).map(|(pattern, entries)| async move {
-            self.alter_pattern(change, &pattern, &entries).await.err().map(|error| (pattern, error))
+            self.alter_pattern(change, &pattern, &entries, log).await.err().map(|error| (pattern, error))
         });
         let failures = writes.buffer_unordered(WRITES).filter_map(std::future::ready).collect().await;
         if let Err(error) = self.registry.purge_acl_notifications().await {
@@ -237,6 +248,7 @@ impl Store {
         change: AclChange,
         pattern: &ResourcePattern,
         entries: &BTreeSet<AclEntry>,
+        log: &Transitions,
     ) -> Result<(), AdminError> {
         let mut attempt = 0;
         loop {
@@ -246,14 +258,14 @@ impl Store {
             if after == before {
                 return Ok(());
             }
-            let record = AclRecord::new(after.into_iter().collect());
+            let record = AclRecord::new(after.iter().cloned().collect());
             if change == AclChange::Create && record.to_bytes().len() > NODE_BYTES_MAX {
                 let message = format!("The ACLs of {pattern} would exceed {NODE_BYTES_MAX} bytes.");
                 return Err(AdminError::new(ErrorCode::POLICY_VIOLATION, message));
             }
             match self.registry.set_acls(pattern, &record, version).await {
                 Err(RegistryError::Conflict) if back_off(&mut attempt).await => {}
-                written => return Ok(written?),
+                written => return Ok(written.map(|()| log.acls(pattern, &before, &after))?),
             }
         }
     }

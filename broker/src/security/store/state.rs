@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use loggos_protocol::acl::{ANY_USER, AclEntry, Operation, Permission, WILDCARD};
 use loggos_protocol::quota::{ClientEntity, EntityName, QuotaType};
 use loggos_protocol::registry::access::{self, AclRecord};
+use loggos_protocol::registry::policy_path::{FORMER_REGISTRY_USERS, REGISTRY_USERS};
 use loggos_protocol::registry::record::{ConfigRecord, Record};
 use loggos_registry::Znode;
 
@@ -23,12 +24,22 @@ pub struct State {
     pub quotas: BTreeMap<ClientEntity, BTreeMap<QuotaType, f64>>,
     /// The configs of the users that have any.
     pub(super) users: BTreeMap<String, Configs>,
+    /// The sealed registry users, by name.
+    pub(crate) registry_users: BTreeMap<String, Vec<u8>>,
+    /// The nodes of deleted or replaced registry users that had an unmarked certificate, by name.
+    pub(crate) former_registry_users: BTreeMap<String, Vec<u8>>,
 }
 
 impl State {
     pub(super) fn new(policy: Policy, nodes: Nodes) -> Self {
         let authorizer = Authorizer::new(policy, Vec::new());
-        let mut state = Self { authorizer, quotas: BTreeMap::new(), users: BTreeMap::new() };
+        let mut state = Self {
+            authorizer,
+            quotas: BTreeMap::new(),
+            users: BTreeMap::new(),
+            registry_users: BTreeMap::new(),
+            former_registry_users: BTreeMap::new(),
+        };
         state.apply(nodes);
         state
     }
@@ -40,6 +51,14 @@ impl State {
                 self.authorizer.set(pattern, data.map(|data| entries(&path, &data)).unwrap_or_default());
             } else if let Some(entity) = access::entity_at(&path) {
                 self.set_configs(entity, data.map(|data| configs(&path, &data)).unwrap_or_default());
+            } else if let Some((parent, name)) = path.rsplit_once('/') {
+                let users = match parent {
+                    REGISTRY_USERS => &mut self.registry_users,
+                    FORMER_REGISTRY_USERS => &mut self.former_registry_users,
+                    _ => continue,
+                };
+                users.remove(name);
+                users.extend(data.map(|data| (name.to_owned(), data)));
             }
         }
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use loggos_protocol::registry::access;
+use loggos_protocol::registry::policy_path::{FORMER_REGISTRY_USERS, REGISTRY_USERS};
 use loggos_registry::{Registry, RegistryError, TreeWatch};
 use tokio::time::Instant;
 
@@ -18,6 +19,9 @@ use super::state::{Nodes, State};
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The least time between two syncs that denied clients cause.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The subtrees about the users of the coordinator's port.
+const REGISTRY_USER_ROOTS: [&str; 2] = [REGISTRY_USERS, FORMER_REGISTRY_USERS];
 
 /// The watches on the store's subtrees.
 pub(super) struct Watches {
@@ -32,13 +36,17 @@ pub(super) async fn load(registry: &Registry) -> Result<(Watches, Nodes), Regist
     let session = registry.session();
     session.sync().await?;
     let mut watches = Watches { events: Vec::new(), is_polling: false };
-    for root in access::ROOTS {
+    for root in access::ROOTS.into_iter().chain(REGISTRY_USER_ROOTS) {
         let watch = session.watch_tree(root).await?;
         watches.is_polling |= watch.is_polling();
         let next = |mut watch: TreeWatch| async move { Some((watch.changed().await, watch)) };
         watches.events.push(stream::unfold(watch, next).boxed());
     }
-    Ok((watches, registry.nodes(registry.access_paths().await?).await?))
+    let mut paths = registry.access_paths().await?;
+    for root in REGISTRY_USER_ROOTS {
+        paths.extend(session.children(root).await?.iter().map(|name| format!("{root}/{name}")));
+    }
+    Ok((watches, registry.nodes(paths).await?))
 }
 
 /// Follows changes and serves refreshes until it is aborted.

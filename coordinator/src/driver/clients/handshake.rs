@@ -39,8 +39,10 @@ impl Clients {
             return outbox.abort();
         }
         let timeout = replica.options.session_timeout(connect.timeout_ms);
-        let login = Login::new(replica, transport);
+        let login = Login::new(replica, transport, connect.session.raw() != 0);
         self.connections.insert(connection, Client::new(outbox, transport, login, timeout, &connect));
+        // A certificate can't be guessed, so its refusal is not delayed.
+        self.report_failed_login(replica, connection);
         let read_only =
             replica.leaderless.is_some() && replica.options.read_only && connect.read_only == Some(true);
         let seen = connect.last_zxid_seen;
@@ -110,7 +112,7 @@ impl Clients {
             // A restored backup knows the session too, and its zxids catch up with those of the lost history.
             && !self.foreign.iter().any(|(foreign, ..)| *foreign == session)
         {
-            self.outputs.push_back(Output::Touch(session));
+            self.outputs.extend(client.login.keeps_session_alive(replica).then_some(Output::Touch(session)));
             let before = replica.tree.attachment(session).unwrap_or_default().fence;
             Command::Attach { session, before, fence }
         } else if handshake.synced {
@@ -155,7 +157,7 @@ impl Clients {
         client.accept_session(session, password, Stage::Open);
         client.note_last(Call { xid: 0, op: op::CREATE_SESSION, at }, tree.zxid());
         self.by_session.insert(session, connection);
-        self.outputs.push_back(Output::Touch(session));
+        self.outputs.extend(client.login.keeps_session_alive(replica).then_some(Output::Touch(session)));
         early.into_iter().for_each(|arrival| self.on_request(replica, connection, arrival));
     }
 

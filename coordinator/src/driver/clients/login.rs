@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::Zxid;
+use loggos_protocol::quota::ClientEntity;
+use loggos_protocol::registry::access::entity_path;
 use loggos_protocol::registry::policy_path;
 use loggos_protocol::zookeeper::{ErrorCode, Id, JuteError, Reply, Request};
 use loggos_trust::sasl::{self, digest_md5};
@@ -15,6 +17,22 @@ use crate::wire::request::{self, Transport};
 
 /// In mode `required`, a client has this long to log in.
 const LOGIN_DEADLINE: Duration = Duration::from_secs(10);
+/// The seconds by which the clocks and steps of one command that creates a user may differ.
+const CREATION_SLACK: i64 = 5;
+/// Characters of a claimed name that are kept.
+const NAME_MAX: usize = 400;
+
+/// An attempt to log in that has failed.
+pub(super) struct Failure {
+    pub mechanism: &'static str,
+    pub user: Option<String>,
+}
+
+impl Failure {
+    fn new(mechanism: &'static str, user: Option<&str>) -> Self {
+        Self { mechanism, user: user.map(|name| name.chars().take(NAME_MAX).collect()) }
+    }
+}
 
 /// The identities of one connection.
 pub(super) struct Login {
@@ -27,6 +45,10 @@ pub(super) struct Login {
     since: Instant,
     /// Whether all its requests, and so all its watches, were checked.
     always_checked: bool,
+    /// Whether it has resumed a session, which may hold another login's locks.
+    has_resumed: bool,
+    /// The last attempt, if it has failed and is not reported yet.
+    pub failure: Option<Failure>,
 }
 
 struct User {
@@ -37,19 +59,21 @@ struct User {
 }
 
 impl Login {
-    pub fn new(replica: &Replica, transport: &Transport) -> Self {
+    pub fn new(replica: &Replica, transport: &Transport, has_resumed: bool) -> Self {
         // For ACLs, an IPv4 client on an IPv6 socket is an IPv4 client.
         let mut ids = vec![id("ip", &transport.peer.ip().to_canonical().to_string())];
-        let mut user = None;
+        let (mut user, mut failure) = (None, None);
         match &transport.subject {
             Some(Subject::Server) => ids.push(id("super", "")),
-            Some(Subject::User { name, issued_at }) => {
-                user = find_user(replica, name).filter(|user| user.record.not_before <= *issued_at);
+            Some(subject) => {
+                user = holder(replica, subject);
                 ids.extend(user.as_ref().map(|_| id("x509", &transport.distinguished_name)));
+                failure = user.is_none().then(|| Failure::new("certificate", subject.user_name()));
             }
             None => {}
         }
-        Self { ids, is_tls: transport.is_tls, user, nonce: None, since: Instant::now(), always_checked: true }
+        let (is_tls, since) = (transport.is_tls, Instant::now());
+        Self { ids, is_tls, user, nonce: None, since, always_checked: true, has_resumed, failure }
     }
 
     /// Whether it is a server, or has proved `--super-digest`.
@@ -60,6 +84,11 @@ impl Login {
     /// Whether mode `required` would serve it.
     pub fn is_authenticated(&self) -> bool {
         self.is_tls && (self.user.is_some() || self.is_super())
+    }
+
+    /// Whether its requests keep its session alive. Without this, a revoked user would hold its locks by reconnecting.
+    pub fn keeps_session_alive(&self, replica: &Replica) -> bool {
+        !self.has_resumed || replica.trust.mode() != Mode::Required || self.is_authenticated()
     }
 
     /// Checks a request against the mode and the user's subtrees.
@@ -96,7 +125,12 @@ impl Login {
             && self.user.is_none()
             && let Some((name, password)) = String::from_utf8_lossy(auth).split_once(':')
         {
-            self.user = find_user(replica, name).filter(|user| user.record.has_password(name, password));
+            let known = find_user(replica, name);
+            let is_login = known.is_some() || replica.trust.mode() == Mode::Required;
+            self.user = known.filter(|user| user.record.has_password(name, password));
+            if is_login && self.user.is_none() && !self.is_super() {
+                self.failure = Some(Failure::new("digest", Some(name)));
+            }
         }
         Ok(Reply::Empty)
     }
@@ -104,7 +138,15 @@ impl Login {
     /// Handles a SASL token. The reply's token has the same encoding as a path.
     pub fn sasl(&mut self, replica: &Replica, token: &[u8]) -> Result<Reply, ErrorCode> {
         let reply = match self.nonce.take() {
-            Some(nonce) => self.verify_response(replica, &nonce, token),
+            Some(nonce) => {
+                let response = digest_md5::Response::parse(token);
+                let reply = response.as_ref().and_then(|response| self.verify(replica, &nonce, response));
+                if reply.is_none() {
+                    self.failure =
+                        Some(Failure::new("DIGEST-MD5", response.as_ref().map(digest_md5::Response::user)));
+                }
+                reply
+            }
             None if token.is_empty() && replica.trust.credentials().is_some() => {
                 Some(digest_md5::challenge(self.nonce.insert(sasl::nonce())))
             }
@@ -113,8 +155,7 @@ impl Login {
         reply.map(Reply::Path).ok_or(ErrorCode::AUTH_FAILED)
     }
 
-    fn verify_response(&mut self, replica: &Replica, nonce: &str, token: &[u8]) -> Option<String> {
-        let response = digest_md5::Response::parse(token)?;
+    fn verify(&mut self, replica: &Replica, nonce: &str, response: &digest_md5::Response) -> Option<String> {
         let user = find_user(replica, response.user())?;
         let reply = response.verify(nonce, &user.record.password_hash?)?;
         self.ids = request::with_proved(&self.ids, vec![id("sasl", &user.name)]).ok()?;
@@ -137,6 +178,28 @@ impl Login {
 
 fn id(scheme: &str, id: &str) -> Id {
     Id { scheme: scheme.to_owned(), id: id.to_owned() }
+}
+
+/// The user that a certificate logs in as.
+fn holder(replica: &Replica, subject: &Subject) -> Option<User> {
+    match subject {
+        Subject::RegistryUser { name, issued_at } => {
+            find_user(replica, name).filter(|user| user.record.not_before <= *issued_at)
+        }
+        // It must date from this user's creation, when no Kafka user of that name could have been given it.
+        Subject::UnmarkedUser { name, issued_at } => {
+            let user = find_user(replica, name)?;
+            let since = user.record.unmarked_since()?;
+            let stored = replica.tree.stat(&user.path)?.mtime_ms / 1000;
+            let is_own = (since..=since.max(stored).saturating_add(CREATION_SLACK)).contains(issued_at);
+            // That node outlives a deleted Kafka user.
+            let namesake = replica.tree.stat(&entity_path(&ClientEntity::user(name)));
+            let is_ambiguous =
+                namesake.is_some_and(|node| node.ctime_ms / 1000 - CREATION_SLACK <= *issued_at);
+            (is_own && !is_ambiguous).then_some(user)
+        }
+        Subject::Server | Subject::User { .. } | Subject::Superseded => None,
+    }
 }
 
 fn find_user(replica: &Replica, name: &str) -> Option<User> {

@@ -5,6 +5,7 @@
 //! | `client` | the state of one connection |
 //! | `handshake` | creating sessions, and moving them to this server |
 //! | `login` | who a client is, and whether it may send a request |
+//! | `failed_logins` | their audit and their delay |
 //! | `requests` | each client's requests and replies, in order |
 //! | `reconfig` | a client's `reconfig` in that order |
 //! | `statistics` | counters for four-letter words |
@@ -13,6 +14,7 @@
 //! fence and the command's number make duplicates harmless.
 
 mod client;
+mod failed_logins;
 mod handshake;
 mod login;
 mod reconfig;
@@ -26,6 +28,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::reply::encode_notification;
+use loggos_trust::Backoff;
 
 use super::TURN_TIME;
 use super::replica::Replica;
@@ -36,6 +39,7 @@ use crate::peer::handshake::ReconfigRequest;
 use crate::tree::{Applied, Command, Fence};
 use crate::watches::{ConnectionId, Watches};
 use client::{Client, Stage};
+use failed_logins::Delayed;
 use reconfig::Reconfig;
 use statistics::Statistics;
 
@@ -70,6 +74,9 @@ pub(super) struct Clients {
     /// Sessions of another cell with their last zxid, and when they first came here; oldest first.
     foreign: VecDeque<(SessionId, Zxid, Instant)>,
     reconfigs: BTreeMap<ConnectionId, Reconfig>,
+    /// Connections that wait after a failed login.
+    delayed: BTreeMap<ConnectionId, Delayed>,
+    backoff: Backoff,
     watches: Watches,
     /// Read barriers under way, for a `sync` or a handshake.
     barriers: BTreeMap<ReadId, ConnectionId>,
@@ -237,6 +244,7 @@ impl Clients {
             }
         }
         self.expire_handshakes(replica);
+        self.resume_delayed(replica);
         self.tick_reconfigs(replica);
         if !replica.view.leader.is_none() {
             self.outputs.extend(self.refused_barriers.drain(..).map(Output::Barrier));
@@ -333,6 +341,7 @@ impl Clients {
     fn release(&mut self, connection: ConnectionId) {
         self.watches.remove_connection(connection);
         self.reconfigs.remove(&connection);
+        self.delayed.remove(&connection);
         self.ahead.retain(|(id, ..)| *id != connection);
         let Some(client) = self.connections.get_mut(&connection) else { return };
         self.unapplied -= client.unapplied.len();

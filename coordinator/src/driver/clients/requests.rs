@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use loggos_protocol::ids::Zxid;
-use loggos_protocol::registry::policy_path::POLICY_IN_FORCE;
+use loggos_protocol::registry::policy_path::{POLICY, POLICY_IN_FORCE};
 use loggos_protocol::zookeeper::broker_session::TIMEOUT_MIN;
 use loggos_protocol::zookeeper::code::{XID_AUTH, XID_PING, op};
 use loggos_protocol::zookeeper::reply::encode_notification;
@@ -23,6 +23,9 @@ impl Clients {
     pub fn on_request(&mut self, replica: &Replica, connection: ConnectionId, arrival: Arrival) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         self.heard.insert(connection);
+        if let Some(delayed) = self.delayed.get_mut(&connection) {
+            return delayed.later.push(arrival);
+        }
         match &mut client.stage {
             Stage::Open | Stage::ReadOnly => {}
             Stage::Opening(handshake) => return handshake.early.push(arrival),
@@ -48,7 +51,8 @@ impl Clients {
                 Classified::Refused { code: ErrorCode::NO_AUTH, last: false }
             }
         };
-        if !matches!(request, Classified::Ping) && !read_only {
+        let keeps_alive = client.login.keeps_session_alive(replica);
+        if !matches!(request, Classified::Ping) && !read_only && keeps_alive {
             self.outputs.push_back(Output::Touch(session));
         }
         let refuse = |code| (Progress::Decided(Err(code)), false);
@@ -58,6 +62,8 @@ impl Clients {
                 self.dirty.insert(connection);
                 return;
             }
+            // A response would promise the session a full timeout.
+            Classified::Ping if !keeps_alive => return client.outbox.answered(),
             Classified::Ping => return self.outputs.push_back(Output::Ping { connection, session, at }),
             Classified::Command { last: true, .. } if read_only => {
                 (Progress::Decided(Ok(Reply::Empty)), true)
@@ -84,16 +90,30 @@ impl Clients {
             Classified::Reconfig(request) => return self.start_reconfig(replica, connection, call, request),
             Classified::Auth { scheme, auth } => {
                 let outcome = client.login.add_auth(replica, &scheme, &auth);
-                self.after_login(connection, scheme, outcome)
+                let (state, last) = self.after_login(replica, connection, scheme, outcome);
+                return self.answer_login(
+                    replica,
+                    connection,
+                    Pending { call, state, last, _permit: permit },
+                );
             }
             Classified::Sasl(token) => {
                 let outcome = client.login.sasl(replica, &token);
-                self.after_login(connection, "sasl".to_owned(), outcome)
+                let (state, last) = self.after_login(replica, connection, "sasl".to_owned(), outcome);
+                return self.answer_login(
+                    replica,
+                    connection,
+                    Pending { call, state, last, _permit: permit },
+                );
             }
             Classified::Read(Request::GetData { path, .. })
                 if path == POLICY_IN_FORCE && client.login.is_super() =>
             {
-                let record = replica.trust.policy().map(|policy| policy.seal().into());
+                // During a replacement only the stored record is addressed to the brokers.
+                let record = replica.trust.policy().and_then(|policy| match policy.secret.is_replacing() {
+                    true => replica.tree.data(POLICY),
+                    false => Some(policy.seal().into()),
+                });
                 (Progress::Decided(Ok(Reply::Data(record, Stat::default()))), false)
             }
             Classified::Read(Request::GetData { path, .. }) if path == TIMEOUT_MIN => {
@@ -120,14 +140,20 @@ impl Clients {
     /// The reply to a step of a login, and whether it closes the connection.
     fn after_login(
         &mut self,
+        replica: &Replica,
         connection: ConnectionId,
         scheme: String,
         outcome: Outcome,
     ) -> (Progress, bool) {
         let has_failed = outcome.is_err();
-        if has_failed && let Some(client) = self.connections.get(&connection) {
+        let Some(client) = self.connections.get(&connection) else {
+            return (Progress::Decided(outcome), has_failed);
+        };
+        if has_failed {
             self.statistics.refused_identities += 1;
             self.log.report(client.peer, &Reason::Credentials { scheme });
+        } else if !client.is_read_only() && client.login.keeps_session_alive(replica) {
+            self.outputs.push_back(Output::Touch(client.session));
         }
         (Progress::Decided(outcome), has_failed)
     }
@@ -192,7 +218,7 @@ impl Clients {
         }
     }
 
-    fn answer_in_turn(&mut self, replica: &Replica, connection: ConnectionId, pending: Pending) {
+    pub(super) fn answer_in_turn(&mut self, replica: &Replica, connection: ConnectionId, pending: Pending) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         if pending.last {
             client.stage = Stage::Closing;

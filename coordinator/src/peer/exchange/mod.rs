@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use loggos_trust::{ExchangeKey, Mode, PeerTls, Policy, Trust, TrustError};
+use loggos_trust::{ExchangeKey, LegacyExchangeKey, Mode, PeerTls, Policy, SecretOrigin, Trust, TrustError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -46,8 +46,10 @@ struct State {
     grants: Vec<Grant>,
     /// Whether every listed server had a secret in the last round.
     is_complete: bool,
-    /// The data of the tree's policy node, until it is applied.
-    record: Option<Bytes>,
+    /// The data of the tree's policy node.
+    record: Bytes,
+    /// Whether that is still to be applied.
+    is_record_new: bool,
 }
 
 /// One server's side of the exchange.
@@ -55,7 +57,7 @@ struct State {
 pub(crate) struct SecretExchange {
     pub trust: Trust,
     /// Unset while the server takes no part in the exchange.
-    key: OnceLock<ExchangeKey>,
+    key: OnceLock<LegacyExchangeKey>,
     is_witness: bool,
     state: Mutex<State>,
     wake: Notify,
@@ -63,7 +65,8 @@ pub(crate) struct SecretExchange {
 
 impl SecretExchange {
     pub fn new(trust: Trust, is_witness: bool, list: ServerList) -> Self {
-        let key = if trust.mode() == Mode::Local { OnceLock::new() } else { ExchangeKey::generate().into() };
+        let key =
+            if trust.mode() == Mode::Local { OnceLock::new() } else { LegacyExchangeKey::generate().into() };
         Self {
             trust,
             key,
@@ -80,7 +83,8 @@ impl SecretExchange {
 
     /// The policy node has changed.
     pub fn set_record(&self, record: Bytes) {
-        self.state.lock().record = Some(record);
+        let mut state = self.state.lock();
+        (state.record, state.is_record_new) = (record, true);
         self.wake();
     }
 
@@ -96,7 +100,7 @@ impl SecretExchange {
 
     /// Answers another server. That brings a server in mode `local` into the exchange.
     pub fn announce(&self, needs_secret: bool) -> Option<Announcement> {
-        let is_first = self.key.get().is_none() && self.key.set(ExchangeKey::generate()).is_ok();
+        let is_first = self.key.get().is_none() && self.key.set(LegacyExchangeKey::generate()).is_ok();
         if is_first || needs_secret {
             self.wake();
         }
@@ -107,6 +111,8 @@ impl SecretExchange {
         let (state, policy) = (self.state.lock(), self.trust.policy());
         Some(Announcement {
             key: self.key.get()?.public().to_vec(),
+            hpke_key: Some(self.trust.exchange_key().public().to_vec()),
+            is_supplied: self.trust.origin() == SecretOrigin::Supplied,
             is_local: self.trust.mode() == Mode::Local,
             secret_ids: policy.as_ref().map(|policy| policy.secret.ids()).unwrap_or_default(),
             epoch: policy.map_or(0, |policy| policy.epoch),
@@ -164,13 +170,14 @@ impl SecretExchange {
             match action {
                 Action::Generate => self.change(Trust::generate_secret).await?,
                 Action::Accept { from, grant } => {
-                    self.apply(key.open(&from.key, &grant.sealed).and_then(|plain| Policy::decode(&plain)))
-                        .await?;
+                    let plain = match grant.is_hpke {
+                        true => self.trust.exchange_key().open(&grant.sealed),
+                        false => key.open(&from.key, &grant.sealed),
+                    };
+                    self.apply(plain.and_then(|plain| Policy::decode(&plain))).await?;
                 }
                 Action::Grant { to } => {
-                    let sealed =
-                        self.policy(to.is_witness).and_then(|policy| key.seal(&to.key, &policy.encode()));
-                    grants.extend(sealed.map(|sealed| Grant { recipient: to.key.clone(), sealed }));
+                    grants.extend(self.policy(to.is_witness).and_then(|policy| seal_grant(key, to, &policy)));
                 }
                 Action::FetchPolicy(position) => self.fetch_policy(&list.addresses[position]).await?,
                 Action::Raise(peer_tls) => self.change(move |trust| trust.raise_peer_tls(peer_tls)).await?,
@@ -183,18 +190,33 @@ impl SecretExchange {
         problem.map_or(Ok(()), |problem| Err(io::Error::other(problem)))
     }
 
+    /// The sealed policy for another server. During a replacement only the tree's record is addressed to it.
+    pub fn record(&self, for_witness: bool) -> Option<Bytes> {
+        let policy = self.policy(for_witness)?;
+        Some(if policy.secret.is_replacing() {
+            self.state.lock().record.clone()
+        } else {
+            policy.seal().into()
+        })
+    }
+
     /// The policy in force, as a witness or a full server may know it.
-    pub fn policy(&self, for_witness: bool) -> Option<Policy> {
+    fn policy(&self, for_witness: bool) -> Option<Policy> {
         self.trust.policy().map(|policy| if for_witness { policy.for_witness() } else { policy })
     }
 
     async fn apply_record(&self) -> io::Result<()> {
-        let Some(record) = self.state.lock().record.clone() else { return Ok(()) };
+        let record = {
+            let state = self.state.lock();
+            state.is_record_new.then(|| state.record.clone())
+        };
+        let Some(record) = record else { return Ok(()) };
         // A record that doesn't open is forged, or is replayed from the log and older than the secret.
         if let Some(policy) = self.open(&record).filter(|policy| policy.epoch > 0) {
             self.apply(Some(policy)).await?;
         }
-        self.state.lock().record.take_if(|latest| *latest == record);
+        let mut state = self.state.lock();
+        state.is_record_new = state.record != record;
         Ok(())
     }
 
@@ -204,7 +226,7 @@ impl SecretExchange {
     }
 
     fn open(&self, record: &[u8]) -> Option<Policy> {
-        Policy::open(record, &self.policy(self.is_witness)?.secret)
+        Policy::open_as(record, &self.policy(self.is_witness)?.secret, self.trust.exchange_key())
     }
 
     async fn apply(&self, policy: Option<Policy>) -> io::Result<()> {
@@ -220,6 +242,15 @@ impl SecretExchange {
         let trust = self.trust.clone();
         tokio::task::spawn_blocking(move || change(&trust)).await?.map_err(io::Error::other)
     }
+}
+
+/// Encrypts a policy with the newest version of the exchange that its recipient knows.
+fn seal_grant(own: &LegacyExchangeKey, to: &Announcement, policy: &Policy) -> Option<Grant> {
+    let sealed = match &to.hpke_key {
+        Some(key) => ExchangeKey::seal(key, &policy.encode()),
+        None => own.seal(&to.key, &policy.encode()),
+    };
+    Some(Grant { recipient: to.key.clone(), sealed: sealed?, is_hpke: to.hpke_key.is_some() })
 }
 
 /// A difference that only the operator can resolve.
@@ -263,5 +294,31 @@ pub(crate) async fn ask_data(trust: &Trust, address: &str, question: &Question) 
         Answer::Data(data) => Ok(data),
         Answer::Refused(why) => Err(io::Error::other(why)),
         _ => Err(io::ErrorKind::InvalidData.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_trust::ClusterSecret;
+
+    use super::*;
+
+    #[test]
+    fn a_server_that_announces_no_hpke_key_gets_a_grant_of_the_first_version() {
+        let [sender, old] = [(); 2].map(|()| LegacyExchangeKey::generate());
+        let released = serde_json::json!({
+            "key": old.public(), "secret_ids": [], "epoch": 0, "is_required": false, "is_local": false, "peer_tls": "off",
+            "is_member": true, "is_witness": false, "list": 0, "grants": [{"recipient": [1], "sealed": [2]}],
+        });
+        let mut to: Announcement = serde_json::from_value(released).unwrap();
+        assert!(!to.grants[0].is_hpke);
+        let policy = Policy { epoch: 1, mode: Mode::Open, secret: ClusterSecret::generate() };
+        let grant = seal_grant(&sender, &to, &policy).unwrap();
+        assert_eq!((grant.is_hpke, old.open(sender.public(), &grant.sealed)), (false, Some(policy.encode())));
+
+        let new = ExchangeKey::generate();
+        to.hpke_key = Some(new.public().to_vec());
+        let grant = seal_grant(&sender, &to, &policy).unwrap();
+        assert_eq!((grant.is_hpke, new.open(&grant.sealed)), (true, Some(policy.encode())));
     }
 }

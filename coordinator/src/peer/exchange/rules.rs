@@ -13,8 +13,14 @@ use serde::{Deserialize, Serialize};
 /// What a server tells anybody about its security state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Announcement {
-    /// The public exchange key of this process.
+    /// The public key of this process for the first version of the exchange. It also tells processes apart.
     pub key: Vec<u8>,
+    /// Its public key for the second version; `None` if it knows only the first.
+    #[serde(default)]
+    pub hpke_key: Option<Vec<u8>>,
+    /// Whether the operator has supplied its secret, so that it has given it to nobody.
+    #[serde(default)]
+    pub is_supplied: bool,
     /// The public ids of the secrets that it trusts.
     pub secret_ids: Vec<String>,
     pub epoch: u64,
@@ -35,6 +41,9 @@ pub(crate) struct Announcement {
 pub(crate) struct Grant {
     pub recipient: Vec<u8>,
     pub sealed: Vec<u8>,
+    /// Whether it is encrypted for the recipient's `hpke_key`.
+    #[serde(default)]
+    pub is_hpke: bool,
 }
 
 /// A step of a round. A failed step ends the round.

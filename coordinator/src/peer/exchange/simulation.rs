@@ -93,7 +93,7 @@ impl Cell {
                     (own.secret_ids, *origin) = (from.secret_ids.clone(), SecretOrigin::Received);
                 }
                 Action::Grant { to } => {
-                    own.grants.push(Grant { recipient: to.key.clone(), sealed: Vec::new() })
+                    own.grants.push(Grant { recipient: to.key.clone(), sealed: Vec::new(), is_hpke: true })
                 }
                 Action::Raise(peer_tls) => own.peer_tls = peer_tls,
                 Action::FetchPolicy(_) => panic!("seed {}: the policy hasn't changed", self.seed),

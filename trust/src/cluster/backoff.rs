@@ -11,8 +11,9 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// Addresses beyond so many get the longest delay.
 const ADDRESSES_MAX: usize = 4096;
 
-#[derive(Default)]
-pub(super) struct Backoff {
+/// The current delays of one port.
+#[derive(Debug, Default)]
+pub struct Backoff {
     since: Option<Instant>,
     delays: BTreeMap<IpAddr, Duration>,
 }

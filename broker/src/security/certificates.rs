@@ -1,0 +1,94 @@
+//! Which certificates of the cluster's authority are Kafka users', and the record of those in use.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use loggos_registry::{Registry, RegistryError};
+use loggos_trust::sasl::scram::Hash;
+use loggos_trust::{Authority, Fingerprint, Subject};
+use rustls::pki_types::CertificateDer;
+
+use super::Security;
+use super::audit::Transition;
+
+/// A registry user's certificate was issued within so many seconds of the time in its record.
+const ISSUANCE_SECONDS: i64 = 60;
+/// The pause after the registry has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+impl Security {
+    /// The holder of a chain. An unmarked certificate counts as a Kafka user's if no registry user can have been given it.
+    pub(crate) fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Subject> {
+        Some(match self.trust.credentials()?.authority().identify(chain)? {
+            Subject::UnmarkedUser { name, issued_at }
+                if self.has_credentials(&name) && issued_at > self.last_registry_certificate(&name) =>
+            {
+                Subject::User { name, issued_at }
+            }
+            subject => subject,
+        })
+    }
+
+    /// A user with a certificate has a password too, which nobody knows.
+    fn has_credentials(&self, user: &str) -> bool {
+        let configs = self.store.user_config(user).unwrap_or_default();
+        Hash::ALL.iter().any(|hash| configs.contains_key(hash.mechanism().name()))
+    }
+
+    /// The latest time at which a registry user of this name can have been given an unmarked certificate.
+    fn last_registry_certificate(&self, name: &str) -> i64 {
+        let state = self.store.state();
+        let current =
+            state.registry_users.get(name).and_then(|data| self.registry_user(name, data)?.unmarked_since());
+        let former = state.former_registry_users.get(name);
+        let former = former.map(|data| String::from_utf8_lossy(data).parse().unwrap_or(i64::MAX));
+        current.max(former).map_or(i64::MIN, |since| since.saturating_add(ISSUANCE_SECONDS))
+    }
+
+    /// Records each user's certificate at its first use, so that it outlives a replacement of the secret.
+    pub(super) async fn record_certificates(&self, registry: &Registry) {
+        let (mut policies, mut recorded) = (self.trust.changes(), BTreeSet::new());
+        loop {
+            let credentials = self.trust.credentials();
+            let recording = async {
+                let Some(authority) = credentials.as_deref().map(|own| own.authority()) else {
+                    return std::future::pending().await;
+                };
+                let mut seen = authority.seen();
+                loop {
+                    if let Err(error) = self.record_new(registry, authority, &mut recorded).await {
+                        tracing::debug!(%error, "can't record a certificate; retrying");
+                        tokio::time::sleep(RETRY_PAUSE).await;
+                    } else if seen.changed().await.is_err() {
+                        return;
+                    }
+                }
+            };
+            tokio::select! {
+                () = recording => {}
+                _ = policies.changed() => {}
+            }
+        }
+    }
+
+    async fn record_new(
+        &self,
+        registry: &Registry,
+        authority: &Authority,
+        recorded: &mut BTreeSet<Fingerprint>,
+    ) -> Result<(), RegistryError> {
+        let mut new = authority.seen().borrow().clone();
+        new.retain(|fingerprint, _| !recorded.contains(fingerprint));
+        for (fingerprint, certificate) in new {
+            if registry.record_certificate(&certificate).await?
+                && let Some(subject) = authority.identify(&[certificate.into()])
+            {
+                let after = Some(format!("SHA-256 {fingerprint}"));
+                let change = Transition::new(&format!("certificate of {subject}"), None, after);
+                self.audit.observed(format!("first use of a certificate of {subject}"), change);
+            }
+            recorded.insert(fingerprint);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,61 @@
+//! Reports failed logins, and delays what follows them.
+//!
+//! ZooKeeper accepts any digest, so only the next request shows whether a password was right. All later requests of the
+//! connection therefore wait with the response.
+
+use std::time::{Duration, Instant};
+
+use super::client::Pending;
+use super::login::Failure;
+use super::{Clients, Replica};
+use crate::client_log::Reason;
+use crate::watches::ConnectionId;
+use crate::wire::request::Arrival;
+
+/// The delay of an address's first failure: the default of Kafka's `connection.failed.authentication.delay.ms`.
+const FIRST_DELAY: Duration = Duration::from_millis(100);
+
+/// A failed login that is not answered yet.
+pub(super) struct Delayed {
+    until: Instant,
+    response: Pending,
+    /// Bounded by the connection's limit on outstanding requests.
+    pub later: Vec<Arrival>,
+}
+
+impl Clients {
+    /// Logs and audits a connection's failed login, if there is one, and returns when its delay ends.
+    pub(super) fn report_failed_login(
+        &mut self,
+        replica: &Replica,
+        connection: ConnectionId,
+    ) -> Option<Instant> {
+        let client = self.connections.get_mut(&connection)?;
+        let Failure { mechanism, user } = client.login.failure.take()?;
+        self.log
+            .report(client.peer, &Reason::LoginFailed { mechanism, user: user.clone().unwrap_or_default() });
+        replica.trust.report_failed_login(client.peer, mechanism, user);
+        let now = Instant::now();
+        Some(now + self.backoff.failed(client.peer.ip(), FIRST_DELAY, now))
+    }
+
+    /// Answers a step of a login, after a delay if it has failed.
+    pub(super) fn answer_login(&mut self, replica: &Replica, connection: ConnectionId, response: Pending) {
+        match self.report_failed_login(replica, connection) {
+            Some(until) => {
+                drop(self.delayed.insert(connection, Delayed { until, response, later: Vec::new() }))
+            }
+            None => self.answer_in_turn(replica, connection, response),
+        }
+    }
+
+    /// Continues the connections whose delay has ended.
+    pub(super) fn resume_delayed(&mut self, replica: &Replica) {
+        let now = Instant::now();
+        let due: Vec<_> = self.delayed.extract_if(.., |_, delayed| delayed.until <= now).collect();
+        for (connection, Delayed { response, later, .. }) in due {
+            self.answer_in_turn(replica, connection, response);
+            later.into_iter().for_each(|arrival| self.on_request(replica, connection, arrival));
+        }
+    }
+}

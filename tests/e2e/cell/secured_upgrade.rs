@@ -1,0 +1,121 @@
+//! A secured cluster of the released binary, upgraded one server at a time.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use loggos_trust::ClusterSecret;
+
+use crate::support::process::{Addresses, STEADY, Server, binary, eventually, free_port};
+use crate::support::scratch::Scratch;
+use crate::support::secured::{Traffic, wait_until_ready};
+
+fn released() -> Option<PathBuf> {
+    let released = std::env::var_os("LOGGOS_RELEASED_BINARY").map(PathBuf::from);
+    if released.is_none() {
+        eprintln!("skipped: LOGGOS_RELEASED_BINARY names no released binary");
+    }
+    released
+}
+
+fn succeeds(binary: &Path, scratch: &Scratch, line: &str) -> bool {
+    let mut command = Command::new(binary);
+    command
+        .args(line.split_whitespace())
+        .current_dir(scratch.path(""))
+        .stdin(Stdio::null())
+        .stdout(Stdio::null());
+    command.status().expect("the binary starts").success()
+}
+
+/// A server that is not started yet.
+fn server(binary: &Path, data_dir: &Path, flags: &str) -> Server {
+    let any = || SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let addresses = Addresses { kafka: any(), coordinator: Some(any()), http: any() };
+    let flags: Vec<_> =
+        flags.split_whitespace().chain(["--bulk-listen", "127.0.0.1:0"]).chain(STEADY).collect();
+    let mut server = Server::at(data_dir, addresses, Vec::new(), &flags);
+    binary.clone_into(&mut server.binary);
+    server
+}
+
+#[test]
+#[ignore = "needs the released binary: make interop"]
+fn interop_a_released_secured_cluster_upgrades_one_server_at_a_time() {
+    let (Some(released), scratch) = (released(), Scratch::new()) else { return };
+    let peers = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
+    let mut servers = [0, 1, 2].map(|at| {
+        let flags = format!("--secure --servers {} --peer-listen {}", peers.join(","), peers[at]);
+        server(&released, &scratch.path(&at.to_string()), &flags)
+    });
+    let logs = servers.each_mut().map(Server::spawn);
+    servers.iter_mut().zip(logs).for_each(|(server, log)| server.wait_up(log));
+    wait_until_ready(&scratch.path("0"), 6);
+    for command in [
+        "topic create orders --partitions 3 --replication-factor 3 --config min.insync.replicas=2",
+        "topic create events --partitions 3 --replication-factor 3 --config min.insync.replicas=2",
+        "user create shop --produce orders",
+        "user create job --produce events --certificate",
+        "registry user create solr --path /solr",
+        "registry user create nifi --path /nifi --certificate",
+        "user create ops --admin",
+        "registry user create ops --read /solr --certificate",
+    ] {
+        assert!(succeeds(&released, &scratch, &format!("{command} --data-dir 0")), "{command}");
+    }
+    let traffic = [("orders", "shop"), ("events", "job")]
+        .map(|(topic, user)| Traffic::start(topic, &scratch.path(&format!("{user}.properties"))));
+    let files_work = |server: &Server| {
+        let (kafka, coordinator) =
+            (server.bootstrap(), server.addresses().coordinator.expect("a combined server"));
+        for user in ["shop", "job"] {
+            scratch.ok(&format!("topic list --bootstrap {kafka} --client-config {user}.properties"));
+        }
+        for user in ["solr", "nifi"] {
+            scratch.ok(&format!("registry set /{user} x --coordinator {coordinator} --client-config {user}-registry/client.properties"));
+        }
+    };
+    for upgraded in 0..3 {
+        let authority = std::fs::read(servers[upgraded].ca_file()).unwrap();
+        assert_eq!(servers[upgraded].stop(), Some(0));
+        servers[upgraded].binary = binary();
+        servers[upgraded].restart();
+        wait_until_ready(&scratch.path("0"), 6);
+        assert_eq!(std::fs::read(servers[upgraded].ca_file()).unwrap(), authority);
+        if upgraded == 0 {
+            scratch.run("secret replace --yes --data-dir 0", 1, &["nothing is changed", "older version"]);
+            scratch.ok("secret rotate --data-dir 0");
+        }
+        servers.iter().for_each(files_work);
+    }
+
+    scratch.write("stolen", servers[0].certificate_login(&scratch.path("ops-registry/client.pem")));
+    scratch.run("topic list --client-config stolen", 1, &[]);
+    scratch.ok("registry user delete ops --data-dir 0");
+    scratch.run("topic list --client-config stolen", 1, &[]);
+    scratch.ok("secret replace --yes --data-dir 0");
+    servers.iter().for_each(files_work);
+    traffic.map(Traffic::stop).iter().for_each(|sent| sent.assert_stored(&servers[0]));
+}
+
+#[test]
+#[ignore = "needs the released binary: make interop"]
+fn interop_a_released_secured_cluster_and_this_version_hand_each_other_the_secret() {
+    let Some(released) = released() else { return };
+    for [first, second] in [[released.clone(), binary()], [binary(), released]] {
+        let (scratch, peer) = (Scratch::new(), format!("127.0.0.1:{}", free_port()));
+        let joins = format!("--join {peer} --peer-listen 127.0.0.1:{}", free_port());
+        let mut servers = [
+            server(&first, &scratch.path("a"), &format!("--names cell.example --peer-listen {peer}")),
+            server(&second, &scratch.path("b"), &format!("--names cell.example {joins}")),
+        ];
+        servers.iter_mut().for_each(Server::restart);
+        wait_until_ready(&scratch.path("a"), 4);
+        scratch.run("security required --yes --data-dir a", 1, &["older version"]);
+        scratch.run("security required --yes --force --data-dir a", 0, &["loggos secret replace"]);
+        assert!(succeeds(&second, &scratch, "secret rotate --data-dir b"));
+        assert!(succeeds(&first, &scratch, "secret rotate --drop-old --data-dir a"));
+        let secret = |name: &str| ClusterSecret::read(&scratch.path(name)).unwrap();
+        eventually("both have one secret", || secret("a/secret") == secret("b/secret"));
+    }
+}
