@@ -27,7 +27,7 @@ impl Fixture {
     /// Writes the client configs `NAME.kafka` and `NAME.registry`.
     fn save(&self, name: &str, certificate: &IssuedCertificate) {
         let pem = self.scratch.path(&format!("{name}.pem"));
-        std::fs::write(&pem, format!("{}{}", certificate.key_pem, certificate.chain_pem)).unwrap();
+        std::fs::write(&pem, format!("{}{}", certificate.key_pem, certificate.chain_pem)).expect("writable");
         self.scratch.write(&format!("{name}.kafka"), self.server.certificate_login(&pem));
         let registry = format!(
             "zookeeper.client.secure=true\nzookeeper.ssl.trustStore.location={}\nzookeeper.ssl.keyStore.location={}\n",
@@ -39,10 +39,10 @@ impl Fixture {
 
     /// Whether the Kafka port and the coordinator's port admit a saved certificate.
     fn admit(&self, name: &str) -> [bool; 2] {
-        let coordinator = self.server.addresses().coordinator.unwrap().to_string();
+        let coordinator = self.server.addresses().coordinator.expect("a combined server").to_string();
         let succeeds = |command: &[&str], kind: &str| {
             let file = self.scratch.path(&format!("{name}.{kind}"));
-            loggos(&[command, &["--client-config", file.to_str().unwrap()]].concat()).status.success()
+            loggos(&[command, &["--client-config", file.to_str().expect("text")]].concat()).status.success()
         };
         [
             succeeds(&["topic", "list"], "kafka"),
@@ -58,16 +58,19 @@ impl Fixture {
             not_before: clock::now().raw() / 1000,
             ..RegistryUser::default()
         };
-        self.save(name, &own.authority().issue_unmarked_client(name).unwrap());
+        self.save(name, &own.authority().issue_unmarked_client(name).expect("a certificate"));
         let security =
-            RegistrySecurity::of_server(&Trust::fixed(Mode::Required, own.secret().clone()), false).unwrap();
-        let (address, path) =
-            (self.server.addresses().coordinator.unwrap(), policy_path::registry_user(name).unwrap());
-        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            RegistrySecurity::of_server(&Trust::fixed(Mode::Required, own.secret().clone()), false)
+                .expect("a server's identity");
+        let (address, path) = (
+            self.server.addresses().coordinator.expect("a combined server"),
+            policy_path::registry_user(name).expect("a valid name"),
+        );
+        tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
             let options = SessionOptions::new(Duration::from_secs(30), security);
-            let session = Session::connect_with(&address.to_string(), options).await.unwrap();
-            session.create_path(&path).await.unwrap();
-            session.set(&path, &user.seal(own.secret(), &path), None).await.unwrap();
+            let session = Session::connect_with(&address.to_string(), options).await.expect("a session");
+            session.create_path(&path).await.expect("the node is created");
+            session.set(&path, &user.seal(own.secret(), &path), None).await.expect("the node is written");
         });
         self.server.audits(&[&format!("create registry user {name}")]);
     }

@@ -32,13 +32,18 @@ impl Connection {
         roots.add_parsable_certificates(server.credentials().authority().roots().iter().cloned());
         let config =
             ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into());
-        let config = config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
-        let tls =
-            ClientConnection::new(Arc::new(config.with_no_client_auth()), "localhost".try_into().unwrap());
-        let socket = TcpStream::connect(server.addresses().coordinator.unwrap())?;
+        let config = config
+            .with_safe_default_protocol_versions()
+            .expect("the default versions")
+            .with_root_certificates(roots);
+        let tls = ClientConnection::new(
+            Arc::new(config.with_no_client_auth()),
+            "localhost".try_into().expect("a host name"),
+        );
+        let socket = TcpStream::connect(server.addresses().coordinator.expect("a combined server"))?;
         socket.set_read_timeout(Some(DEADLINE))?;
         let (mut connection, mut frame) =
-            (Self { stream: StreamOwned::new(tls.unwrap(), socket) }, BytesMut::new());
+            (Self { stream: StreamOwned::new(tls.expect("a valid config"), socket) }, BytesMut::new());
         let request = ConnectRequest {
             protocol_version: 0,
             last_zxid_seen: Zxid::new(0),
@@ -49,7 +54,7 @@ impl Connection {
         };
         request.encode(&mut frame);
         connection.stream.write_all(&framed(&frame))?;
-        let response = ConnectResponse::decode(connection.frame()?).unwrap();
+        let response = ConnectResponse::decode(connection.frame()?).expect("a response");
         Ok((connection, response))
     }
 
@@ -68,7 +73,7 @@ impl Connection {
             framed(&payload)
         });
         self.stream.write_all(&frames.collect::<Vec<_>>())?;
-        let int = |bytes: &[u8]| i32::from_be_bytes(bytes.try_into().unwrap());
+        let int = |bytes: &[u8]| i32::from_be_bytes(bytes.try_into().expect("four bytes"));
         (0..responses)
             .map(|_| self.frame().map(|frame| (int(&frame[..4]), ErrorCode::new(int(&frame[12..16])))))
             .collect()
@@ -76,7 +81,7 @@ impl Connection {
 }
 
 fn framed(payload: &[u8]) -> Vec<u8> {
-    [&u32::try_from(payload.len()).unwrap().to_be_bytes(), payload].concat()
+    [&u32::try_from(payload.len()).expect("a short frame").to_be_bytes(), payload].concat()
 }
 
 fn login(credentials: &str) -> (i32, Request) {
@@ -148,8 +153,8 @@ fn a_failed_login_is_audited_and_nothing_overtakes_its_delay() {
     assert_eq!(errors, [ErrorCode::new(0), ErrorCode::NO_AUTH, ErrorCode::new(0), ErrorCode::new(0)]);
 
     let (mut resumed, _) = Connection::open(&server, 40_000, Some(&session)).unwrap();
-    let responses = resumed.call(&[login("app:right"), (XID_PING, Request::Ping)], 2).unwrap();
-    assert_eq!(responses[1].0, XID_PING, "a session that has logged in again is kept alive");
+    let responses = resumed.call(&[(XID_PING, Request::Ping), login("app:right")], 2).unwrap();
+    assert_eq!(responses[1].0, XID_PING, "a resumed session is kept alive from its login on");
 
     let (mut sasl, _) = Connection::open(&server, 40_000, None).unwrap();
     let steps = [Bytes::new(), Bytes::from_static(b"nonsense")].map(|token| (1, Request::Sasl { token }));

@@ -34,6 +34,8 @@ pub(super) struct Client {
     pub login: Login,
     /// Unanswered requests, oldest first; empty unless a write or a barrier is under way.
     pub pending: VecDeque<Pending>,
+    /// When the pings arrived that wait for its login; bounded by its limit on outstanding requests.
+    pub early_pings: Vec<Instant>,
     /// Its reads wait for another turn.
     pub is_deferred: bool,
     /// It is served before other clients.
@@ -133,6 +135,7 @@ impl Client {
             stamp: Stamp::default(),
             login,
             pending: VecDeque::new(),
+            early_pings: Vec::new(),
             unapplied: VecDeque::new(),
             progress: at,
             received: 1,

@@ -62,8 +62,8 @@ impl Clients {
                 self.dirty.insert(connection);
                 return;
             }
-            // A response would promise the session a full timeout.
-            Classified::Ping if !keeps_alive => return client.outbox.answered(),
+            // A response promises the session a full timeout, and a ping can overtake the login.
+            Classified::Ping if !keeps_alive => return client.early_pings.push(at),
             Classified::Ping => return self.outputs.push_back(Output::Ping { connection, session, at }),
             Classified::Command { last: true, .. } if read_only => {
                 (Progress::Decided(Ok(Reply::Empty)), true)
@@ -146,14 +146,20 @@ impl Clients {
         outcome: Outcome,
     ) -> (Progress, bool) {
         let has_failed = outcome.is_err();
-        let Some(client) = self.connections.get(&connection) else {
+        let Some(client) = self.connections.get_mut(&connection) else {
             return (Progress::Decided(outcome), has_failed);
         };
         if has_failed {
             self.statistics.refused_identities += 1;
             self.log.report(client.peer, &Reason::Credentials { scheme });
         } else if !client.is_read_only() && client.login.keeps_session_alive(replica) {
-            self.outputs.push_back(Output::Touch(client.session));
+            let session = client.session;
+            self.outputs.push_back(Output::Touch(session));
+            self.outputs.extend(client.early_pings.drain(..).map(|at| Output::Ping {
+                connection,
+                session,
+                at,
+            }));
         }
         (Progress::Decided(outcome), has_failed)
     }
