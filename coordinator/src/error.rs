@@ -96,6 +96,16 @@ pub enum LedgerError {
         /// The coordinator's directory.
         path: PathBuf,
     },
+    /// The server has voted, and its promise is gone.
+    #[error(
+        "{} is missing or empty, so this server must not vote again; move its directory away, and it joins the cell \
+         as a new server",
+        path.display()
+    )]
+    PromiseLost {
+        /// The file.
+        path: PathBuf,
+    },
     /// Acknowledged entries can't be read any more.
     #[error("{}: {why}; restore this directory from a copy", path.display())]
     Damaged {

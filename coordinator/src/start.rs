@@ -20,11 +20,12 @@ use crate::driver::{
     self, INPUTS_MAX, Inbox, PEER_EVENTS_MAX, PolicyFeed, QUESTIONS_MAX, Replica, Restored, Start,
 };
 use crate::error::{CoordinatorError, DriverError, LedgerError};
-use crate::ledger::{Identity, IdentityFile, Ledger, refuse_old_layout, refuse_superseded};
+use crate::ledger::{Identity, IdentityFile, Ledger, Memory, refuse_old_layout, refuse_superseded};
 use crate::metrics;
 use crate::operator::Operator;
+use crate::paxos::ballot::{Ballot, ServerId};
 use crate::paxos::engine::Engine;
-use crate::paxos::event::Recovered;
+use crate::paxos::event::{Record, Recovered};
 use crate::paxos::membership::{Config, ConfigHistory};
 use crate::paxos::mutation::Mutations;
 use crate::peer::Links;
@@ -338,6 +339,17 @@ async fn open_identity(dir: &Path) -> Result<IdentityFile, CoordinatorError> {
     .await
 }
 
+/// A promise is durable before any vote, and an acceptor that forgets it can undo a chosen value, unless it is alone.
+fn has_lost_promise(memory: &Memory, at_snapshot: &Config, server: ServerId) -> bool {
+    let latest = memory.records.iter().rev().find_map(|record| record.value().config());
+    let has_voted = memory.records.iter().any(|record| matches!(record, Record::Accepted { .. }))
+        || memory.uncertain_above.is_some()
+        || (memory.snapshot.is_some() && at_snapshot.is_voter(server));
+    has_voted
+        && memory.promised == Ballot::NONE
+        && latest.map_or(at_snapshot, |config| config).voters().len() > 1
+}
+
 /// Opens the ledger, and rebuilds tree and engine from it. Blocks on the disk.
 fn restore(
     options: CoordinatorOptions,
@@ -356,6 +368,9 @@ fn restore(
         return Err(damaged(
             "entries that were acknowledged can't be read any more (`loggos coordinator recover` goes on without them)",
         ));
+    }
+    if has_lost_promise(&memory, configs.latest().1, identity.server) {
+        return Err(LedgerError::PromiseLost { path: dir.join("promise") });
     }
     let recovered = Recovered {
         promised: memory.promised,

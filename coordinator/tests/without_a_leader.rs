@@ -98,3 +98,21 @@ async fn probes_are_answered_while_the_others_are_waited_for() {
     assert!(!starting.is_finished(), "the others aren't there");
     starting.abort();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_whose_promise_is_gone_does_not_vote_again() {
+    let mut ensemble = Ensemble::form(|_| {}).await;
+    let leader = ensemble.leader().await;
+    let client = zookeeper_client::Client::connect(&ensemble.address(leader)).await.expect("a session");
+    client.create("/node", b"", &support::OPEN).await.expect("a write");
+    ensemble.stop(leader).await;
+    let promise = ensemble.data_dir(leader).join("promise");
+    std::fs::remove_file(&promise).expect("it has promised");
+    // The first start leaves an empty file, which the second one finds.
+    for _ in 0..2 {
+        let error = ensemble.try_start(leader).await.expect_err("it has voted").to_string();
+        assert!(error.contains("promise is missing or empty"), "{error}");
+    }
+    std::fs::remove_dir_all(ensemble.data_dir(leader)).expect("its directory");
+    ensemble.start(leader).await;
+}

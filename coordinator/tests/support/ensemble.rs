@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
+use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
 use tempfile::TempDir;
 
 use super::DEADLINE;
@@ -59,8 +59,13 @@ impl Ensemble {
 
     /// Starts it again.
     pub async fn start(&mut self, at: usize) {
-        let handle = Coordinator::start(self.options[at].clone()).await.expect("it starts again");
-        self.handles[at] = Some(handle);
+        self.try_start(at).await.expect("it starts again");
+    }
+
+    /// The same for a start that may be refused.
+    pub async fn try_start(&mut self, at: usize) -> Result<(), CoordinatorError> {
+        self.handles[at] = Some(Coordinator::start(self.options[at].clone()).await?);
+        Ok(())
     }
 
     /// The number of the server that leads.
