@@ -21,7 +21,7 @@ use crate::support::disk_image::Image;
 use crate::support::metadata_check::in_sync_at;
 use crate::support::network::Network;
 use crate::support::process::{
-    Addresses, Server, binary, child_log, eventually, is_root, loggos, loggos_ok, wrapped,
+    Addresses, Server, binary, child_log, eventually, http_get, is_root, loggos, loggos_ok, wrapped,
 };
 
 pub(super) const PARTITIONS: i32 = 6;
@@ -306,7 +306,18 @@ impl World {
             assert!(Instant::now() < deadline, "not repaired within {PATIENCE:?}: {left}");
             std::thread::sleep(Duration::from_millis(500));
         }
+        self.wait_for_vote(at);
+    }
+
+    /// Waits until a server that has lost data counts in the cell again, or the next such fault would take a majority.
+    fn wait_for_vote(&mut self, at: usize) {
         self.wait_in_sync();
+        let server = &mut self.servers[at];
+        eventually("it votes again", || {
+            let status = server.is_up().then(|| http_get(server.addresses().http, "/commands/status").1);
+            let status: serde_json::Value = status.and_then(|text| text.parse().ok()).unwrap_or_default();
+            status["uncertain"] == false && (status["mode"] == "follower" || status["mode"] == "leader")
+        });
     }
 
     /// A broker's directory, and where its copy is.
@@ -375,7 +386,7 @@ impl World {
             Fault::Drain => {}
             Fault::NewDisk => {
                 drop(server.spawn());
-                self.wait_in_sync();
+                self.wait_for_vote(event.victim);
             }
             Fault::Backup => {
                 self.wait_in_sync();
