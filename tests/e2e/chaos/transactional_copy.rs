@@ -310,10 +310,11 @@ fn copy_under(network: u8, faults: &[Event], configs: &[&str]) {
     }
     let copied = || {
         assert!(!verifier.is_finished(), "the verifier has found a fault");
-        work.seen.lock().unwrap().len() as u64
+        work.seen.lock().expect("no panic").len() as u64
     };
-    let copied_by =
-        |name: &str| work.seen.lock().unwrap().values().filter(|transaction| *transaction == name).count();
+    let copied_by = |name: &str| {
+        work.seen.lock().expect("no panic").values().filter(|transaction| *transaction == name).count()
+    };
     let named: Vec<_> = work.inputs[1..].iter().copied().chain(java.as_ref().map(|_| "java")).collect();
     let shares = || Vec::from_iter(named.iter().map(|name| (name, copied_by(name))));
     let wait_until = |what: &str, is_done: &dyn Fn() -> bool| {
@@ -333,18 +334,23 @@ fn copy_under(network: u8, faults: &[Event], configs: &[&str]) {
     world.run(faults, &copied);
 
     work.stop_feeding.store(true, SeqCst);
-    feeder.join().unwrap();
+    feeder.join().expect("all input is written");
     let fed = work.fed.load(SeqCst);
     wait_until("all input is copied", &|| copied() >= fed);
     work.stop_copying.store(true, SeqCst);
-    copiers.into_iter().filter(JoinHandle::is_finished).for_each(|copier| copier.join().unwrap());
-    assert!(java.is_none_or(|mut child| child.wait().unwrap().success()));
+    copiers
+        .into_iter()
+        .filter(JoinHandle::is_finished)
+        .for_each(|copier| copier.join().expect("no copier has failed"));
+    assert!(java.is_none_or(|mut child| child.wait().expect("our child").success()));
     let producer = work.plain_producer();
     (0..PARTITIONS).for_each(|index| {
-        producer.send(BaseRecord::to(OUTPUT).partition(index).key("").payload(END)).unwrap()
+        producer
+            .send(BaseRecord::to(OUTPUT).partition(index).key("").payload(END))
+            .expect("room in the queue")
     });
     eventually("no transaction holds the verifier back", || verifier.is_finished());
-    verifier.join().unwrap();
+    verifier.join().expect("the copy is exact");
     assert_eq!(loggos_ok(&["transaction", "find-hanging", "--json", "--bootstrap", &bootstrap]).trim(), "[]");
     for broker in 1..=3 {
         let assignment = Assignment::read(&world.servers, OUTPUT).preferring(broker);
