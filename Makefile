@@ -123,6 +123,7 @@ bench: build
 	$(CARGO) bench -p loggos-benches --bench compaction -- $(BENCH_COMPACTION)
 	$(CARGO) bench -p loggos-benches --bench authorizer
 	$(CARGO) bench -p loggos-benches --bench security -- $(BENCH_SECURITY)
+	$(CARGO) bench -p loggos-benches --bench tls_stream
 	$(CARGO) bench -p loggos-benches --bench consumer -- $(BENCH_CONSUMER)
 	$(CARGO) bench -p loggos-benches --bench mirror -- $(BENCH_MIRROR)
 
