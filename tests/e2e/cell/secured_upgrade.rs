@@ -1,22 +1,14 @@
 //! A secured cluster of the released binary, upgraded one server at a time.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use loggos_trust::ClusterSecret;
 
-use crate::support::process::{Addresses, STEADY, Server, binary, eventually, free_port};
+use crate::support::process::{Addresses, STEADY, Server, binary, eventually, free_port, released_binary};
 use crate::support::scratch::Scratch;
 use crate::support::secured::{Traffic, wait_until_ready};
-
-fn released() -> Option<PathBuf> {
-    let released = std::env::var_os("LOGGOS_RELEASED_BINARY").map(PathBuf::from);
-    if released.is_none() {
-        eprintln!("skipped: LOGGOS_RELEASED_BINARY names no released binary");
-    }
-    released
-}
 
 fn succeeds(binary: &Path, scratch: &Scratch, line: &str) -> bool {
     let mut command = Command::new(binary);
@@ -42,7 +34,7 @@ fn server(binary: &Path, data_dir: &Path, flags: &str) -> Server {
 #[test]
 #[ignore = "needs the released binary: make interop"]
 fn interop_a_released_secured_cluster_upgrades_one_server_at_a_time() {
-    let (Some(released), scratch) = (released(), Scratch::new()) else { return };
+    let (Some(released), scratch) = (released_binary(), Scratch::new()) else { return };
     let peers = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let mut servers = [0, 1, 2].map(|at| {
         let flags = format!("--secure --servers {} --peer-listen {}", peers.join(","), peers[at]);
@@ -101,7 +93,7 @@ fn interop_a_released_secured_cluster_upgrades_one_server_at_a_time() {
 #[test]
 #[ignore = "needs the released binary: make interop"]
 fn interop_a_released_secured_cluster_and_this_version_hand_each_other_the_secret() {
-    let Some(released) = released() else { return };
+    let Some(released) = released_binary() else { return };
     for [first, second] in [[released.clone(), binary()], [binary(), released]] {
         let (scratch, peer) = (Scratch::new(), format!("127.0.0.1:{}", free_port()));
         let joins = format!("--join {peer} --peer-listen 127.0.0.1:{}", free_port());

@@ -2,7 +2,6 @@
 //! acknowledged is lost, doubled or swapped, every group stands where it should, and no broker reports an impossible state.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::PathBuf;
 
 use super::compacted_transactions::CompactedTransactions;
 use super::random_faults::{PARTITIONS, World};
@@ -10,7 +9,7 @@ use super::schedule::{has_disk_faults, planned_faults};
 use crate::support::broker_cluster::segments;
 use crate::support::chaos_workload::{Group, Place, Producers};
 use crate::support::metadata_check::{MetadataCheck, log_dirs_agree};
-use crate::support::process::{binary, eventually};
+use crate::support::process::{binary, eventually, released_binary};
 use crate::support::replica_files::{joined, same};
 
 const TOPIC: &str = "chaos";
@@ -83,9 +82,7 @@ fn chaos_of_five_servers_loses_nothing() {
 #[test]
 #[ignore = "needs a released binary: make interop"]
 fn interop_a_released_cluster_upgrades_one_server_at_a_time() {
-    let Some(released) = std::env::var_os("LOGGOS_RELEASED_BINARY").map(PathBuf::from) else {
-        return eprintln!("skipped: LOGGOS_RELEASED_BINARY names no released binary");
-    };
+    let Some(released) = released_binary() else { return };
     let Some(world) = World::running(&released, 9, 3) else { return };
     survive(world, 0, true, |world, progress| {
         let work = || {

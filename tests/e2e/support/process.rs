@@ -28,6 +28,15 @@ pub fn binary() -> PathBuf {
         .map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_loggos")), PathBuf::from)
 }
 
+/// The binary of the last release; without one the test is skipped.
+pub fn released_binary() -> Option<PathBuf> {
+    let released = std::env::var_os("LOGGOS_RELEASED_BINARY").map(PathBuf::from);
+    if released.is_none() {
+        eprintln!("skipped: LOGGOS_RELEASED_BINARY names no released binary");
+    }
+    released
+}
+
 /// A start of the binary by `wrapper`, such as `ip netns exec NAME`; by nobody if it is empty.
 pub fn wrapped(wrapper: &[String]) -> Command {
     wrap(wrapper, &binary())
