@@ -28,16 +28,16 @@ use crate::disk_health::{self, SteppingAside, Watchdog};
 use crate::error::BrokerError;
 use crate::facts::Collector;
 use crate::group::ownership::table::Groups;
-use crate::handover;
 use crate::health;
-use crate::identity::{Identity, IdentityFiles};
-use crate::joining::{self, Joined, Start};
+use crate::lifecycle::controlled_shutdown;
+use crate::lifecycle::identity::{Identity, IdentityFiles};
+use crate::lifecycle::join::{self, Joined, Start};
+use crate::lifecycle::registration::Presence;
 use crate::listeners::ListenerSpec;
 use crate::log::{JournalMode, LogDir, LogDirOptions, LogError};
 use crate::metadata::{Metadata, View};
 use crate::options::BrokerOptions;
 use crate::partition::{Table, follower, isr};
-use crate::registration::Presence;
 use crate::repair;
 use crate::security::audit::TopicWriter;
 use crate::security::{Security, SecurityConfig};
@@ -128,7 +128,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
         token_digest: credentials.token_digest(),
         dir: &dir,
     };
-    let Joined { registration, epoch, session, metadata } = joining::join(&beginning, &registry).await?;
+    let Joined { registration, epoch, session, metadata } = join::join(&beginning, &registry).await?;
     let identity = registration.identity.clone();
     let id = identity.broker_id;
     let cluster_id = metadata.view().cluster_id.clone();
@@ -311,7 +311,7 @@ impl BrokerHandle {
         self.security.audit.flush().await;
         // The next controller can take over at once.
         self.controlling.abort();
-        handover::run(self.id, &self.admin, &self.metadata, &self.table).await;
+        controlled_shutdown::run(self.id, &self.admin, &self.metadata, &self.table).await;
         self.stop.send_replace(true);
         let _ = tokio::time::timeout(STOP_DEADLINE, self.serving).await;
         for task in self.tasks.into_iter().chain([self.controlling]) {

@@ -20,14 +20,7 @@
 //! | `repair` | finds and repairs corrupt batches |
 //! | [`disk_health`] | how a broker with a failed, full or hung disk steps aside |
 //! | `orphans` | ends transactions that no coordinator will end |
-//! | `joining` | how this broker joins its cluster |
-//! | `identity` | the identity file in the data directory |
-//! | [`lives`] | which of a broker's lives a data directory holds |
-//! | `duplicate_id` | another broker that is registered under the same number |
-//! | [`replaced_directory`] | a number on another data directory than before, or on a corrupt one |
-//! | `last_life` | which session a restart after a kill may end |
-//! | `registration` | presence in the ensemble, and the lease that it gives |
-//! | `handover` | how a stopping broker leaves its partitions to the others |
+//! | [`lifecycle`] | joining the cluster, staying registered and leaving |
 //! | [`features`] | what this broker supports and older ones lack |
 //! | `health` | partition health: metrics and messages |
 //! | [`facts`] | traffic, clients and history, for the console and the metrics |
@@ -46,27 +39,20 @@ pub mod controller;
 pub mod delegation;
 mod dialer;
 pub mod disk_health;
-mod duplicate_id;
 pub mod error;
 pub mod facts;
 pub mod features;
 pub mod group;
-mod handover;
 mod health;
-mod identity;
-mod joining;
-mod last_life;
+pub mod lifecycle;
 pub mod listeners;
-pub mod lives;
 pub mod log;
 pub mod metadata;
 mod options;
 mod orphans;
 pub mod partition;
 mod refusal_log;
-mod registration;
 mod repair;
-pub mod replaced_directory;
 pub mod security;
 mod server;
 pub mod transaction;

@@ -19,10 +19,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 
 use crate::dialer::Dialer;
+use crate::lifecycle::replaced_directory::{self, Distrusted};
 use crate::log::{LogError, ScrubPosition, Scrubbed};
 use crate::metadata::Metadata;
 use crate::partition::{Partition, Supplied, Table};
-use crate::replaced_directory::{self, Distrusted};
 
 /// Bytes read or fetched at once.
 const PIECE_BYTES: usize = 1 << 20;

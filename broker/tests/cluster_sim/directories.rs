@@ -1,7 +1,7 @@
 //! Brokers that come back with another data directory: an empty one, a backup, another broker's, or an earlier one of their
 //! own; and the operator who brings back a directory that is awaited.
 
-use loggos_broker::lives::Lives;
+use loggos_broker::lifecycle::incarnations::Lives;
 use loggos_broker::log::LogError;
 use loggos_protocol::ids::BrokerId;
 use loggos_storage::disk_sim::{Faults, SimDisk};

@@ -12,17 +12,17 @@ use loggos_registry::stalls;
 use loggos_trust::Trust;
 use parking_lot::Mutex;
 
-use crate::duplicate_id;
+use super::duplicate_id;
+use super::identity::{Found, Identity, IdentityFiles, Refused};
+use super::incarnations::Lives;
+use super::previous_session::LastLife;
+use super::registration::Registration;
+use super::replaced_directory::Distrusted;
 use crate::error::BrokerError;
-use crate::identity::{Found, Identity, IdentityFiles, Refused};
-use crate::last_life::LastLife;
 use crate::listeners::ListenerSpec;
-use crate::lives::Lives;
 use crate::log::LogDir;
 use crate::metadata::Metadata;
 use crate::options::BrokerOptions;
-use crate::registration::Registration;
-use crate::replaced_directory::Distrusted;
 
 /// How long a start tries to join the cluster.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);

@@ -19,8 +19,8 @@ use loggos_protocol::ids::BrokerId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::incarnations::Lives;
 use crate::error::BrokerError;
-use crate::lives::Lives;
 
 const FILE: &str = "broker.json";
 const NEXT: &str = "broker.json.next";

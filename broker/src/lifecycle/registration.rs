@@ -14,13 +14,13 @@ use loggos_trust::Trust;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::duplicate_id;
+use super::duplicate_id;
+use super::identity::Identity;
+use super::previous_session::LastLife;
+use super::replaced_directory::{self, Distrusted};
 use crate::error::BrokerError;
-use crate::identity::Identity;
-use crate::last_life::LastLife;
 use crate::metadata::Metadata;
 use crate::partition::Table;
-use crate::replaced_directory::{self, Distrusted};
 
 /// Pause before something that the registry refused is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
