@@ -73,114 +73,13 @@ const FORBIDDEN_EDGES: &[(&str, &str, &str)] = &[
     ("src/load", "loggos_coordinator", "a load is a client like any other"),
 ];
 
-/// Rooms and files that decide and never touch the world (house style: P).
-const PURE: &[&str] = &[
-    "protocol/src",
-    "coordinator/src/paxos",
-    "coordinator/src/tree",
-    "coordinator/src/watches.rs",
-    "coordinator/src/session_expiry.rs",
-    "coordinator/src/peer/handshake.rs",
-    "coordinator/src/wire/request.rs",
-    "coordinator/src/wire/access.rs",
-    "coordinator/src/peer/exchange/rules.rs",
-    "coordinator/src/driver/membership/server_list.rs",
-    "broker/src/log/compaction/filter.rs",
-    "broker/src/log/compaction/plan.rs",
-    "broker/src/log/policy.rs",
-    "broker/src/log/producers",
-    "broker/src/partition/admission.rs",
-    "broker/src/log/epochs.rs",
-    "broker/src/disk_health/monitor.rs",
-    "broker/src/partition/replication.rs",
-    "src/tools/placement.rs",
-    "src/inspect/model",
-    "src/records/cursor.rs",
-    "src/records/encoding.rs",
-    "src/records/filter.rs",
-    "src/records/json_text.rs",
-    "src/console/link.rs",
-    "src/monitor/exposition.rs",
-    "src/monitor/families.rs",
-    "broker/src/group/activity.rs",
-    "broker/src/controller/placement.rs",
-    "trust/src/jwt.rs",
-    "trust/src/principal.rs",
-    "trust/src/sasl/scram.rs",
-    "broker/src/server/login.rs",
-    "broker/src/controller/election.rs",
-    "broker/src/controller/reassignment.rs",
-    "broker/src/controller/balance.rs",
-    "broker/src/controller/states.rs",
-    "broker/src/partition/fencing.rs",
-    "broker/src/controller/durability.rs",
-    "broker/src/partition/divergence.rs",
-    "client/registry/src/declared_timeout.rs",
-    "client/registry/src/lease.rs",
-    "client/registry/src/stalls.rs",
-    "broker/src/partition/throttle.rs",
-    "broker/src/partition/refusals.rs",
-    "broker/src/security/token_bucket.rs",
-    "broker/src/security/audit/chain.rs",
-    "broker/src/group/classic",
-    "broker/src/group/consumer",
-    "broker/src/group/assignor.rs",
-    "broker/src/group/conversion.rs",
-    "broker/src/group/event.rs",
-    "broker/src/group/machine.rs",
-    "broker/src/group/delays.rs",
-    "broker/src/group/ownership/runner.rs",
-    "broker/src/group/offsets/guards.rs",
-    "broker/src/transaction/machine",
-    "client/src/producer/accumulator.rs",
-    "client/src/producer/batch_queue.rs",
-    "client/src/consumer/streams/assignment.rs",
-    "client/src/consumer/streams/rebalance.rs",
-    "client/src/lock/jeopardy.rs",
-    "client/src/lock/order.rs",
-    "client/src/lock/sequencer.rs",
-    "storage/src/journal/block.rs",
-    "broker/src/client_metrics/otlp.rs",
-    "broker/src/client_metrics/software.rs",
-    "broker/src/client_metrics/instances.rs",
-    "src/agent/tail.rs",
-    "src/agent/tail",
-    "src/agent/text.rs",
-    "src/agent/text",
-    "src/agent/input.rs",
-    "src/agent/pattern.rs",
-    "src/agent/rate_limit.rs",
-    "src/agent/file_identity.rs",
-    "src/agent/lines.rs",
-    "src/mirror/plan.rs",
-    "src/load/manifest.rs",
-    "src/load/file_limits.rs",
-    "src/load/layout.rs",
-    "src/load/environment.rs",
-    "src/mirror/recreated.rs",
-    "src/tools/input_lines.rs",
-    "src/agent/syslog.rs",
-    "src/agent/framing.rs",
-    "src/agent/timestamps.rs",
-    "src/tools/user/grants.rs",
-    "src/tools/user/profile.rs",
-    "trust/src/text.rs",
-    "trust/src/jaas.rs",
-    "trust/src/client/properties.rs",
-    "trust/src/keystore/contents.rs",
-    "trust/src/keystore/format.rs",
-    "trust/src/keystore/jks.rs",
-    "trust/src/keystore/key_pair.rs",
-    "trust/src/keystore/pem.rs",
-    "trust/src/keystore/pkcs12.rs",
-    "src/config_file/parse.rs",
-    "src/config_file/coerce.rs",
-];
-
-/// What a pure room may not name.
-const IMPURE: [&str; 9] = [
+/// What a pure module may not name. The addresses of `std::net` are plain values, so only its sockets are listed.
+const IMPURE: [&str; 12] = [
     "std::fs",
-    "std::net",
+    "TcpListener",
+    "TcpStream",
+    "UdpSocket",
+    "ToSocketAddrs",
     "std::thread",
     "tokio",
     "Instant::now",
@@ -226,6 +125,9 @@ fn code_lines(path: &Path) -> Vec<(usize, String)> {
 fn places_naming(under: &str, word: &str) -> Vec<String> {
     let mut places = Vec::new();
     for file in sources(&root().join(under)) {
+        if !fs::read_to_string(&file).expect("a readable source file").contains(word) {
+            continue;
+        }
         for (number, line) in code_lines(&file) {
             if names(&line, word) {
                 let shown = file.strip_prefix(root()).unwrap_or(&file).display().to_string();
@@ -279,12 +181,27 @@ fn rooms_name_only_what_they_may() {
     assert!(broken.is_empty(), "imports that the rooms forbid:\n{}", broken.join("\n"));
 }
 
+/// Whether a file's `//!` header says `Pure.` outside its tables, which describe other files.
+fn says_pure(text: &str) -> bool {
+    let header = text.lines().map_while(|line| line.strip_prefix("//!"));
+    header.filter(|line| !line.starts_with(" |")).any(|line| line.contains(" Pure."))
+}
+
 #[test]
 fn pure_rooms_touch_nothing() {
+    assert!(says_pure("//! A plan.\n//! Pure.") && !says_pure("//! | `plan` | Pure. |\n\n/// Pure."));
+    let mut pure = BTreeSet::new();
+    for (file, _) in all_sources().filter(|(_, text)| says_pure(text)) {
+        // The header also speaks for the module's children.
+        let children = folder_of(&file);
+        pure.extend(if children.is_dir() { sources(&children) } else { Vec::new() });
+        pure.insert(file);
+    }
+    assert!(pure.contains(&root().join("coordinator/src/paxos/engine/leader.rs")));
     let mut broken = Vec::new();
-    for &room in PURE {
+    for file in pure {
         for word in IMPURE {
-            broken.extend(places_naming(room, word));
+            broken.extend(places_naming(&file.to_string_lossy(), word));
         }
     }
     assert!(broken.is_empty(), "a pure room touches the world:\n{}", broken.join("\n"));

@@ -1,4 +1,4 @@
-//! Which sessions have been silent for too long (P).
+//! Which sessions have been silent for too long. Pure.
 //!
 //! Deadlines stand in buckets of one tick, so that a touch that stays in its bucket costs one look-up. Time is
 //! what the caller's monotonic clock says; when the caller itself was away for longer than [`STALL`], the gap is

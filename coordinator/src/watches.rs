@@ -1,4 +1,5 @@
-//! The watches of all connections: one-shot watches on data and on children, persistent and recursive ones (P).
+//! The watches of all connections: one-shot watches on data and on children, persistent and recursive ones.
+//! Pure.
 //!
 //! Source: ZooKeeper 3.9's `WatchManager` with the modes independent of each other (ZOOKEEPER-4466). Called by
 //! `driver`, which applies a change, asks [`Watches::fire`] who is told, and queues the events before any reply

@@ -1,4 +1,5 @@
 //! Bytes and values that cross Loggos' borders, and nothing else: no socket, no file, no clock, no thread.
+//! Pure.
 //!
 //! | module | job |
 //! |---|---|

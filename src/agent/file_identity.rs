@@ -1,5 +1,5 @@
-//! A file's identity (P): device, inode and birth time, confirmed by a fingerprint of its contents. Also the
-//! [`Disk`] trait, through which `tail` sees a real or a simulated file system.
+//! A file's identity: device, inode and birth time, confirmed by a fingerprint of its contents. Also the
+//! [`Disk`] trait, through which `tail` sees a real or a simulated file system. Pure.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Where a syslog message ends (P): on a stream by octet counting, a newline or a NUL (RFC 6587), otherwise with its
-//! datagram. A message over the limit is split into pieces. Called by `sockets` and `journal`.
+//! Where a syslog message ends: on a stream by octet counting, a newline or a NUL (RFC 6587), otherwise with its
+//! datagram. A message over the limit is split into pieces. Called by `sockets` and `journal`. Pure.
 
 use bytes::{Buf, Bytes, BytesMut};
 

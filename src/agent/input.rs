@@ -1,5 +1,5 @@
-//! The `[[files]]` sections, compiled (P). A log keeps the input that found it, wherever its files move later. Used by
-//! `files` and `tail`.
+//! The `[[files]]` sections, compiled. A log keeps the input that found it, wherever its files move later. Used by
+//! `files` and `tail`. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;

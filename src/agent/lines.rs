@@ -1,4 +1,5 @@
-//! The bytes of a socket or of stdin into records (P), by the same rules as the text of files. Called by `sockets`.
+//! The bytes of a socket or of stdin into records, by the same rules as the text of files. Called by `sockets`.
+//! Pure.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Shell patterns and paths as text (P). One matcher decides which directories are searched, which files are followed
-//! and which are excluded, so `*` never matches a `/`. Used by `input`, `files` and `tail`.
+//! Shell patterns and paths as text. One matcher decides which directories are searched, which files are followed
+//! and which are excluded, so `*` never matches a `/`. Used by `input`, `files` and `tail`. Pure.
 
 /// A compiled shell pattern.
 #[derive(Clone, Debug)]

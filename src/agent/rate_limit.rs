@@ -1,4 +1,4 @@
-//! The rate limit (P): a token bucket that fills at the user's limit. Called by `sender`.
+//! The rate limit: a token bucket that fills at the user's limit. Called by `sender`. Pure.
 
 use std::time::Duration;
 

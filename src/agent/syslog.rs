@@ -1,4 +1,5 @@
-//! The header of a syslog message (P): RFC 5424, RFC 3164, and the dialects of relays, switches and firewalls.
+//! The header of a syslog message: RFC 5424, RFC 3164, and the dialects of relays, switches and firewalls.
+//! Pure.
 //!
 //! A record's value is the message as it came, and the fields found here become record headers. A message that
 //! isn't syslog is shipped without them. Called by `sockets`.

@@ -1,5 +1,6 @@
-//! Follows logs through rotation (P). A *log* is a selected path with the input that found it; its *generations* are
+//! Follows logs through rotation. A *log* is a selected path with the input that found it; its *generations* are
 //! the files that have stood at that path, which are read oldest first. Decision 0016 gives the reasons.
+//! Pure.
 //!
 //! | file | what it does |
 //! |---|---|

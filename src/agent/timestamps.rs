@@ -1,4 +1,4 @@
-//! Which timestamp a record is sent with (P).
+//! Which timestamp a record is sent with. Pure.
 //!
 //! Brokers refuse a timestamp that is too far from their clock, and would refuse it again. The agent then falls back
 //! to the current time and, if its own clock is wrong too, to no timestamp. The header `time` keeps the original.

@@ -1,5 +1,5 @@
-//! A serde deserializer over the parsed file (P). It converts a value to the type that the option has wherever that
-//! is unambiguous, and gives each error the place of the value. Called by `mod`.
+//! A serde deserializer over the parsed file. It converts a value to the type that the option has wherever that
+//! is unambiguous, and gives each error the place of the value. Called by `mod`. Pure.
 
 use std::fmt::Display;
 

@@ -1,4 +1,4 @@
-//! The bytes of a TOML file into a tree of values that know their key and line (P). Called by `mod`.
+//! The bytes of a TOML file into a tree of values that know their key and line. Called by `mod`. Pure.
 
 use std::fmt::Display;
 

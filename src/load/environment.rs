@@ -1,4 +1,4 @@
-//! The environment variables of a load into an object store (P). Called by `object`.
+//! The environment variables of a load into an object store. Called by `object`. Pure.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

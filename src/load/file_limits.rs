@@ -1,4 +1,4 @@
-//! Where one file ends and the next begins (P). Called by `drain`.
+//! Where one file ends and the next begins. Called by `drain`. Pure.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! The layout that all files of a dataset share (P): the folders by time, and the types of Parquet's columns. Readers
+//! The layout that all files of a dataset share: the folders by time, and the types of Parquet's columns. Readers
 //! need one schema for all files, so the first run fixes the layout. Called by `dataset`, `columns` and `staging`.
+//! Pure.
 
 use bytes::Bytes;
 use chrono::{DateTime, Timelike};

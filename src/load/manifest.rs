@@ -1,4 +1,4 @@
-//! A partition's manifest, its transitions, and the recovery after an interrupted run (P).
+//! A partition's manifest, its transitions, and the recovery after an interrupted run. Pure.
 //!
 //! A file is *declared* in the manifest before it becomes visible, and *committed* after. So whatever kills a run,
 //! at most one file is in doubt, and everybody knows which offsets it holds: the next run sees whether it's there, or

@@ -1,5 +1,5 @@
-//! The mirroring rules (P): which topics, under which name, whose share a partition is, what a gap in the
-//! source asks for, whether a topic has come from where it would go. Called by `source` and `groups`.
+//! The mirroring rules: which topics, under which name, whose share a partition is, what a gap in the
+//! source asks for, whether a topic has come from where it would go. Called by `source` and `groups`. Pure.
 
 use std::ops::Range;
 

@@ -1,5 +1,5 @@
-//! Source topics that were deleted and created again (P): how they are recognised, and what the user can do.
-//! Called by `source` and `copier`.
+//! Source topics that were deleted and created again: how they are recognised, and what the user can do.
+//! Called by `source` and `copier`. Pure.
 
 use clap::ValueEnum;
 use loggos_client::cluster::TopicMetadata;

@@ -1,4 +1,4 @@
-//! Splits the input of `produce` into lines (P), in bounded memory.
+//! Splits the input of `produce` into lines, in bounded memory. Pure.
 //!
 //! A byte-order mark is dropped, and UTF-16 after one becomes UTF-8. Lines end with LF or CR LF, or with CR in a text
 //! that has no LF. Other bytes pass unchanged. Called by `produce`.

@@ -1,4 +1,4 @@
-//! The value of `sasl.jaas.config`: `CLASS required name="value" ...;`, with Java's comments (P).
+//! The value of `sasl.jaas.config`: `CLASS required name="value" ...;`, with Java's comments. Pure.
 //!
 //! Errors never quote the text, since a misplaced quote turns part of a password into a name.
 

@@ -1,4 +1,4 @@
-//! Validates a JSON Web Token against an issuer's public keys. Pure: the caller supplies the keys and the time.
+//! Validates a JSON Web Token against an issuer's public keys. Pure. The caller supplies the keys and the time.
 
 use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};

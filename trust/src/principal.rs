@@ -1,5 +1,5 @@
 //! Principal names from certificates: the subject as Java's `X500Principal.getName()` writes it, which is the text in
-//! existing ACLs, and Kafka's `ssl.principal.mapping.rules`.
+//! existing ACLs, and Kafka's `ssl.principal.mapping.rules`. Pure.
 
 use std::str::FromStr;
 

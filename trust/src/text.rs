@@ -1,4 +1,4 @@
-//! Text files as editors and shells save them (P).
+//! Text files as editors and shells save them. Pure.
 
 use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 

@@ -1,4 +1,4 @@
-//! The clients that push to this broker: when each may push again, and its latest values.
+//! The clients that push to this broker: when each may push again, and its latest values. Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

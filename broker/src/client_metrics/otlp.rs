@@ -1,5 +1,5 @@
 //! Reads the gauges and sums of an OTLP `MetricsData` message. Attributes are dropped: the points of one metric, such
-//! as one per broker or topic, are combined into one value.
+//! as one per broker or topic, are combined into one value. Pure.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Which clients are offered the telemetry APIs. Stock Kafka offers them to nobody, so a client's bugs in this area
-//! would first show here: librdkafka 2.5.0 aborts, and up to 2.10.0 it sends invalid pushes.
+//! would first show here: librdkafka 2.5.0 aborts, and up to 2.10.0 it sends invalid pushes. Pure.
 
 /// The first version of librdkafka without those bugs.
 const LIBRDKAFKA_MIN: [u32; 3] = [2, 10, 1];

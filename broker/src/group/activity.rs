@@ -1,4 +1,4 @@
-//! A group's recent rebalances and departures, from which operators learn why it is stuck. Pure; kept in memory by
+//! A group's recent rebalances and departures, from which operators learn why it is stuck. Pure. Kept in memory by
 //! `ownership`.
 
 use std::collections::VecDeque;

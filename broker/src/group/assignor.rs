@@ -1,5 +1,5 @@
 //! The server-side assignors (KIP-848): `uniform` shares all partitions evenly and moves as few as it can;
-//! `range` gives each member a run of each topic's partitions, the same run of each topic. Pure; called by
+//! `range` gives each member a run of each topic's partitions, the same run of each topic. Pure. Called by
 //! `state`.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,7 @@
 //! two conversions. A classic member joins and is answered at once with its member epoch as the generation; its
 //! SyncGroup gives what the broker assigned, in the members' own format. Source: KIP-848, "Online migration".
 //!
-//! Pure; called by `machine`.
+//! Pure. Called by `machine`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Names the members that a group waits for, or is about to remove, with the reason. Pure; called by `upkeep`, which logs it.
+//! Names the members that a group waits for, or is about to remove, with the reason. Pure. Called by `upkeep`, which logs it.
 
 use std::fmt;
 use std::time::Instant;

@@ -1,5 +1,5 @@
 //! A group of either protocol as one machine: `step(now, Event, &mut Vec<Action>)`. A group is classic or a consumer
-//! group (KIP-848); it changes from one to the other while its members go on reading. Pure; called by `table`.
+//! group (KIP-848); it changes from one to the other while its members go on reading. Pure. Called by `table`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

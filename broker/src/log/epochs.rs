@@ -1,5 +1,5 @@
 //! Which offsets each leader epoch began at (KIP-101), so that a follower whose log has gone another way finds the
-//! place where it did. Pure; kept in the checkpoint and brought along by appends and truncations.
+//! place where it did. Pure. Kept in the checkpoint and brought along by appends and truncations.
 
 use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::{LeaderEpoch, Offset};

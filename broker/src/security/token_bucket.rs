@@ -1,4 +1,5 @@
-//! A token bucket that can go into debt (pure). Work is never refused for its size: the debt is waited off afterwards.
+//! A token bucket that can go into debt. Work is never refused for its size: the debt is waited off afterwards.
+//! Pure.
 
 use std::time::{Duration, Instant};
 

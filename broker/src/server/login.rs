@@ -1,5 +1,5 @@
-//! One connection's SASL exchange and session, as a pure state machine. It asks for what it can't know, and `gate`
-//! answers with the next event.
+//! One connection's SASL exchange and session, as a state machine. It asks for what it can't know, and `gate`
+//! answers with the next event. Pure.
 
 use std::time::Instant;
 

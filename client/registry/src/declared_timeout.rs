@@ -1,4 +1,4 @@
-//! The session timeout that a broker declares to the cell, and the one that its lease relies on (pure).
+//! The session timeout that a broker declares to the cell, and the one that its lease relies on. Pure.
 //!
 //! Both follow the latency of the probes. The lease never relies on more than the cell will wait: a longer timeout
 //! counts once its write is acknowledged, and a shorter one is written only after the longer leases have ended.

@@ -1,5 +1,6 @@
-//! How long a session can be trusted (pure). It cannot expire sooner than its time-out after an answered call was
+//! How long a session can be trusted. It cannot expire sooner than its time-out after an answered call was
 //! *sent*, so no successor is elected and no lock changes hands while the lease holds (Gray & Cheriton 1989).
+//! Pure.
 //!
 //! Every check compares the lease with the clock, so a process that was suspended finds it expired at once.
 

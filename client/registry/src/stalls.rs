@@ -1,5 +1,5 @@
-//! Session time-outs for a machine that stalls (pure). A starved machine asks for a longer session instead of losing
-//! one after another.
+//! Session time-outs for a machine that stalls. A starved machine asks for a longer session instead of losing
+//! one after another. Pure.
 
 use std::time::Duration;
 

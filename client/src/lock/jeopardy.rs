@@ -1,4 +1,4 @@
-//! The states of a lock service's lease: safe, in jeopardy, expired (pure; Burrows 2006 §2.8, figure 2).
+//! The states of a lock service's lease: safe, in jeopardy, expired (Burrows 2006 §2.8, figure 2). Pure.
 //!
 //! A session whose lease has run out is in jeopardy. It becomes safe again with a renewal, and expires when the
 //! ensemble says so or the grace period has passed.

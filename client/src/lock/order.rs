@@ -1,4 +1,4 @@
-//! Names of contenders, and who waits for whom (pure).
+//! Names of contenders, and who waits for whom. Pure.
 //!
 //! A contender's node is `<32 hexadecimal digits>__lock__<10 digits>`, or `__rlock__` for a shared one: kazoo's names
 //! (its plain `Lock` sees no shared ones; `WriteLock` does). The final digits give the order of arrival. Other names

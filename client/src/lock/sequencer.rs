@@ -1,4 +1,5 @@
-//! Sequencers (Burrows 2006 §2.4): what a lock's holder shows to whatever it changes, and the check there (pure).
+//! Sequencers (Burrows 2006 §2.4): what a lock's holder shows to whatever it changes, and the check there.
+//! Pure.
 //!
 //! The generation is the zxid that created the holder's node. Holders of an exclusive lock take it in the order of
 //! their creation, so it grows from holder to holder, also when the lock's node was removed and made again. The

@@ -1,4 +1,4 @@
-//! Collects records into batches, and decides when each is sent, retried or failed (pure).
+//! Collects records into batches, and decides when each is sent, retried or failed. Pure.
 //!
 //! Each partition has one open batch that grows and a queue of closed ones, oldest first. A batch stays in the queue
 //! until its records are resolved; in flight, its bytes are with the sender, who gives them back for a retry.

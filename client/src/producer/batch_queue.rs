@@ -1,5 +1,5 @@
-//! One partition's batches, oldest first (pure): the open one, those that wait, those in flight. The rules that hold
-//! between them stand in `accumulator`, which is the only caller.
+//! One partition's batches, oldest first: the open one, those that wait, those in flight. The rules that hold
+//! between them stand in `accumulator`, which is the only caller. Pure.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Multi-Paxos: how the servers of a cell agree on a sequence of values.
 //!
-//! Pure: no clock, thread, socket, file or randomness of its own; values are opaque bytes and no znode is known
+//! Pure. No clock, thread, socket, file or randomness of its own; values are opaque bytes and no znode is known
 //! here. One `engine::Engine` per server takes an [`event::Event`] at a time and says what to do:
 //!
 //! ```text

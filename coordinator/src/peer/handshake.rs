@@ -1,5 +1,5 @@
 //! The first frames of a connection between servers, and the questions that a server may ask of another before both
-//! belong to one cell, or on an operator's behalf (P).
+//! belong to one cell, or on an operator's behalf. Pure.
 //!
 //! A connection begins with a [`Hello`]. On the agreement and the bulk channel a [`Welcome`] answers, and envelopes
 //! follow; a question is followed by one [`Question`] and answered by one [`Answer`]. Called by `peer`, `listener`.

@@ -1,4 +1,4 @@
-//! Which requests a client may send in mode `required` (pure). The nodes' own ACLs apply in addition.
+//! Which requests a client may send in mode `required`. The nodes' own ACLs apply in addition. Pure.
 //!
 //! The server that receives a request decides this, before the request enters the log. Nothing in the tree changes with
 //! the mode, and replicas can't disagree about it.

@@ -1,5 +1,5 @@
 //! Which requests are commands of the tree, and the answers to those that aren't. No socket, no order: `driver`
-//! decides when; here is only what.
+//! decides when; here is only what. Pure.
 //!
 //! Source: ZooKeeper 3.9's `FinalRequestProcessor`. Called by `driver/clients`.
 

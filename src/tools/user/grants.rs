@@ -1,4 +1,5 @@
-//! What a new user may do, as ACLs and in words (P). The ACLs are those of `kafka-acls.sh --producer` and `--consumer`.
+//! What a new user may do, as ACLs and in words. The ACLs are those of `kafka-acls.sh --producer` and `--consumer`.
+//! Pure.
 
 use std::slice;
 

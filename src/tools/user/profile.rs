@@ -1,4 +1,4 @@
-//! Everything that a user's client needs, written for each family of clients (P).
+//! Everything that a user's client needs, written for each family of clients. Pure.
 
 use std::path::{Path, PathBuf};
 

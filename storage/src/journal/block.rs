@@ -1,4 +1,5 @@
 //! How a group of entries stands in a journal file, and how what a crash left of one is told from damage.
+//! Pure.
 //!
 //! ```text
 //! sector (512 bytes)   journal id u32 | group number u64 | 500 bytes of the group's text

@@ -1,4 +1,5 @@
-//! The syntax of a client's configuration file (P): Java's properties, librdkafka's `key=value`, or environment variables.
+//! The syntax of a client's configuration file: Java's properties, librdkafka's `key=value`, or environment variables.
+//! Pure.
 //!
 //! The dialects differ in backslashes, which are escapes only for Java. The keys tell the dialect.
 

@@ -1,4 +1,4 @@
-//! What every store format is decoded into, and with what (P).
+//! What every store format is decoded into, and with what. Pure.
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 

@@ -1,4 +1,4 @@
-//! Java's JKS format (P). Lengths are checked against the input before anything is allocated.
+//! Java's JKS format. Lengths are checked against the input before anything is allocated. Pure.
 
 use aws_lc_rs::digest::{Context, Digest, SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN};
 use bytes::Buf;

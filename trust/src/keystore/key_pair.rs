@@ -1,4 +1,4 @@
-//! Finds the certificate of a private key, and checks that peers can accept it (P).
+//! Finds the certificate of a private key, and checks that peers can accept it. Pure.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,4 @@
-//! PEM (P). Line breaks carry no meaning here, since properties files and environment variables lose them.
+//! PEM. Line breaks carry no meaning here, since properties files and environment variables lose them. Pure.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

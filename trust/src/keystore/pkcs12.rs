@@ -1,4 +1,4 @@
-//! PKCS#12 stores and encrypted PKCS#8 keys (P).
+//! PKCS#12 stores and encrypted PKCS#8 keys. Pure.
 
 use p12_keystore::Pkcs12Archive;
 use p12_keystore::error::Error;

@@ -1,4 +1,4 @@
-//! SCRAM (RFC 5802), both sides, as Kafka has it: UTF-8 without SASLprep, and no channel binding.
+//! SCRAM (RFC 5802), both sides, as Kafka has it: UTF-8 without SASLprep, and no channel binding. Pure.
 
 use std::fmt;
 use std::num::NonZeroU32;

@@ -1,6 +1,6 @@
 //! Which broker runs a group: derived from the live brokers and the group's id alone, so that nothing is
 //! stored and every broker answers the same. Rendezvous hashing (Thaler and Ravishankar 1998): when a broker
-//! goes, only its groups move, evenly to the others; when it comes back, only its own return. Pure; called by
+//! goes, only its groups move, evenly to the others; when it comes back, only its own return. Pure. Called by
 //! `table` and by FindCoordinator.
 
 use loggos_protocol::ids::BrokerId;

@@ -1,4 +1,4 @@
-//! The hash chain of audit entries, and its verification (pure). Each run of a broker has a chain of its own.
+//! The hash chain of audit entries, and its verification. Each run of a broker has a chain of its own. Pure.
 //!
 //! An entry is one line of JSON. Its last field, `hash`, is the SHA-256 of the text before that field, which
 //! includes the `previous` entry's hash.

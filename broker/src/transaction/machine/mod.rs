@@ -1,4 +1,4 @@
-//! The transaction coordinator as a pure state machine: events in, actions out.
+//! The transaction coordinator as a state machine: events in, actions out. Pure.
 //!
 //! | file | job |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! Which consumer thread reads which partition (pure): Algorithm 1 of "Kafka: a Distributed Messaging System for Log
-//! Processing" (Kreps, Narkhede, Rao 2011, §3.2), with the shares of a topic differing by at most one.
+//! Which consumer thread reads which partition: Algorithm 1 of "Kafka: a Distributed Messaging System for Log
+//! Processing" (Kreps, Narkhede, Rao 2011, §3.2), with the shares of a topic differing by at most one. Pure.
 //!
 //! Every member computes this for itself from what the registries say; members that read the same registries come to
 //! the same result, and so need no master. Called by `rebalance`.

@@ -1,5 +1,5 @@
-//! When a member of a member-run group gives partitions up and takes others (pure): Algorithm 1's order of steps, as a
-//! machine that is told what happened and says what to do next.
+//! When a member of a member-run group gives partitions up and takes others: Algorithm 1's order of steps, as a
+//! machine that is told what happened and says what to do next. Pure.
 //!
 //! One action is under way at a time; its outcome is the next event. A partition is taken by an ephemeral node, so two
 //! members never hold it at once, whatever each of them believes; and it is given up only after its offset is

@@ -1,4 +1,4 @@
-//! Memberships as text: renders ZooKeeper's server lines, and parses those of a `reconfig` (P).
+//! Memberships as text: renders ZooKeeper's server lines, and parses those of a `reconfig`. Pure.
 //!
 //! A line names a server and where it is: `server.4=host:2888:3888:participant;host:2181`. ZooKeeper takes anybody by
 //! that name. Here a number stands for one memory and is given out when its server joins, so that a line can give a

@@ -1,4 +1,4 @@
-//! The rules by which the servers of a cell come to share one secret, and change to mutual TLS (pure).
+//! The rules by which the servers of a cell come to share one secret, and change to mutual TLS. Pure.
 //!
 //! Each server publishes an [`Announcement`], and in each round fetches those of all listed addresses. It acts only on
 //! these answers, so whoever can merely connect to it neither obtains a secret nor plants one.
