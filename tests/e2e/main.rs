@@ -6,11 +6,11 @@
 mod authentication;
 mod authorization;
 mod broker;
-mod cell;
 mod chaos;
 mod clients;
 mod compaction;
 mod console;
+mod ensemble;
 mod groups;
 mod partition_transactions;
 mod replication;

@@ -2,7 +2,7 @@
 //!
 //! Source: Wing and Gong, "Testing and Verifying Concurrent Objects" (1993), with Lowe's memory of configurations
 //! (2017). Calls with an unknown outcome may take effect at any time after they were made, or never. Used by the
-//! simulation, and by `tests/e2e/cell/linearizability.rs` on real processes.
+//! simulation, and by `tests/e2e/ensemble/linearizability.rs` on real processes.
 
 use std::collections::HashSet;
 
