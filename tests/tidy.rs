@@ -49,11 +49,6 @@ const FORBIDDEN_EDGES: &[(&str, &str, &str)] = &[
     ("coordinator/src/driver/sessions.rs", "Driver", "an owner sees only the replica"),
     ("coordinator/src/driver/storage.rs", "Driver", "an owner sees only the replica"),
     ("coordinator/src/paxos/membership.rs", "super::event", "events name memberships"),
-    ("broker/src/log", "crate::partition", "a log knows no replica"),
-    ("broker/src/log", "crate::metadata", "a log knows no cluster"),
-    ("broker/src/log", "crate::api", "a log knows no request"),
-    ("broker/src/log", "crate::server", "a log knows no socket"),
-    ("broker/src/log", "tokio", "a log is synchronous"),
     ("broker/src/partition", "crate::api", "calls go down, never up"),
     ("broker/src/partition", "crate::server", "calls go down, never up"),
     ("broker/src/group", "crate::partition", "groups live in the registry"),
@@ -218,6 +213,7 @@ fn only_one_file_names_each_foreign_wire() {
             "client/src",
             "client/registry/src",
             "broker/src",
+            "broker/log/src",
             "src",
         ]
         .iter()
@@ -255,6 +251,7 @@ fn files_have_names_that_say_something_and_stay_short() {
         "client/src",
         "client/registry/src",
         "broker/src",
+        "broker/log/src",
         "src",
     ] {
         for file in sources(&root().join(under)) {
@@ -419,7 +416,7 @@ fn missing_files(file: &Path, text: &str) -> Vec<String> {
 
 #[test]
 fn tables_in_module_heads_name_files_that_exist() {
-    let table = "//! | file | job |\n//! |---|---|\n//! | `log`, [`gone`] | `other` |";
+    let table = "//! | file | job |\n//! |---|---|\n//! | `api`, [`gone`] | `other` |";
     assert_eq!(missing_files(&root().join("broker/src/lib.rs"), table), ["gone"]);
     let missing = all_sources().map(|(file, text)| (missing_files(&file, &text), file));
     let broken: Vec<_> = missing.filter(|(names, _)| !names.is_empty()).collect();

@@ -1,8 +1,7 @@
-//! The broker: partitions, their logs, and Kafka's protocol in front of them.
+//! The broker: partitions, their logs, and Kafka's protocol in front of them. Logs are the crate [`log`].
 //!
 //! | room | what it knows |
 //! |---|---|
-//! | [`log`] | one partition's bytes on disk |
 //! | [`partition`] | log, role, who waits |
 //! | [`metadata`] | this broker's view of the cluster |
 //! | [`controller`] | what is decided for the whole cluster |
@@ -46,7 +45,6 @@ pub mod group;
 mod health;
 pub mod lifecycle;
 pub mod listeners;
-pub mod log;
 pub mod metadata;
 mod options;
 mod orphans;
@@ -61,4 +59,5 @@ pub use broker::{Broker, BrokerHandle};
 pub use dialer::Dialer;
 pub use error::BrokerError;
 pub use health::troubles;
+pub use loggos_log as log;
 pub use options::{Beside, BrokerOptions};

@@ -78,7 +78,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use loggos_protocol::ids::{BrokerId, Offset, TopicName};
-use loggos_protocol::kafka::fetch_response::{Part, Records};
+use loggos_protocol::kafka::fetch_response::Part;
 use loggos_protocol::kafka::{
     ApiKey, Encodable, ErrorCode, HeaderVersion, Request, RequestHeader, encode_response,
 };
@@ -282,12 +282,6 @@ pub enum Outcome {
     Silence,
     /// The connection is to be closed: the sentence is for the log.
     Close(String),
-}
-
-impl Records for LogSlice {
-    fn len(&self) -> usize {
-        Self::len(self)
-    }
 }
 
 impl Answer {

@@ -1,0 +1,161 @@
+//! The checkpoint of a log directory: up to where the journal is no longer needed, and what every log was then.
+//! One file for all logs, written aside, synced and renamed: one line of JSON and one with its checksum.
+//!
+//! Called by `commit` and `recovery`.
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::Path;
+
+use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, ProducerId, Timestamp, TopicId, TopicName};
+use loggos_storage::disk::{Disk, OpenMode};
+use loggos_storage::journal::Lsn;
+use serde::{Deserialize, Serialize};
+
+use crate::LogId;
+use crate::compaction::Progress;
+use crate::integrity::Integrity;
+use crate::producers::{FileId, InlineProducer};
+
+/// The checkpoint's name in the log directory.
+pub(super) const FILE: &str = "checkpoint";
+const VERSION: u32 = 1;
+
+/// A checkpoint's content.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Checkpoint {
+    version: u32,
+    /// Where replay begins.
+    #[serde(with = "place")]
+    pub lsn: Lsn,
+    /// Every log of the directory.
+    pub logs: Vec<LogRecord>,
+}
+
+/// One log, as it was: everything before `end` is durable in its segments.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct LogRecord {
+    pub topic: String,
+    pub topic_id: String,
+    pub partition: PartitionId,
+    pub incarnation: u64,
+    pub start: Offset,
+    pub end: Offset,
+    /// Everything that the journal says of this log before that place is in here already, if that is behind the place
+    /// where replay begins: a truncation among it must not be done again, nor what it cut be looked for.
+    #[serde(with = "place", default, skip_serializing_if = "is_nowhere")]
+    pub since: Lsn,
+    /// The active segment's base, and its length with everything before `end`.
+    pub active: Offset,
+    pub active_len: u64,
+    #[serde(default, skip_serializing_if = "Progress::is_initial")]
+    pub compaction: Progress,
+    /// Times of the segments' records: base, first, greatest.
+    pub times: Vec<(Offset, Option<Timestamp>, Timestamp)>,
+    /// The segments among them whose times an older version took from the batches' headers alone, and whose records were
+    /// not looked at yet. Absent in a checkpoint of that version: all of them.
+    #[serde(default)]
+    pub untimed: Option<Vec<Offset>>,
+    /// The length of each segment in `times`. Absent in a checkpoint of an earlier version.
+    #[serde(default)]
+    pub lengths: Vec<u64>,
+    pub epochs: Vec<(LeaderEpoch, Offset)>,
+    /// From where each batch has exactly the epoch that `epochs` gives. Absent: from `end`.
+    #[serde(default)]
+    pub exact_epochs_from: Option<Offset>,
+    #[serde(default, skip_serializing_if = "Integrity::is_sound")]
+    pub integrity: Integrity,
+    /// The producer state, unless it is in a snapshot.
+    pub producers: Vec<(ProducerId, InlineProducer)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub producer_snapshot: Option<FileId>,
+}
+
+impl LogRecord {
+    /// The first and the greatest time of the segment that covers `offsets`, and whether they are its records'.
+    /// Compaction may have merged it from several since this checkpoint.
+    pub(super) fn times_of(&self, offsets: Range<Offset>) -> (Option<Timestamp>, Timestamp, bool) {
+        let index = |offset| self.times.partition_point(|(base, ..)| *base < offset);
+        let parts = &self.times[index(offsets.start)..index(offsets.end)];
+        let is_timed =
+            |untimed: &Vec<Offset>| parts.iter().all(|(base, ..)| untimed.binary_search(base).is_err());
+        (
+            parts.iter().find_map(|(_, first, _)| *first),
+            parts.iter().map(|(.., max)| *max).max().unwrap_or(Timestamp::NONE),
+            self.untimed.as_ref().is_some_and(is_timed),
+        )
+    }
+
+    pub(super) fn id(&self) -> Option<LogId> {
+        Some(LogId {
+            topic_id: TopicId::parse(&self.topic_id)?,
+            topic: TopicName::new(self.topic.as_str()),
+            partition: self.partition,
+            incarnation: self.incarnation,
+        })
+    }
+}
+
+fn is_nowhere(place: &Lsn) -> bool {
+    *place == Lsn::default()
+}
+
+/// A place in the journal, as 32 hexadecimal digits.
+mod place {
+    use loggos_storage::journal::Lsn;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(place: &Lsn, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&format!("{:032x}", u128::from_be_bytes(place.to_bytes())))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Lsn, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        let number = u128::from_str_radix(&text, 16).map_err(D::Error::custom)?;
+        Ok(Lsn::from_bytes(number.to_be_bytes()))
+    }
+}
+
+impl Checkpoint {
+    pub(super) fn new(lsn: Lsn, mut logs: Vec<LogRecord>) -> Self {
+        for log in logs.iter_mut().filter(|log| log.since <= lsn) {
+            log.since = Lsn::default();
+        }
+        Self { version: VERSION, lsn, logs }
+    }
+
+    /// Writes it so that a crash leaves either this one or the one before.
+    pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        let mut text = serde_json::to_vec(self)?;
+        text.push(b'\n');
+        let crc = format!("{:08x}\n", crc32fast::hash(&text));
+        let aside = dir.join("checkpoint.new");
+        let file = disk.open(&aside, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
+        file.write_all_at(&[IoSlice::new(&text), IoSlice::new(crc.as_bytes())], 0)?;
+        file.sync_data()?;
+        disk.rename(&aside, &dir.join(FILE))?;
+        disk.sync_dir(dir)
+    }
+
+    /// Reads it; `None` when there is none. `InvalidData` when it is damaged.
+    pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
+        let path = dir.join(FILE);
+        if !disk.exists(&path)? {
+            return Ok(None);
+        }
+        let file = disk.open(&path, OpenMode { read_only: true, ..OpenMode::default() })?;
+        let mut bytes = vec![0; file.len()? as usize];
+        file.read_exact_at(&mut bytes, 0)?;
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the checkpoint is damaged");
+        let (text, crc) = bytes.split_at_checked(bytes.len().saturating_sub(9)).ok_or_else(damaged)?;
+        if format!("{:08x}\n", crc32fast::hash(text)).as_bytes() != crc {
+            return Err(damaged());
+        }
+        let checkpoint: Self = serde_json::from_slice(text)?;
+        if checkpoint.version != VERSION {
+            return Err(damaged());
+        }
+        Ok(Some(checkpoint))
+    }
+}

@@ -1,0 +1,275 @@
+//! A log directory's way to the disk: the journal, the syncs that bypass it, and the logs that wait for their time to
+//! flush. Called by `flush` and `dir`.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak, mpsc};
+
+use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_storage::journal::{self, Journal, Lsn};
+use parking_lot::Mutex;
+
+use crate::break_even::BreakEven;
+use crate::entry::Written;
+use crate::journal_erasure::JournalErasure;
+use crate::sync_pool::{self, SyncPool};
+use crate::{Core, Log, LogDirOptions, LogError};
+
+/// Batches go to the journal in pieces of about this size, well below its smallest file.
+const PIECE_BYTES: usize = 256 << 10;
+
+/// Whether appends go through the journal (`loggos.journal`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum JournalMode {
+    /// Small ones do, in one write for all partitions.
+    #[default]
+    Journal,
+    /// No: appends of every size bypass it.
+    None,
+}
+
+/// The way to the disk.
+pub(super) struct Commit {
+    journal: Journal,
+    syncs: Arc<SyncPool>,
+    pub break_even: BreakEven,
+    pub erasure: JournalErasure,
+    /// No replay undoes anything by an entry before this place.
+    fence: Mutex<Lsn>,
+    /// Bytes that have bypassed the journal since the last checkpoint.
+    bypassed: AtomicUsize,
+    journalled_total: metrics::Counter,
+    bypassed_total: metrics::Counter,
+    /// Logs that hold something back for a time.
+    watched: Mutex<Vec<Weak<Log>>>,
+    /// Logs that wait for a writeback. Both lists have a log at most once.
+    dirty: Mutex<Vec<Weak<Log>>>,
+    failed: Mutex<Option<LogError>>,
+    /// Whether a write found the disk full, and no probe has found space since.
+    pub is_full: AtomicBool,
+    /// Whether a log waits for a checkpoint.
+    wants_checkpoint: AtomicBool,
+}
+
+/// Holds producers back while too many bytes wait for the disk.
+pub struct Backpressure(pub(super) Arc<Commit>);
+
+impl Backpressure {
+    /// Returns when the directory takes more appends.
+    pub async fn wait(&self) {
+        self.0.syncs.room().await;
+        if !self.0.journal.has_room() {
+            let (wake, woken) = futures::channel::oneshot::channel::<()>();
+            self.0.journal.when_room(Box::new(move || drop(wake)));
+            let _ = woken.await;
+        }
+    }
+}
+
+impl Commit {
+    pub(super) fn new(journal: Journal, fence: Lsn, options: &LogDirOptions) -> Result<Self, LogError> {
+        let syncs = SyncPool::start(if options.inline { 0 } else { sync_pool::THREADS })
+            .map_err(|error| LogError::io("start a thread for", Path::new("syncs"), error))?;
+        let fixed = match options.journal {
+            JournalMode::None => Some(0),
+            JournalMode::Journal => options.bypass_bytes.or(options.inline.then_some(usize::MAX)),
+        };
+        Ok(Self {
+            journal,
+            syncs,
+            break_even: BreakEven::new(fixed),
+            erasure: JournalErasure::default(),
+            fence: Mutex::new(fence),
+            bypassed: AtomicUsize::new(0),
+            journalled_total: metrics::counter!("loggos_flushed_bytes_total", "route" => "journal"),
+            bypassed_total: metrics::counter!("loggos_flushed_bytes_total", "route" => "bypass"),
+            watched: Mutex::default(),
+            dirty: Mutex::default(),
+            failed: Mutex::default(),
+            is_full: AtomicBool::new(false),
+            wants_checkpoint: AtomicBool::new(false),
+        })
+    }
+
+    /// Has a checkpoint made soon.
+    pub(super) fn want_checkpoint(&self) {
+        self.wants_checkpoint.store(true, Ordering::Release);
+    }
+
+    /// Whether one was asked for since the last call.
+    pub(super) fn take_checkpoint_request(&self) -> bool {
+        self.wants_checkpoint.swap(false, Ordering::AcqRel)
+    }
+
+    pub(super) const fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    pub(super) fn syncs(&self) -> &SyncPool {
+        &self.syncs
+    }
+
+    /// Whether a log with this backlog, created or last truncated at `reset_at`, is to sync its segments instead of
+    /// journalling. Asks for a checkpoint if only that is missing.
+    pub(super) fn may_bypass(&self, backlog: usize, reset_at: Lsn) -> bool {
+        if !self.break_even.is_reached_by(backlog) {
+            return false;
+        }
+        let is_checkpointed = self.is_checkpointed(reset_at);
+        if !is_checkpointed {
+            self.want_checkpoint();
+        }
+        is_checkpointed
+    }
+
+    pub(super) fn is_checkpointed(&self, lsn: Lsn) -> bool {
+        *self.fence.lock() >= lsn
+    }
+
+    /// Notes that a checkpoint at `lsn` and its replay fence are durable.
+    pub(super) fn checkpointed(&self, lsn: Lsn) {
+        *self.fence.lock() = lsn;
+        self.bypassed.store(0, Ordering::Relaxed);
+    }
+
+    pub(super) fn bypassed_bytes(&self) -> usize {
+        self.bypassed.load(Ordering::Relaxed)
+    }
+
+    /// Copies batches into the journal. They are flushed when its write returns.
+    pub(super) fn journal_batches(&self, core: &Arc<Core>, batches: Vec<Written>) {
+        let Some((end, bytes)) = extent(&batches) else { return };
+        self.journalled_total.increment(bytes as u64);
+        let mut entries = Vec::with_capacity(batches.len());
+        for written in batches {
+            written.copy_into(&mut entries, &core.id, PIECE_BYTES);
+        }
+        self.append(core, entries, end, bytes);
+    }
+
+    /// Journals references to batches that are durable in their segments. They are flushed when its write returns.
+    pub(super) fn journal_references(&self, core: &Arc<Core>, batches: Vec<Written>) {
+        let Some((end, bytes)) = extent(&batches) else { return };
+        self.bypassed_total.increment(bytes as u64);
+        self.bypassed.fetch_add(bytes, Ordering::Relaxed);
+        let entries = batches.into_iter().map(|written| written.into_reference(&core.id)).collect();
+        self.append(core, entries, end, 0);
+    }
+
+    /// Journals a log's entries up to `end`, which count as `backlog` bytes until they are written.
+    fn append(&self, core: &Arc<Core>, mut entries: Vec<journal::Entry>, end: Offset, backlog: usize) {
+        // A journal that has failed refuses by itself.
+        let failed = self.failed.lock().clone();
+        if let Some(error) = failed {
+            return core.fail(&error);
+        }
+        core.journal_backlog.fetch_add(backlog, Ordering::Relaxed);
+        while !entries.is_empty() {
+            let rest = entries.split_off(first_piece(&entries));
+            let (theirs, is_last) = (Arc::clone(core), rest.is_empty());
+            let done: journal::Done = Box::new(move |result| match result {
+                Ok(_) if is_last => {
+                    theirs.journal_backlog.fetch_sub(backlog, Ordering::Relaxed);
+                    theirs.advance(end);
+                }
+                Ok(_) => {}
+                Err(error) => theirs.fail(&error.into()),
+            });
+            if let Err(error) = self.journal.append(std::mem::replace(&mut entries, rest), done) {
+                return core.fail(&error.into());
+            }
+        }
+    }
+
+    /// Journals a change and waits until it's durable.
+    pub(super) fn change(&self, entry: journal::Entry) -> Result<Lsn, LogError> {
+        self.changes(vec![entry])
+    }
+
+    /// Journals changes as one and waits until they are durable.
+    pub(super) fn changes(&self, entries: Vec<journal::Entry>) -> Result<Lsn, LogError> {
+        if let Some(failed) = self.failed.lock().clone() {
+            return Err(failed);
+        }
+        let (sender, answer) = mpsc::sync_channel(1);
+        let done: journal::Done = Box::new(move |result| {
+            let _ = sender.send(result);
+        });
+        self.journal.append(entries, done)?;
+        self.journal.write_queued(false);
+        match answer.recv() {
+            Ok(result) => result.map_err(LogError::from),
+            Err(_) => Err(LogError::Closed),
+        }
+    }
+
+    /// Has `log` asked now and then whether it has waited for long enough.
+    pub(super) fn watch(&self, log: Weak<Log>) {
+        self.watched.lock().push(log);
+    }
+
+    /// Flushes the logs that have waited for long enough; says whether any still waits.
+    pub(super) fn tick(&self, now: Timestamp) -> bool {
+        let mut waiting = std::mem::take(&mut *self.watched.lock());
+        waiting.retain(|log| log.upgrade().is_some_and(|log| log.tick(now)));
+        let mut watched = self.watched.lock();
+        watched.append(&mut waiting);
+        !watched.is_empty()
+    }
+
+    /// Notes that `log` has enough in the page cache for a writeback.
+    pub(super) fn want_writeback(&self, log: Weak<Log>) {
+        self.dirty.lock().push(log);
+    }
+
+    /// Starts those writebacks, so that a checkpoint finds little to do; says whether there were any.
+    pub(super) fn write_back(&self) -> bool {
+        let dirty = std::mem::take(&mut *self.dirty.lock());
+        dirty.iter().filter_map(Weak::upgrade).for_each(|log| log.write_back());
+        !dirty.is_empty()
+    }
+
+    /// Notes what the error of a write says about the disk. After a failure nothing is written any more.
+    pub(super) fn note(&self, error: &LogError) {
+        if error.takes_offline() {
+            self.failed.lock().get_or_insert_with(|| error.clone());
+        } else if matches!(error, LogError::Full { .. }) {
+            self.is_full.store(true, Ordering::Release);
+        }
+    }
+
+    pub(super) fn failure(&self) -> Option<LogError> {
+        let failed = self.failed.lock().clone();
+        failed.or_else(|| self.journal.failure().map(LogError::from))
+    }
+
+    /// Ends the threads, after what was asked of them.
+    pub(super) fn close(&self) {
+        self.syncs.close();
+        self.journal.close();
+    }
+}
+
+impl Drop for Commit {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+/// The offset behind these batches, and their bytes.
+fn extent(batches: &[Written]) -> Option<(Offset, usize)> {
+    Some((
+        batches.last()?.batch.header.next_offset(),
+        batches.iter().map(|written| written.batch.len()).sum(),
+    ))
+}
+
+/// How many of the entries go into the next append to the journal.
+fn first_piece(entries: &[journal::Entry]) -> usize {
+    let mut bytes = 0;
+    let fills = |entry: &journal::Entry| {
+        bytes += entry.head.len() + entry.body.len();
+        bytes >= PIECE_BYTES
+    };
+    entries.iter().position(fills).map_or(entries.len(), |last| last + 1)
+}

@@ -1,0 +1,346 @@
+//! Log compaction: sealed segments are rewritten with the latest record of each key (docs/decisions/0020).
+//!
+//! | file | what it knows |
+//! |---|---|
+//! | `mod` | the steps of a cleaning, and how it is kept apart from truncation, retention and readers |
+//! | `plan` | when and how far to clean (pure) |
+//! | `offset_map` | the latest offset of each key |
+//! | `filter` | what remains of a batch (pure) |
+//! | `pass`, `output` | reading the old segments, writing the new ones |
+//!
+//! A cleaning is [`Log::prepare_cleaning`], a checkpoint and [`Log::clean`]. Appends and reads
+//! continue throughout. Called by `partition`, for one cleaning at a time.
+
+mod filter;
+mod offset_map;
+mod output;
+mod pass;
+mod plan;
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use loggos_protocol::ids::Offset;
+use loggos_protocol::kafka::compaction::CompactionStatus;
+use loggos_storage::journal::Lsn;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::segment::Segment;
+use crate::{Log, LogError, Recorded, Writer, replay_fence, swap};
+pub(super) use output::Output;
+use pass::Pass;
+pub use plan::CleaningBounds;
+use plan::Planner;
+pub(super) use plan::Progress;
+
+const UNLIMITED: Offset = Offset::new(i64::MAX);
+
+/// What a pass may use.
+pub struct CleanerResources<'a> {
+    /// The size of the offset map.
+    pub offset_map_bytes: usize,
+    /// Random bytes that key the offset map's hash.
+    pub hash_secret: [u8; 16],
+    /// Called with the size of each read, without any lock held. It may sleep.
+    pub throttle: &'a mut dyn FnMut(usize),
+}
+
+/// A completed pass.
+#[derive(Clone, Copy, Debug)]
+pub struct Cleaned {
+    /// The size of the replaced segments.
+    pub bytes_before: u64,
+    /// The size of their replacements.
+    pub bytes_after: u64,
+    progress: Progress,
+}
+
+impl Cleaned {
+    /// Whether the offset map was full, so that another pass is due at once.
+    pub const fn has_backlog(&self) -> bool {
+        self.progress.has_backlog
+    }
+}
+
+/// A log's compaction state. Lock order: `rewriting`, the log's writer, `swap`, the log's segments, `state`.
+#[derive(Default)]
+pub(super) struct Compaction {
+    /// Held by a pass or a repair, which write the same temporary files.
+    pub rewriting: Mutex<()>,
+    state: Mutex<State>,
+    /// Locked while segment files are replaced. Holds a swap that is committed but failed to complete.
+    swap: Mutex<Option<Swap>>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct State {
+    progress: Progress,
+    checkpointed: Checkpointed,
+    /// The writer's change count at the last truncation, which invalidates earlier passes and checkpoints.
+    truncated_at: u64,
+    /// The writer's change count when the cleaner last asked for a checkpoint.
+    requested_at: u64,
+    /// Whether a sparse batch was copied since the leader last told its high watermark.
+    has_copied_sparse: bool,
+    /// How far the leader may have cleaned the batches that were copied from it.
+    leader_cleaned_before: Offset,
+}
+
+/// What the last durable checkpoint says of the log.
+#[derive(Clone, Copy, Default)]
+struct Checkpointed {
+    changes: u64,
+    /// Recovery uses no file position in the segments before this offset, so they can be rewritten.
+    sealed_before: Offset,
+    journal: Lsn,
+    progress: Progress,
+}
+
+/// Consecutive segments and their replacement.
+pub(super) struct Swap {
+    pub old: Vec<Arc<Segment>>,
+    pub new: Arc<Segment>,
+    pub offsets: Range<Offset>,
+}
+
+impl Compaction {
+    pub(super) fn progress(&self) -> Progress {
+        self.state.lock().progress
+    }
+
+    pub(super) fn restore(&self, progress: Progress) {
+        self.state.lock().progress = progress;
+    }
+
+    pub(super) fn truncated(&self, end: Offset, start: Offset) {
+        let mut state = self.state.lock();
+        state.progress.truncate(end, start);
+        state.leader_cleaned_before = state.leader_cleaned_before.min(end);
+    }
+
+    pub(super) fn copied_sparse(&self, next: Offset) {
+        let mut state = self.state.lock();
+        state.progress.copied_sparse(next);
+        state.has_copied_sparse = true;
+    }
+
+    /// Notes that a checkpoint has become durable.
+    pub(super) fn checkpointed(&self, recorded: &Recorded) {
+        let (mut state, record) = (self.state.lock(), &recorded.record);
+        if recorded.changes >= state.truncated_at {
+            state.checkpointed = Checkpointed {
+                changes: recorded.changes,
+                sealed_before: record.active,
+                journal: record.since,
+                progress: record.compaction,
+            };
+        }
+    }
+}
+
+impl Log {
+    fn planner(&self) -> Option<Planner> {
+        let config = self.config().compaction?;
+        let segments = self.segments.read().iter().map(|segment| segment.facts()).collect();
+        Some(Planner { segments, progress: self.compaction.progress(), config })
+    }
+
+    /// How far the log is compacted; `None` if its policy has no `compact`.
+    pub fn compaction_status(&self) -> Option<CompactionStatus> {
+        let planner = self.planner()?;
+        Some(CompactionStatus {
+            first_dirty: planner.progress.first_dirty.max(self.log_start()),
+            bytes: self.size(),
+            dirty_bytes: planner.dirty_bytes(),
+            dirty_since: planner.dirty_since(),
+            last_cleaned: planner.progress.last_cleaned,
+            ..CompactionStatus::default()
+        })
+    }
+
+    /// Whether the log is or was compacted, so that its replicas can differ.
+    pub fn is_compacted(&self) -> bool {
+        let progress = self.compaction.progress();
+        self.config().compaction.is_some()
+            || progress.last_cleaned.is_some()
+            || progress.cleaned_before > Offset::ZERO
+    }
+
+    /// Whether a replica that has the records before `offset` may miss a tombstone or marker if it continues from this log.
+    pub fn has_removed_from(&self, offset: Offset) -> bool {
+        offset < self.compaction.progress().removed_before && self.is_compacted()
+    }
+
+    /// Whether a truncation has taken records for which earlier ones were removed, so that the log must be copied anew.
+    pub fn is_truncated_into_cleaned(&self) -> bool {
+        let end = self.log_end();
+        self.log_start() < end && end < self.compaction.progress().cleaned_before
+    }
+
+    /// Notes the leader's high watermark, which bounds its cleaning of the batches that were copied from it.
+    pub fn leader_cleans_before(&self, high_watermark: Offset) {
+        if self.config().compaction.is_none() {
+            return;
+        }
+        let mut state = self.compaction.state.lock();
+        if std::mem::take(&mut state.has_copied_sparse) {
+            state.leader_cleaned_before = high_watermark;
+        }
+        let copied = state.leader_cleaned_before.min(self.log_end());
+        state.progress.cleaned_before = state.progress.cleaned_before.max(copied);
+    }
+
+    /// Closes the active segment if it is due. If a pass is due, requests the checkpoint that must precede it and returns
+    /// its urgency; higher is more urgent. Waits for the disk.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn prepare_cleaning(&self, bounds: CleaningBounds) -> Result<Option<f64>, LogError> {
+        self.core.check()?;
+        drop(self.lock_segment_files()?);
+        if self.planner().is_some_and(|planner| planner.must_roll(self.config().segment_ms, bounds.now)) {
+            self.close_active(UNLIMITED)?;
+        }
+        let Some(plan) = self.planner().and_then(|planner| planner.plan(bounds, UNLIMITED)) else {
+            return Ok(None);
+        };
+        let mut writer = self.writer.lock();
+        writer.changes += 1;
+        let mut state = self.compaction.state.lock();
+        state.requested_at = writer.changes;
+        let progress = &mut state.progress;
+        progress.cleaned_before = progress.cleaned_before.max(plan.upto.min(self.log_end()));
+        if bounds.fully_replicated && progress.next_horizon.is_some_and(|horizon| horizon <= bounds.now) {
+            progress.removed_before = progress.removed_before.max(progress.first_dirty);
+        }
+        self.commit.want_checkpoint();
+        Ok(Some(plan.urgency))
+    }
+
+    /// Whether the checkpoint that [`Log::prepare_cleaning`] requested is still to come.
+    pub fn awaits_checkpoint(&self) -> bool {
+        let state = self.compaction.state.lock();
+        state.checkpointed.changes < state.requested_at && !self.is_closed()
+    }
+
+    /// Runs a pass. Returns `None` if none is due, or if a truncation, retention or a new policy cancelled it. Waits for
+    /// the disk.
+    ///
+    /// # Errors
+    /// `Full`, `Corrupt` and `Io`. The log stays complete and usable.
+    pub fn clean(
+        &self,
+        bounds: CleaningBounds,
+        resources: CleanerResources<'_>,
+    ) -> Result<Option<Cleaned>, LogError> {
+        let Some(_rewriting) = self.compaction.rewriting.try_lock() else { return Ok(None) };
+        if let Some(hole) = self.holes().first() {
+            return Err(LogError::Missing { first: hole.start, next: hole.end });
+        }
+        drop(self.lock_segment_files()?);
+        let (state, start) = (*self.compaction.state.lock(), self.log_start());
+        let Some(planner) = self.planner() else { return Ok(None) };
+        let Checkpointed { sealed_before, progress, .. } = state.checkpointed;
+        let Some(plan) = planner.plan(bounds, sealed_before.min(progress.cleaned_before)) else {
+            return Ok(None);
+        };
+        let mut pass = Pass { log: self, state, config: planner.config, bounds, resources };
+        match pass.run(plan.upto) {
+            Err(LogError::Closed) => Ok(None),
+            // The files were cut or removed under the pass.
+            Err(_) if self.check_cleanable(state.truncated_at).is_err() => Ok(None),
+            Err(LogError::Io { .. }) if self.log_start() != start => Ok(None),
+            outcome => outcome
+                .inspect(|cleaned| self.record_pass(cleaned.progress, state.truncated_at))
+                .inspect_err(|error| self.report(error))
+                .map(Some),
+        }
+    }
+
+    /// Records a pass, and drops the aborted transactions that it removed from the index.
+    fn record_pass(&self, progress: Progress, truncated_at: u64) {
+        let mut writer = self.writer.lock();
+        if self.check_cleanable(truncated_at).is_ok() {
+            self.producers.lock().forget_aborted_before(progress.first_dirty);
+            let Progress { cleaned_before, removed_before, .. } = self.compaction.progress();
+            self.compaction.restore(Progress { cleaned_before, removed_before, ..progress });
+            writer.changes += 1;
+        }
+    }
+
+    /// Fails if a pass that began after the truncation `truncated_at` must stop.
+    fn check_cleanable(&self, truncated_at: u64) -> Result<(), LogError> {
+        self.check_not_truncated(truncated_at)?;
+        self.config().compaction.map(drop).ok_or(LogError::Closed)
+    }
+
+    /// Fails if the log was closed, or truncated after the truncation `truncated_at`.
+    pub(super) fn check_not_truncated(&self, truncated_at: u64) -> Result<(), LogError> {
+        self.core.check()?;
+        if self.compaction.state.lock().truncated_at == truncated_at { Ok(()) } else { Err(LogError::Closed) }
+    }
+
+    /// Makes sure that no replay touches the segments before `end`, and returns the last truncation, for a swap.
+    pub(super) fn allow_swap_before(&self, end: Offset) -> Result<u64, LogError> {
+        let State { checkpointed, truncated_at, .. } = *self.compaction.state.lock();
+        if checkpointed.sealed_before < end {
+            return Err(LogError::Closed);
+        }
+        replay_fence::write(self.files.disk().as_ref(), &self.dir, checkpointed.journal)
+            .map_err(|error| LogError::io("write the replay fence in", &self.dir, error))?;
+        Ok(truncated_at)
+    }
+
+    /// Cancels the current pass before a truncation. No segment is replaced until a checkpoint has followed.
+    pub(super) fn cancel_cleaning(&self, writer: &mut Writer) -> Result<(), LogError> {
+        let _files = self.lock_segment_files()?;
+        writer.changes += 1;
+        let mut state = self.compaction.state.lock();
+        (state.truncated_at, state.checkpointed) = (writer.changes, Checkpointed::default());
+        Ok(())
+    }
+
+    /// Waits for a swap in progress, completes one that failed, and blocks new ones while the guard lives.
+    pub(super) fn lock_segment_files(&self) -> Result<MutexGuard<'_, Option<Swap>>, LogError> {
+        let mut pending = self.compaction.swap.lock();
+        if let Some(swap) = pending.as_ref().filter(|_| !self.is_closed()) {
+            self.complete_swap(swap)?;
+            *pending = None;
+        }
+        Ok(pending)
+    }
+
+    /// Replaces segments by the durable file `cleaned`, unless they have changed since the pass began.
+    pub(super) fn commit_swap(&self, cleaned: &Path, swap: Swap, truncated_at: u64) -> Result<(), LogError> {
+        let failed = |error| LogError::io("replace segments by", cleaned, error);
+        let mut pending = self.lock_segment_files()?;
+        self.check_not_truncated(truncated_at)?;
+        if !self.segments.read().iter().any(|segment| Arc::ptr_eq(segment, &swap.old[0])) {
+            return Err(LogError::Closed);
+        }
+        let retired = swap.old.iter().try_for_each(|segment| segment.retire());
+        let name = swap::path(&self.dir, &swap.offsets);
+        if let Err(error) = retired.and_then(|()| self.files.disk().rename(cleaned, &name)) {
+            swap.old.iter().for_each(|segment| segment.reinstate());
+            return Err(failed(error));
+        }
+        self.complete_swap(pending.insert(swap))?;
+        *pending = None;
+        Ok(())
+    }
+
+    fn complete_swap(&self, swap: &Swap) -> Result<(), LogError> {
+        swap::complete(self.files.disk().as_ref(), &self.dir, &swap.offsets)
+            .map_err(|error| LogError::io("replace segments in", &self.dir, error))?;
+        if let Err(error) = swap.new.seal() {
+            tracing::warn!(%error, log = %self.id(), "can't write a cleaned segment's index; keeping it in memory");
+        }
+        let mut segments = self.segments.write();
+        let first = segments.partition_point(|segment| segment.base < swap.offsets.start);
+        segments.splice(first..first + swap.old.len(), [Arc::clone(&swap.new)]);
+        self.tail.lock().forget_before(swap.offsets.end);
+        self.commit.erasure.request();
+        Ok(())
+    }
+}

@@ -1,0 +1,113 @@
+//! Writes one cleaned or repaired segment beside the log. Each run of removed batches becomes one placeholder, a batch without
+//! records, so that offsets stay contiguous.
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use loggos_protocol::batch::{Batch, BatchHeader};
+use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_storage::disk::{DiskFile, OpenMode};
+
+use crate::Log;
+use crate::policy::SegmentFacts;
+use crate::segment::{Hole, Placed, Segment, file_name};
+use crate::swap::CLEANED_SUFFIX;
+
+/// Bytes that are written at once. The journal's writes wait behind at most so many.
+const WRITE_BYTES: usize = 256 << 10;
+
+/// A cleaned segment under its temporary name, which is removed when this is dropped.
+pub(crate) struct Output {
+    pub path: PathBuf,
+    /// The segment as it will be after the swap. Its files must not be used before.
+    pub segment: Arc<Segment>,
+    file: Arc<dyn DiskFile>,
+    index_interval: u64,
+    written: u64,
+    buffer: Vec<u8>,
+    /// The offsets and leader epoch of the current run of removed batches.
+    removed: Option<BatchHeader>,
+}
+
+impl Output {
+    pub(crate) fn create(log: &Log, base: Offset) -> io::Result<Self> {
+        let (path, index_interval) =
+            (log.dir.join(file_name(base, CLEANED_SUFFIX)), log.config().index_interval_bytes);
+        let file =
+            log.files.disk().open(&path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
+        let segment = Arc::new(Segment::bare(&log.files, &log.dir, base, 0));
+        segment.allow_gaps_before(log.log_start());
+        Ok(Self { path, segment, file, index_interval, written: 0, buffer: Vec::new(), removed: None })
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.written + self.buffer.len() as u64
+    }
+
+    /// Leaves out offsets that a repair could not fill.
+    pub(crate) fn leave_hole(&self, offsets: Range<Offset>) {
+        self.segment.holes.lock().push(Hole { offsets, bytes: self.len()..self.len() });
+    }
+
+    pub(super) fn facts(&self) -> SegmentFacts {
+        SegmentFacts { len: self.len(), ..self.segment.facts() }
+    }
+
+    pub(crate) fn keep(&mut self, batch: &Batch) -> io::Result<()> {
+        self.end_run();
+        self.push(batch);
+        if self.buffer.len() >= WRITE_BYTES { self.write() } else { Ok(()) }
+    }
+
+    pub(crate) fn remove(&mut self, header: &BatchHeader) {
+        // A run ends with its leader epoch, because followers learn the epochs from the batches.
+        if let Some(run) = self.removed.as_mut().filter(|run| run.leader_epoch == header.leader_epoch)
+            && let Ok(count) = i32::try_from(header.next_offset().raw() - run.base_offset.raw())
+        {
+            run.last_offset_delta = count - 1;
+        } else {
+            self.end_run();
+            self.removed = Some(*header);
+        }
+    }
+
+    fn end_run(&mut self) {
+        if let Some(run) = self.removed.take() {
+            self.push(&Batch::placeholder(run.base_offset, run.last_offset_delta, run.leader_epoch));
+        }
+    }
+
+    fn push(&mut self, batch: &Batch) {
+        let placed = Placed { position: self.len(), header: batch.header };
+        let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
+        self.segment.index.lock().note(self.segment.base, &placed, time, self.index_interval);
+        self.segment.note_if_empty(&placed);
+        self.buffer.extend_from_slice(&batch.header.encode());
+        self.buffer.extend_from_slice(&batch.payload);
+    }
+
+    fn write(&mut self) -> io::Result<()> {
+        self.file.write_all_at(&[IoSlice::new(&self.buffer)], self.written)?;
+        self.written = self.len();
+        self.buffer.clear();
+        self.file.write_out(self.written)
+    }
+
+    /// Makes the file durable. Records without timestamps count as appended at `changed`.
+    pub(crate) fn finish(&mut self, changed: Timestamp) -> io::Result<()> {
+        self.end_run();
+        self.write()?;
+        self.file.sync_data()?;
+        self.segment.set_written(self.written, changed);
+        Ok(())
+    }
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        // After a swap there is no such file. One that can't be removed now is removed at the next start.
+        let _ = self.segment.disk().remove_file(&self.path);
+    }
+}

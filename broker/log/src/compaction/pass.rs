@@ -1,0 +1,209 @@
+//! One pass over a log: build the offset map from the dirty segments, then rewrite all segments from the start.
+//!
+//! Segments are replaced oldest first. Wherever a pass stops, no tombstone or marker is gone before the records that it
+//! applies to.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
+use loggos_protocol::ids::{Offset, Timestamp};
+
+use super::filter::{Expiry, Filter, Invisible, Verdict};
+use super::offset_map::OffsetMap;
+use super::output::Output;
+use super::plan::{self, CleaningBounds, Progress};
+use super::{Cleaned, CleanerResources, State, Swap};
+use crate::policy::CompactionConfig;
+use crate::reader::walked;
+use crate::segment::Segment;
+use crate::{Log, LogError};
+
+/// Bytes that are read at once.
+const READ_BYTES: usize = 256 << 10;
+/// The most segments that are merged into one. All of them are open during the swap.
+const MERGED_MAX: usize = 64;
+
+/// A sealed segment and the base of the next.
+struct Source {
+    segment: Arc<Segment>,
+    end: Offset,
+}
+
+type Visitor<'a> = dyn FnMut(&Batch) -> Result<ControlFlow<()>, LogError> + 'a;
+
+pub(super) struct Pass<'a, 'r> {
+    pub log: &'a Log,
+    /// The log's state when the pass began.
+    pub state: State,
+    pub config: CompactionConfig,
+    pub bounds: CleaningBounds,
+    pub resources: CleanerResources<'r>,
+}
+
+impl Pass<'_, '_> {
+    /// Cleans the log before `planned`, or as far as the offset map reaches.
+    pub(super) fn run(&mut self, planned: Offset) -> Result<Cleaned, LogError> {
+        let (log, before) = (self.log, self.state.progress);
+        let invisible = self.invisible(planned)?;
+        let (map, upto) = self.map_keys(before.first_dirty..planned, &invisible)?;
+        let mut filter = Filter::new(map.finish(), invisible, log.last_batches(), self.expiry());
+        log.allow_swap_before(upto)?;
+        let sources = self.sources(&(Offset::ZERO..upto));
+        let (mut rest, mut bytes_after) = (&sources[..], 0);
+        while !rest.is_empty() {
+            bytes_after += self.replace_some(&mut rest, &mut filter, upto)?;
+        }
+        let progress = Progress {
+            first_dirty: upto,
+            next_horizon: filter.next_horizon,
+            has_backlog: upto < planned,
+            last_cleaned: Some(self.bounds.now),
+            ..before
+        };
+        let bytes_before = sources.iter().map(|source| source.segment.len()).sum();
+        Ok(Cleaned { bytes_before, bytes_after, progress })
+    }
+
+    fn invisible(&self, upto: Offset) -> Result<Invisible, LogError> {
+        let log_start = self.log.log_start();
+        let aborted = self.log.aborted_transactions(log_start..upto)?.into_iter();
+        let aborted = aborted.map(|one| ((one.producer_id, one.first_offset), one.last_offset)).collect();
+        // Index entries go when the log start passes them, so the start is read after them.
+        Ok(Invisible { log_start: self.log.log_start(), aborted })
+    }
+
+    fn expiry(&self) -> Expiry {
+        // An abort marker must outlive its entry in the aborted index, which is gone for good only with a checkpoint.
+        let checkpointed =
+            self.log.abort_markers_removable_before().min(self.state.checkpointed.progress.removed_before);
+        Expiry {
+            now: self.bounds.now,
+            delete_retention_ms: self.config.delete_retention_ms,
+            first_dirty: self.state.progress.first_dirty,
+            removable_before: if self.bounds.fully_replicated { checkpointed } else { Offset::ZERO },
+            last_visible: self.bounds.stable.plus(-1),
+        }
+    }
+
+    /// The sealed segments that overlap `offsets`.
+    fn sources(&self, offsets: &Range<Offset>) -> Vec<Source> {
+        let segments = self.log.segments.read();
+        let pairs =
+            segments.windows(2).filter(|pair| pair[0].base < offsets.end && pair[1].base > offsets.start);
+        pairs.map(|pair| Source { segment: Arc::clone(&pair[0]), end: pair[1].base }).collect()
+    }
+
+    /// Maps the keys in `dirty` until the map is full; returns it and the offset that it reaches.
+    fn map_keys(
+        &mut self,
+        dirty: Range<Offset>,
+        invisible: &Invisible,
+    ) -> Result<(OffsetMap, Offset), LogError> {
+        let mut map = OffsetMap::new(self.resources.offset_map_bytes, self.resources.hash_secret);
+        let mut upto = dirty.end;
+        for source in self.sources(&dirty) {
+            self.scan(&source, &mut |batch| {
+                let header = &batch.header;
+                if header.last_offset() < dirty.start || header.is_control() || invisible.contains(header) {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                if !map.has_room_for(header) {
+                    upto = header.base_offset;
+                    return Ok(ControlFlow::Break(()));
+                }
+                map.add(batch);
+                Ok(ControlFlow::Continue(()))
+            })?;
+            if upto < dirty.end {
+                break;
+            }
+        }
+        Ok((map, upto))
+    }
+
+    /// Takes as many segments off `sources` as fit into one, and replaces them; returns the new size.
+    fn replace_some(
+        &mut self,
+        sources: &mut &[Source],
+        filter: &mut Filter,
+        upto: Offset,
+    ) -> Result<u64, LogError> {
+        let (log, config, base) = (self.log, self.log.config(), sources[0].segment.base);
+        let failed = |error| LogError::io("write a cleaned segment in", &log.dir, error);
+        let mut output = Output::create(log, base).map_err(failed)?;
+        let mut swap = Swap { old: Vec::new(), new: Arc::clone(&output.segment), offsets: base..base };
+        let mut changed = Timestamp::NONE;
+        for source in sources.iter().take(MERGED_MAX) {
+            let facts = source.segment.facts();
+            if !swap.old.is_empty() && !plan::may_merge(&output.facts(), &facts, source.end, &config) {
+                break;
+            }
+            self.scan(source, &mut |batch| {
+                match if batch.header.base_offset < upto { filter.judge(batch) } else { Verdict::Keep } {
+                    Verdict::Keep => output.keep(batch).map_err(failed)?,
+                    Verdict::Replace(rewritten) => output.keep(&rewritten).map_err(failed)?,
+                    Verdict::Remove => output.remove(&batch.header),
+                }
+                Ok(ControlFlow::Continue(()))
+            })?;
+            swap.old.push(Arc::clone(&source.segment));
+            (swap.offsets.end, changed) = (source.end, changed.max(facts.changed));
+        }
+        *sources = &sources[swap.old.len()..];
+        output.finish(changed).map_err(failed)?;
+        log.check_cleanable(self.state.truncated_at)?;
+        log.commit_swap(&output.path, swap, self.state.truncated_at)?;
+        Ok(output.segment.len())
+    }
+
+    /// Visits a segment's batches. Checksums and offsets are verified, so that corruption never gets a new checksum.
+    fn scan(&mut self, source: &Source, visit: &mut Visitor<'_>) -> Result<(), LogError> {
+        let segment = source.segment.as_ref();
+        let corrupt = |position| LogError::Corrupt { path: segment.path().to_owned(), position };
+        let (mut buffer, mut position, mut next) = (BytesMut::new(), 0, segment.base);
+        let epochs = self.log.writer.lock().epochs.clone();
+        while position < segment.len() {
+            self.fill(&mut buffer, segment, position, HEADER_LEN)?;
+            let header = BatchHeader::decode(&buffer).map_err(|_| corrupt(position))?;
+            self.fill(&mut buffer, segment, position, header.total_len())?;
+            let batch =
+                Batch { header, payload: buffer.split_to(header.total_len()).freeze().slice(HEADER_LEN..) };
+            if !segment.follows(next, header.base_offset)
+                || !epochs.admits(&header)
+                || batch.check_crc().is_err()
+            {
+                return Err(corrupt(position));
+            }
+            if visit(&batch)?.is_break() {
+                return Ok(());
+            }
+            (position, next) = (position + batch.len() as u64, header.next_offset());
+        }
+        if segment.follows(next, source.end) { Ok(()) } else { Err(corrupt(position)) }
+    }
+
+    /// Reads until `buffer`, which begins at `position` of `segment`, has `needed` bytes.
+    fn fill(
+        &mut self,
+        buffer: &mut BytesMut,
+        segment: &Segment,
+        position: u64,
+        needed: usize,
+    ) -> Result<(), LogError> {
+        let (held, left) = (buffer.len(), segment.len().saturating_sub(position) as usize);
+        if held >= needed {
+            return Ok(());
+        }
+        self.log.check_cleanable(self.state.truncated_at)?;
+        if needed > left {
+            return Err(LogError::Corrupt { path: segment.path().to_owned(), position });
+        }
+        buffer.resize(needed.max(READ_BYTES).min(left), 0);
+        let read =
+            segment.file().and_then(|file| file.read_exact_at(&mut buffer[held..], position + held as u64));
+        (self.resources.throttle)(buffer.len() - held);
+        read.map_err(|error| walked(segment, error))
+    }
+}

@@ -1,0 +1,231 @@
+//! When a log is cleaned and how far, when its active segment is closed for that, and which segments are merged. Pure.
+
+use loggos_protocol::ids::{Offset, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::policy::{CompactionConfig, LogConfig, SegmentFacts};
+
+/// The dirty ratio alone closes an active segment only at this size and age, so that small logs cost no syncs.
+const ROLL_BYTES_MIN: u64 = 1 << 20;
+const ROLL_AGE_MIN_MS: i64 = 60_000;
+
+/// How far a log is cleaned. The checkpoint stores it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    /// No aborted record and no key twice lies before it.
+    pub first_dirty: Offset,
+    /// The earliest time at which a tombstone or marker before `first_dirty` can be removed.
+    pub next_horizon: Option<Timestamp>,
+    /// Whether the last pass ended early because the offset map was full.
+    pub has_backlog: bool,
+    pub last_cleaned: Option<Timestamp>,
+    /// Records may have been removed for later ones before this offset. It is durable before the pass that does so.
+    #[serde(default)]
+    pub cleaned_before: Offset,
+    /// Tombstones and markers may have been removed before this offset, here or in the log that this one was copied from.
+    /// It is durable before the pass that does so.
+    #[serde(default)]
+    pub removed_before: Offset,
+}
+
+impl Progress {
+    pub(crate) fn is_initial(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// What is appended from `end` on is dirty again. A log that starts there has nothing cleaned left.
+    pub(crate) fn truncate(&mut self, end: Offset, start: Offset) {
+        (self.first_dirty, self.removed_before) = (self.first_dirty.min(end), self.removed_before.min(end));
+        if end <= start {
+            (self.cleaned_before, self.removed_before) = (Offset::ZERO, Offset::ZERO);
+        }
+    }
+
+    /// Notes a batch that lacks records, which may have been tombstones or a marker.
+    pub(crate) fn copied_sparse(&mut self, next: Offset) {
+        self.removed_before = self.removed_before.max(next);
+    }
+}
+
+/// What a log's partition allows the cleaner to do.
+#[derive(Clone, Copy, Debug)]
+pub struct CleaningBounds {
+    /// The last stable offset. Records from it on are neither removed nor replace older ones.
+    pub stable: Offset,
+    /// Whether every replica has the tombstones and markers before `stable`, so that they may be removed.
+    pub fully_replicated: bool,
+    /// The time.
+    pub now: Timestamp,
+}
+
+/// A pass that is due.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Plan {
+    /// The pass cleans the log before this offset.
+    pub upto: Offset,
+    /// The dirty ratio, plus 1 if `max.compaction.lag.ms` is exceeded.
+    pub urgency: f64,
+}
+
+/// A snapshot of a compacted log.
+#[derive(Clone, Debug)]
+pub(super) struct Planner {
+    /// All segments; the last is the active one.
+    pub segments: Vec<SegmentFacts>,
+    pub progress: Progress,
+    pub config: CompactionConfig,
+}
+
+impl Planner {
+    /// The segments that are wholly clean, and the others.
+    fn split(&self) -> (&[SegmentFacts], &[SegmentFacts]) {
+        let begun = self.segments.partition_point(|segment| segment.base <= self.progress.first_dirty);
+        self.segments.split_at(begun.saturating_sub(1))
+    }
+
+    pub(super) fn dirty_bytes(&self) -> u64 {
+        bytes(self.split().1)
+    }
+
+    pub(super) fn dirty_since(&self) -> Option<Timestamp> {
+        self.split().1.iter().filter(|segment| segment.len > 0).map(oldest).min()
+    }
+
+    /// The pass that is due among the sealed segments before `limit`, if any.
+    pub(super) fn plan(&self, bounds: CleaningBounds, limit: Offset) -> Option<Plan> {
+        let CleaningBounds { stable, fully_replicated, now } = bounds;
+        let (limit, (clean, dirty)) = (limit.min(stable), self.split());
+        let is_cleanable = |pair: &&[SegmentFacts]| {
+            pair[1].base <= limit && age(newest(&pair[0]), now) >= self.config.min_lag_ms
+        };
+        let (cleanable, rest) = dirty.split_at(dirty.windows(2).take_while(is_cleanable).count());
+        let (upto, ratio) = (rest.first()?.base, dirty_ratio(clean, cleanable));
+        let is_overdue = cleanable.iter().any(|segment| self.is_overdue(segment, now));
+        let is_due = is_overdue || self.progress.has_backlog || ratio >= self.config.min_dirty_ratio();
+        if is_due && !cleanable.is_empty() {
+            return Some(Plan { upto, urgency: ratio + f64::from(u8::from(is_overdue)) });
+        }
+        // This pass leaves the dirty part alone: it would set new horizons, which would cause ever more passes.
+        let has_expired = self.progress.next_horizon.is_some_and(|horizon| horizon <= now);
+        let upto = dirty.first()?.base;
+        (has_expired && fully_replicated && upto <= limit).then_some(Plan { upto, urgency: 0.0 })
+    }
+
+    /// Whether to close the active segment so that it can be cleaned, even if nothing more is appended.
+    pub(super) fn must_roll(&self, segment_ms: i64, now: Timestamp) -> bool {
+        let Some(active) = self.segments.last().filter(|active| active.len > 0) else { return false };
+        let (open_for, (clean, dirty)) = (age(active.begun, now), self.split());
+        let is_worthwhile = active.len >= ROLL_BYTES_MIN
+            && open_for >= ROLL_AGE_MIN_MS.max(self.config.min_lag_ms)
+            && dirty_ratio(clean, dirty) >= self.config.min_dirty_ratio();
+        is_worthwhile || open_for >= segment_ms || self.is_overdue(active, now)
+    }
+
+    fn is_overdue(&self, segment: &SegmentFacts, now: Timestamp) -> bool {
+        age(oldest(segment), now) >= self.config.max_lag_ms
+    }
+}
+
+/// Whether `next`, which ends at `end`, may be cleaned into the segment that so far holds `merged`.
+pub(super) fn may_merge(merged: &SegmentFacts, next: &SegmentFacts, end: Offset, config: &LogConfig) -> bool {
+    // Retention deletes whole segments, so old records would never expire if they kept joining new ones.
+    let span = merged.first_timestamp.map_or(0, |first| age(first, newest(next)));
+    let delays_retention = config.expires
+        && config.retention_ms.is_some_and(|retention| span > retention.min(config.segment_ms));
+    (merged.len == 0 || merged.len + next.len <= config.segment_bytes)
+        && end.raw() - merged.base.raw() <= i64::from(u32::MAX)
+        && !delays_retention
+}
+
+fn bytes(segments: &[SegmentFacts]) -> u64 {
+    segments.iter().map(|segment| segment.len).sum()
+}
+
+fn dirty_ratio(clean: &[SegmentFacts], dirty: &[SegmentFacts]) -> f64 {
+    bytes(dirty) as f64 / (bytes(clean) + bytes(dirty)).max(1) as f64
+}
+
+fn age(time: Timestamp, now: Timestamp) -> i64 {
+    now.raw().saturating_sub(time.raw()).max(0)
+}
+
+/// Here and in [`newest`], a record counts as no younger than its append: future timestamps don't block the cleaner.
+fn oldest(segment: &SegmentFacts) -> Timestamp {
+    segment.first_timestamp.map_or(segment.begun, |first| first.min(segment.begun))
+}
+
+fn newest(segment: &SegmentFacts) -> Timestamp {
+    segment.newest().map_or(segment.changed, |newest| newest.min(segment.changed))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALL: Offset = Offset::new(i64::MAX);
+
+    /// Segments of 1 MiB and 10 offsets at the times 0, 100, 200 and 300.
+    fn planner(first_dirty: i64) -> Planner {
+        let segment = |n: i64| {
+            let time = Timestamp::new(n * 100);
+            SegmentFacts {
+                base: Offset::new(n * 10),
+                len: ROLL_BYTES_MIN,
+                first_timestamp: Some(time),
+                max_timestamp: Some(time),
+                begun: time,
+                changed: time,
+            }
+        };
+        let progress = Progress { first_dirty: Offset::new(first_dirty), ..Progress::default() };
+        Planner { segments: (0..4).map(segment).collect(), progress, config: CompactionConfig::default() }
+    }
+
+    fn upto(planner: &Planner, stable: i64, now: i64) -> Option<i64> {
+        let bounds =
+            CleaningBounds { stable: Offset::new(stable), fully_replicated: true, now: Timestamp::new(now) };
+        planner.plan(bounds, ALL).map(|plan| plan.upto.raw())
+    }
+
+    #[test]
+    fn a_pass_ends_before_active_unstable_and_young_segments() {
+        let mut log = planner(0);
+        assert_eq!(
+            [upto(&log, 40, 300), upto(&log, 29, 300), upto(&log, 9, 300)],
+            [Some(30), Some(20), None]
+        );
+        log.config.min_lag_ms = 250;
+        assert_eq!(upto(&log, 40, 300), Some(10));
+        log.segments[0].max_timestamp = Some(Timestamp::new(i64::MAX));
+        assert_eq!(upto(&log, 40, 300), Some(10), "a future timestamp blocks nothing");
+    }
+
+    #[test]
+    fn below_the_dirty_ratio_a_horizon_or_the_maximum_lag_causes_a_pass() {
+        let mut log = planner(20);
+        log.progress.next_horizon = Some(Timestamp::new(500));
+        log.config.max_lag_ms = 400;
+        assert_eq!([499, 500, 600].map(|now| upto(&log, 40, now)), [None, Some(20), Some(30)]);
+    }
+
+    #[test]
+    fn an_idle_active_segment_is_closed() {
+        let rolls =
+            |log: &Planner, segment_ms, age: i64| log.must_roll(segment_ms, Timestamp::new(300 + age));
+        assert!(!rolls(&planner(0), i64::MAX, 59_999) && rolls(&planner(0), i64::MAX, 60_000));
+        let mut clean = planner(30);
+        assert!(!rolls(&clean, i64::MAX, 60_000) && rolls(&clean, 50, 50));
+        clean.config.max_lag_ms = 7;
+        assert!(rolls(&clean, i64::MAX, 7));
+    }
+
+    #[test]
+    fn merging_does_not_keep_records_from_expiring() {
+        let segments = planner(0).segments;
+        let merges = |next: usize, expires| {
+            let config = LogConfig { retention_ms: Some(150), expires, ..LogConfig::default() };
+            may_merge(&segments[0], &segments[next], Offset::new(30), &config)
+        };
+        assert!(merges(1, true) && !merges(2, true) && merges(2, false));
+    }
+}

@@ -1,0 +1,628 @@
+//! A log directory: every replica that this broker keeps, one journal for all of them, and the checkpoints that let
+//! the journal forget (rule 5 of docs/decisions/0006).
+//!
+//! ```text
+//! <dir>/lock          held by the process
+//! <dir>/journal/      storage::journal's files, and the replay fence
+//! <dir>/checkpoint    up to where the journal isn't needed, and every log as it was
+//! <dir>/<topic>-<partition>/replica.json, <base offset>.log, <base offset>.index
+//! ```
+//! Called by `partition::table`.
+
+mod checkpointing;
+mod probing;
+mod rewrite;
+mod strays;
+mod suspicion;
+mod upkeep;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use loggos_protocol::ids::{PartitionId, Timestamp, TopicId, TopicName};
+use loggos_storage::disk::Disk;
+use loggos_storage::journal::{Journal, JournalError, JournalOptions, Lsn, Replayed, Space};
+use parking_lot::{Condvar, Mutex, RwLock};
+
+use crate::checkpoint::{self, Checkpoint};
+use crate::commit::{Backpressure, Commit, JournalMode};
+use crate::entry::{self, Change, Replica};
+use crate::folders;
+use crate::open_files::{OpenFiles, RunBlocking};
+use crate::recovery::{Found, Recovered, Recovery};
+use crate::segment::is_damage;
+use crate::{Log, LogConfig, LogError, LogId, Recorded, replay_fence};
+pub use probing::DiskSigns;
+pub use suspicion::ScrubPosition;
+
+/// The journal's folder.
+const JOURNAL: &str = "journal";
+/// A journal is written in so many files at least, so that a small ring has small ones.
+const RING_FILES: u64 = 8;
+const FILE_BYTES_MIN: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = 16 << 20;
+/// The journal's largest write, and so the size of its buffer.
+const GROUP_BYTES_MAX: usize = 2 << 20;
+
+/// How a log directory behaves.
+#[derive(Clone, Copy, Debug)]
+pub struct LogDirOptions {
+    /// Whether appends go through the journal.
+    pub journal: JournalMode,
+    /// `loggos.journal.bytes`: the journal's size.
+    pub journal_bytes: u64,
+    /// For tests and benchmarks: the backlog from which a log bypasses the journal, instead of the measured one.
+    pub bypass_bytes: Option<usize>,
+    /// How often a checkpoint is made when there is something to say.
+    pub checkpoint_interval: Duration,
+    /// Segments' files that are open at once, but for those in use.
+    pub open_files: usize,
+    /// Everything in the caller's thread: for simulations.
+    pub inline: bool,
+}
+
+impl Default for LogDirOptions {
+    fn default() -> Self {
+        Self {
+            journal: JournalMode::Journal,
+            journal_bytes: 256 << 20,
+            bypass_bytes: None,
+            checkpoint_interval: Duration::from_secs(60),
+            open_files: 1024,
+            inline: false,
+        }
+    }
+}
+
+/// A log directory in use.
+pub struct LogDir {
+    inner: Arc<Inner>,
+    upkeep: Mutex<Option<JoinHandle<()>>>,
+}
+
+struct Inner {
+    disk: Arc<dyn Disk>,
+    files: Arc<OpenFiles>,
+    path: PathBuf,
+    options: LogDirOptions,
+    commit: Arc<Commit>,
+    logs: RwLock<BTreeMap<Replica, Arc<Log>>>,
+    /// Held while replicas come and go, and while a checkpoint looks at them.
+    structure: Mutex<()>,
+    /// Each log's state at the last checkpoint.
+    recorded: Mutex<BTreeMap<Replica, Recorded>>,
+    /// The logs whose folders the start has left as the last checkpoint synced them.
+    untouched: BTreeSet<Replica>,
+    /// Held while a checkpoint is made.
+    settling: Mutex<()>,
+    /// Folders that were to be removed and could not be yet.
+    leftovers: Mutex<Vec<PathBuf>>,
+    probing: probing::Probing,
+    stop: Mutex<bool>,
+    wake: Condvar,
+    clock: fn() -> Timestamp,
+    _lock: Box<dyn fmt::Debug + Send + Sync>,
+}
+
+impl LogDir {
+    /// Opens the directory (made if absent) and brings its logs to where the last process left them. `clock` gives
+    /// the time for retention and flush rules.
+    ///
+    /// # Errors
+    /// `Io`, with `WouldBlock` inside when another process holds the directory.
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        options: LogDirOptions,
+        clock: fn() -> Timestamp,
+    ) -> Result<Self, LogError> {
+        let failed = |what| move |error| LogError::io(what, path, error);
+        disk.create_dir_all(path).map_err(failed("make"))?;
+        let lock = disk.lock(&path.join("lock")).map_err(failed("lock"))?;
+        let fence = match replay_fence::read(disk.as_ref(), &path.join(JOURNAL)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            fence => fence.map_err(failed("list the journal of"))?,
+        };
+        let checkpoint = match Checkpoint::read(disk.as_ref(), path) {
+            Ok(Some(checkpoint)) if Some(checkpoint.lsn) >= fence => Found::Whole(checkpoint),
+            Ok(None) if fence.is_none() => Found::Nothing,
+            Ok(_) => {
+                tracing::error!(path = %path.display(), "the checkpoint is missing or outdated; scanning all logs");
+                Found::Damaged
+            }
+            Err(error) if is_damage(&error) => {
+                tracing::error!(path = %path.display(), "the checkpoint is corrupt; scanning all logs");
+                Found::Damaged
+            }
+            Err(error) => return Err(LogError::io("read the checkpoint of", path, error)),
+        };
+        let from = match &checkpoint {
+            Found::Whole(checkpoint) => Some(checkpoint.lsn),
+            Found::Nothing => Some(Lsn::default()),
+            Found::Damaged => None,
+        };
+        let fence = fence.unwrap_or_default();
+        let files = OpenFiles::new(Arc::clone(&disk), options.open_files);
+        let mut recovery = Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock())?;
+        let journal = match open_journal(&disk, path, options, from, &mut |replayed| {
+            recovery.replay(replayed)
+        }) {
+            Err(LogError::Journal(error @ JournalError::Id { .. })) => {
+                tracing::error!(%error, "the journal is unreadable; setting it aside and recovering from the segments");
+                recovery.lose_entries()?;
+                folders::move_aside(disk.as_ref(), &path.join(JOURNAL))
+                    .map_err(failed("set aside the journal of"))?;
+                open_journal(&disk, path, options, from, &mut |replayed| recovery.replay(replayed))?
+            }
+            opened => opened?,
+        };
+        if journal.durable_end() < fence {
+            recovery.lose_entries()?;
+        }
+        let commit = Arc::new(Commit::new(journal, fence, &options)?);
+        if commit.journal().durable_end() > Lsn::default() {
+            // The last process may have ended before an erasure.
+            commit.erasure.request();
+        }
+        let Recovered { logs, untouched, changed, needs_checkpoint } = recovery.finish(&commit)?;
+        let inner = Arc::new(Inner {
+            disk,
+            files,
+            path: path.to_owned(),
+            options,
+            commit,
+            logs: RwLock::new(logs),
+            structure: Mutex::new(()),
+            recorded: Mutex::new(BTreeMap::new()),
+            untouched,
+            settling: Mutex::new(()),
+            leftovers: Mutex::new(Vec::new()),
+            probing: probing::Probing::default(),
+            stop: Mutex::new(false),
+            wake: Condvar::new(),
+            clock,
+            _lock: lock,
+        });
+        if changed {
+            // Replayed and kept data is made durable before any client is served.
+            match inner.checkpoint() {
+                // Without room for a new checkpoint the last one holds, with the journal behind it: reads are
+                // served, and deletions make room.
+                Err(error @ LogError::Full { .. }) if !needs_checkpoint && inner.is_synced() => {
+                    tracing::warn!(%error, "disk full at start: no checkpoint written; serving reads and retrying");
+                    inner.commit.want_checkpoint();
+                }
+                done => done?,
+            }
+        }
+        let upkeep = if options.inline { None } else { Some(Inner::start_upkeep(&inner)?) };
+        Ok(Self { inner, upkeep: Mutex::new(upkeep) })
+    }
+
+    /// Whether a log directory at `path` has neither a journal nor a checkpoint: it is new, or was emptied by hand.
+    pub fn is_blank(disk: &dyn Disk, path: &Path) -> bool {
+        [JOURNAL, checkpoint::FILE]
+            .iter()
+            .all(|name| disk.exists(&path.join(name)).is_ok_and(|exists| !exists))
+    }
+
+    /// The logs that there are.
+    pub fn logs(&self) -> Vec<Arc<Log>> {
+        self.inner.logs.read().values().cloned().collect()
+    }
+
+    /// How many segment files it keeps open.
+    pub fn open_files_limit(&self) -> usize {
+        self.inner.files.limit()
+    }
+
+    /// Changes that. Waits for the disk if it closes a file that isn't synced.
+    pub fn limit_open_files(&self, limit: usize) {
+        self.inner.files.set_limit(limit);
+    }
+
+    /// Sets how appends and reads wait for the disk where they have to: to sync a file that they close, to roll a
+    /// segment, or behind a direct write.
+    pub fn run_blocking_with(&self, run: RunBlocking) {
+        self.inner.files.run_blocking_with(run);
+    }
+
+    /// Where it is.
+    pub fn path(&self) -> &Path {
+        &self.inner.path
+    }
+
+    /// The share of the journal that awaits a checkpoint, from 0 to 1.
+    pub fn journal_used(&self) -> f64 {
+        self.inner.journal_used()
+    }
+
+    /// The journal's backpressure, for the connections of producers.
+    pub fn backpressure(&self) -> Backpressure {
+        Backpressure(Arc::clone(&self.inner.commit))
+    }
+
+    /// Why nothing can be written any more, if so.
+    pub fn failure(&self) -> Option<LogError> {
+        self.inner.commit.failure()
+    }
+
+    /// Makes new, empty logs, all with one write. One whose folder can't be made holds up none of the others: they are
+    /// there when that one's error is told. Waits for the disk.
+    ///
+    /// # Errors
+    /// `Full`, `Io` for a folder, and errors that take the directory offline.
+    pub fn create(
+        &self,
+        wanted: &[(TopicId, TopicName, PartitionId)],
+        config: &LogConfig,
+    ) -> Result<Vec<Arc<Log>>, LogError> {
+        self.inner.create(wanted, config)
+    }
+
+    /// Deletes a log: its entry is durable, then its files go, later where they can't yet. Waits for the disk.
+    ///
+    /// # Errors
+    /// An error that takes the directory offline.
+    pub fn delete(&self, log: &Log) -> Result<(), LogError> {
+        self.inner.delete(log)
+    }
+
+    /// Syncs what changed and lets the journal forget what lies before. Waits for the disk.
+    ///
+    /// # Errors
+    /// An error that takes the directory offline.
+    pub fn checkpoint(&self) -> Result<(), LogError> {
+        self.inner.checkpoint()
+    }
+
+    /// Flushes what has waited for long enough; the upkeep's thread does that by itself.
+    pub fn tick(&self, now: Timestamp) {
+        self.inner.commit.tick(now);
+    }
+
+    /// For an inline directory: erases deleted records from the journal, as the upkeep does once per checkpoint interval.
+    ///
+    /// # Errors
+    /// As [`LogDir::checkpoint`].
+    pub fn erase_journal(&self) -> Result<(), LogError> {
+        let commit = &self.inner.commit;
+        commit.erasure.begin(commit.journal());
+        commit.journal().write_queued(true);
+        if commit.erasure.finish(commit.journal()) {
+            self.checkpoint()?;
+            commit.erasure.finish(commit.journal());
+        }
+        Ok(())
+    }
+
+    /// For an inline directory, which has no threads for it: does half of the next sync that bypasses the journal. False
+    /// when there is none.
+    pub fn step_sync(&self) -> bool {
+        self.inner.commit.syncs().step()
+    }
+
+    /// For an inline directory: writes what the journal has queued, and from now on queues until the next call.
+    pub fn step_journal(&self) {
+        self.inner.commit.journal().defer_writes();
+        self.inner.commit.journal().write_queued(true);
+    }
+
+    /// Flushes everything, makes a checkpoint, and ends: the next start has nothing to replay.
+    pub fn close(&self) {
+        if std::mem::replace(&mut *self.inner.stop.lock(), true) {
+            return;
+        }
+        self.inner.wake.notify_all();
+        if let Some(thread) = self.upkeep.lock().take() {
+            let _ = thread.join();
+        }
+        for log in self.logs() {
+            log.flush();
+            log.close();
+        }
+        self.inner.commit.close();
+        if let Err(error) = self.inner.checkpoint() {
+            tracing::error!(%error, "the last checkpoint failed; the next start replays the journal");
+        }
+    }
+}
+
+fn open_journal(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    options: LogDirOptions,
+    from: Option<Lsn>,
+    visit: &mut dyn FnMut(Replayed),
+) -> Result<Journal, LogError> {
+    // A simulation writes only small entries, and copies every file at a crash.
+    let file_bytes_min = if options.inline { 4096 } else { FILE_BYTES_MIN };
+    let file_bytes = (options.journal_bytes / RING_FILES).clamp(file_bytes_min, FILE_BYTES_MAX) / 4096 * 4096;
+    let journal_options = JournalOptions {
+        space: Space::Ring { bytes: options.journal_bytes },
+        file_bytes,
+        group_bytes_max: GROUP_BYTES_MAX,
+        inline: options.inline,
+        ..JournalOptions::default()
+    };
+    let journal = Journal::open(Arc::clone(disk), &path.join(JOURNAL), journal_options, from, visit)?;
+    let (sizes, times) =
+        (metrics::histogram!("loggos_journal_entries"), metrics::histogram!("loggos_journal_write_seconds"));
+    journal.observe(Box::new(move |entries, took| {
+        sizes.record(entries as f64);
+        times.record(took);
+    }));
+    Ok(journal)
+}
+
+impl Inner {
+    fn create(
+        &self,
+        wanted: &[(TopicId, TopicName, PartitionId)],
+        config: &LogConfig,
+    ) -> Result<Vec<Arc<Log>>, LogError> {
+        let _structure = self.structure.lock();
+        let now = (self.clock)().raw().unsigned_abs();
+        let newest = self.logs.read().keys().map(|replica| replica.incarnation).max().unwrap_or(0).max(now);
+        let mut made = Vec::with_capacity(wanted.len());
+        let mut entries = Vec::with_capacity(wanted.len());
+        let mut failure = None;
+        for (incarnation, (topic_id, topic, partition)) in (newest + 1..).zip(wanted) {
+            let id = LogId { topic_id: *topic_id, topic: topic.clone(), partition: *partition, incarnation };
+            // Before the journal has it: replay would stumble over what is in the way, too.
+            if let Err(error) = self.clear(&id) {
+                failure.get_or_insert(error);
+                continue;
+            }
+            entries.push(entry::change(&id, &Change::Create(topic.as_str().to_owned())));
+            made.push(id);
+        }
+        if !entries.is_empty() {
+            self.commit.changes(entries)?;
+        }
+        let mut logs = Vec::with_capacity(made.len());
+        for id in made {
+            let path = match folders::make(self.disk.as_ref(), &self.path, &id) {
+                Ok(path) => path,
+                Err(error) => {
+                    failure.get_or_insert(self.not_made(&id, error));
+                    continue;
+                }
+            };
+            let replica = id.replica();
+            let log =
+                Log::assemble(id, path, Arc::clone(&self.files), Arc::clone(&self.commit), config.clone());
+            self.logs.write().insert(replica, Arc::clone(&log));
+            logs.push(log);
+        }
+        failure.map_or(Ok(logs), Err)
+    }
+
+    /// Takes away what an older topic of this name left in a new log's place.
+    fn clear(&self, id: &LogId) -> Result<(), LogError> {
+        let path = folders::folder(&self.path, id.topic.as_str(), id.partition);
+        let in_use = |replica: &Replica| self.logs.read().contains_key(replica);
+        let cleared = folders::clear(self.disk.as_ref(), &path, in_use);
+        self.leftovers.lock().extend(cleared.map_err(|error| self.not_made(id, error))?);
+        Ok(())
+    }
+
+    fn not_made(&self, id: &LogId, error: io::Error) -> LogError {
+        let folder = folders::folder(&self.path, id.topic.as_str(), id.partition);
+        let (topic, partition) = (&id.topic, id.partition);
+        tracing::error!(%topic, %partition, folder = %folder.display(), %error, "can't create a replica's folder; retrying");
+        let error = LogError::io("make", &folder, error);
+        // Other errors may concern this name alone.
+        if matches!(error, LogError::Full { .. }) {
+            self.commit.note(&error);
+        }
+        error
+    }
+
+    fn delete(&self, log: &Log) -> Result<(), LogError> {
+        let _structure = self.structure.lock();
+        log.close();
+        // A swap in progress must not continue in the folder of a new topic of this name.
+        drop(log.lock_segment_files()?);
+        self.commit.change(entry::change(log.id(), &Change::Delete))?;
+        self.commit.erasure.request();
+        self.logs.write().remove(&log.id().replica());
+        self.recorded.lock().remove(&log.id().replica());
+        self.leftovers.lock().extend(folders::remove(self.disk.as_ref(), &log.dir).unwrap_or_else(|error| {
+            let (topic, partition) = (&log.id().topic, log.id().partition);
+            let folder = log.dir.display();
+            tracing::error!(%topic, %partition, %folder, %error, "can't remove a deleted replica's folder; retrying");
+            Some(log.dir.clone())
+        }));
+        Ok(())
+    }
+
+    /// Tries again to remove what could not be removed.
+    fn remove_leftovers(&self) {
+        let _structure = self.structure.lock();
+        self.leftovers.lock().retain(|path| {
+            // A new topic of the name may lie there by now.
+            let in_use = self.logs.read().values().any(|log| log.dir == *path);
+            !in_use && self.disk.exists(path).unwrap_or(true) && self.disk.remove_dir_all(path).is_err()
+        });
+    }
+}
+
+impl Drop for LogDir {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
+    use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
+    use loggos_storage::disk::FsDisk;
+    use loggos_storage::disk_sim::{Faults, SimDisk};
+
+    fn records(count: usize) -> Batch {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        let record =
+            RecordView { key: None, value: Some(b"value"), headers: &[], timestamp: Timestamp::new(1) };
+        (0..count).for_each(|_| builder.push(&record));
+        builder.build()
+    }
+
+    fn open(disk: &SimDisk) -> LogDir {
+        let options = LogDirOptions { inline: true, ..LogDirOptions::default() };
+        LogDir::open(Arc::new(disk.clone()), Path::new("/data"), options, || Timestamp::new(1))
+            .expect("opens")
+    }
+
+    /// A directory on a new disk, with one log.
+    fn with_a_log() -> (SimDisk, LogDir, Arc<Log>) {
+        let disk = SimDisk::new(0, Faults::default());
+        let dir = open(&disk);
+        let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
+        let log = dir.create(&wanted, &LogConfig::default()).expect("made").remove(0);
+        (disk, dir, log)
+    }
+
+    fn create(dir: &LogDir, id: u8, name: &str) -> Result<Arc<Log>, LogError> {
+        let wanted = [(TopicId::from_bytes([id; 16]), TopicName::new(name), PartitionId::new(0))];
+        dir.create(&wanted, &LogConfig::default()).map(|mut made| made.remove(0))
+    }
+
+    #[test]
+    fn what_is_not_ours_stays_when_a_folder_takes_its_place() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let open = || {
+            let options = LogDirOptions { inline: true, ..LogDirOptions::default() };
+            LogDir::open(Arc::new(FsDisk), folder.path(), options, || Timestamp::new(1)).expect("opens")
+        };
+        let put = |name: &str| {
+            let path = folder.path().join(name);
+            std::fs::create_dir_all(path.parent().expect("a parent")).expect("a folder");
+            std::fs::write(path, "mine").expect("a file");
+        };
+        ["lost+found/#12", "a-0/notes.txt", "b-0", "c-0/00000000000000000000.log"]
+            .iter()
+            .for_each(|name| put(name));
+        let dir = open();
+        for (id, name) in [(1, "a"), (2, "b"), (3, "c")] {
+            create(&dir, id, name)
+                .expect("made")
+                .append_as_leader(records(id.into()), LeaderEpoch::new(0), Timestamp::new(1))
+                .expect("appended");
+        }
+        let mine =
+            |name: &str| std::fs::read_to_string(folder.path().join(name)).is_ok_and(|text| text == "mine");
+        assert!(mine("lost+found/#12") && mine("a-0.aside/notes.txt") && mine("b-0.aside"));
+        // A copy of a replica is no replica, also where all folders are looked through.
+        dir.close();
+        drop(dir);
+        std::fs::create_dir(folder.path().join("a-0.copy")).expect("a folder");
+        for file in std::fs::read_dir(folder.path().join("a-0")).expect("a folder").flatten() {
+            let to = folder.path().join("a-0.copy").join(file.file_name());
+            std::fs::copy(file.path(), to).expect("a copy");
+        }
+        std::fs::write(folder.path().join("checkpoint"), "rotten").expect("written");
+        let dir = open();
+        let mut ends: Vec<_> =
+            dir.logs().iter().map(|log| (log.id().to_string(), log.log_end().raw())).collect();
+        ends.sort();
+        assert_eq!(ends, [("a-0".to_owned(), 1), ("b-0".to_owned(), 2), ("c-0".to_owned(), 3)]);
+        assert!(dir.logs().iter().all(|log| !log.dir.ends_with("a-0.copy")));
+    }
+
+    #[test]
+    fn a_batch_waits_for_its_predecessor_only_while_the_log_lacks_it() {
+        let (_disk, _dir, log) = with_a_log();
+        let append = |predecessor: Option<i32>, first| {
+            let mut batch = records(10);
+            batch.restamp_producer(ProducerId::new(7), ProducerEpoch::new(0), Sequence::new(first));
+            let done = log.append_after(
+                predecessor.map(Sequence::new),
+                batch,
+                LeaderEpoch::new(0),
+                Timestamp::new(1),
+            );
+            done.map(|appended| appended.end.raw())
+                .map_err(|error| error.to_string().contains("still to come"))
+        };
+        assert_eq!([append(Some(0), 10), append(None, 0)], [Err(true), Ok(10)]);
+        assert_eq!([append(Some(10), 20), append(Some(0), 10)], [Err(true), Ok(20)]);
+    }
+
+    #[test]
+    fn logs_outlive_the_removal_of_checkpoint_and_journal() {
+        let (disk, dir, log) = with_a_log();
+        log.append_as_leader(records(3), LeaderEpoch::new(0), Timestamp::new(1)).expect("appended");
+        drop((dir, log));
+        disk.remove_dir_all(Path::new("/data/journal")).expect("removed");
+        disk.rename(Path::new("/data/checkpoint"), Path::new("/data/gone")).expect("renamed");
+        assert_eq!(open(&disk).logs().remove(0).log_end(), Offset::new(3));
+    }
+
+    #[test]
+    fn a_replica_in_use_is_never_taken_for_what_an_older_topic_left() {
+        let (disk, dir, log) = with_a_log();
+        log.append_as_leader(records(3), LeaderEpoch::new(0), Timestamp::new(1)).expect("appended");
+        // As on a file system that finds `t-0` under `T-0`, too.
+        let other = LogId { topic: TopicName::new("T"), ..log.id().clone() };
+        folders::make(&disk, Path::new("/data"), &other).expect("made");
+        let refused = create(&dir, 2, "T").expect_err("it isn't free").to_string();
+        assert!(refused.contains("/data/T-0"), "{refused}");
+        drop((dir, log));
+        assert_eq!(open(&disk).logs().remove(0).log_end(), Offset::new(3));
+    }
+
+    #[test]
+    fn names_that_are_nearly_the_same_have_folders_of_their_own() {
+        let (_disk, dir, _) = with_a_log();
+        let names = ["a.b", "a_b", "A_B", "a-b", "a-b-0", "a"];
+        for (id, name) in (10..).zip(names) {
+            create(&dir, id, name)
+                .expect("made")
+                .append_as_leader(records(id.into()), LeaderEpoch::new(0), Timestamp::new(1))
+                .expect("appended");
+        }
+        for log in dir.logs().into_iter().filter(|log| log.id().topic.as_str() != "t") {
+            assert_eq!(log.log_end().raw(), i64::from(log.id().topic_id.to_bytes()[0]));
+        }
+    }
+
+    #[test]
+    fn what_is_cut_while_a_checkpoint_begins_is_not_looked_for_by_replay() {
+        let (disk, dir, log) = with_a_log();
+        let lsn = dir.inner.commit.journal().durable_end();
+        let append = |count, epoch| {
+            log.append_as_leader(records(count), LeaderEpoch::new(epoch), Timestamp::new(1))
+                .expect("appended")
+        };
+        append(10, 0);
+        log.truncate_to(Offset::ZERO).expect("cut");
+        append(4, 1);
+        dir.inner.settle(lsn, dir.inner.look()).expect("a checkpoint");
+        append(2, 1);
+        let disk = disk.after_crash(1, Faults::default());
+        let log = open(&disk).logs().remove(0);
+        assert!(log.failure().is_none(), "{:?}", log.failure());
+        assert_eq!(log.log_end(), Offset::new(6));
+    }
+
+    #[test]
+    fn what_is_deleted_while_a_checkpoint_begins_stays_away() {
+        let (disk, dir, log) = with_a_log();
+        log.append_as_leader(records(10), LeaderEpoch::new(0), Timestamp::new(1)).expect("appended");
+        let (lsn, seen) = (dir.inner.commit.journal().durable_end(), dir.inner.look());
+        dir.delete(&log).expect("deleted");
+        dir.inner.settle(lsn, seen).expect("a checkpoint");
+        // The next one releases the journal behind the deletion.
+        dir.checkpoint().expect("another");
+        let disk = disk.after_crash(1, Faults::default());
+        assert!(open(&disk).logs().is_empty());
+    }
+}

@@ -1,0 +1,100 @@
+//! Rewrites segment data that a full disk has lost. Some file systems look for space only when the page cache
+//! is written to the disk; then the system tells the error once and takes the pages for written. The journal
+//! has kept what was acknowledged, and isn't released before a checkpoint has synced it.
+//!
+//! Called by `checkpointing`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use loggos_protocol::ids::Offset;
+use loggos_storage::journal::Replayed;
+
+use super::Inner;
+use crate::entry::{self, Change, Replica};
+use crate::segment::{Segment, Unchecked};
+use crate::{Log, LogError};
+
+/// A segment that has lost something, and what of it the journal gave back.
+struct Lost {
+    log: Arc<Log>,
+    segment: Arc<Segment>,
+    restored: Unchecked,
+}
+
+impl Inner {
+    /// Writes what the segments of `logs` have lost again. Waits for the disk.
+    ///
+    /// # Errors
+    /// `Full` while there is no space yet, and errors that take the directory offline.
+    pub(super) fn refill<'a>(&self, logs: impl Iterator<Item = &'a Arc<Log>>) -> Result<(), LogError> {
+        let logs: Vec<&Arc<Log>> = logs.filter(|log| log.has_lost()).collect();
+        if logs.is_empty() {
+            return Ok(());
+        }
+        tracing::warn!(
+            logs = logs.len(),
+            "disk full: segment writes were lost; rewriting them from the journal"
+        );
+        // Nothing is appended or cut meanwhile, and the journal has all that it will get.
+        let mut writers: Vec<_> = logs.iter().map(|log| log.writer.lock()).collect();
+        for (log, writer) in logs.iter().zip(&mut writers) {
+            log.journal_held(&mut writer.unflushed);
+        }
+        self.commit.changes(Vec::new())?;
+        let mut lost: BTreeMap<(Replica, Offset), Lost> = BTreeMap::new();
+        for log in logs {
+            let segments = log.segments.read();
+            for segment in segments.iter().filter(|segment| segment.lost_from().is_some()) {
+                let restored = Unchecked { end: u64::MAX, ..Unchecked::default() };
+                let one = Lost { log: Arc::clone(log), segment: Arc::clone(segment), restored };
+                lost.insert((log.id().replica(), segment.base), one);
+            }
+        }
+        self.restore_from_journal(&mut lost)?;
+        for Lost { log, segment, restored } in lost.into_values() {
+            match segment.refill(&restored) {
+                Ok(None) => {}
+                // Neither the journal nor the page cache has it.
+                Ok(Some(position)) => {
+                    let path = segment.path().to_owned();
+                    log.report(&LogError::Corrupt { path, position });
+                }
+                Err(error) => return Err(LogError::io("write again", segment.path(), error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Does the appends again that the journal holds, in their order.
+    fn restore_from_journal(&self, lost: &mut BTreeMap<(Replica, Offset), Lost>) -> Result<(), LogError> {
+        let mut failed = Ok(());
+        let mut visit = |replayed| {
+            let Replayed::Group { entries, .. } = replayed else { return };
+            for (replica, change) in entries.iter().filter_map(entry::decode) {
+                let (Change::Append { segment, position, batch }
+                | Change::Fragment { segment, position, bytes: batch }) = change
+                else {
+                    continue;
+                };
+                let Some(found) = lost.get_mut(&(replica, segment)) else { continue };
+                let end = position + batch.len() as u64;
+                // Skip appends that were truncated since; their replacements come later in the journal.
+                if end > found.segment.len() || failed.is_err() {
+                    continue;
+                }
+                match found.segment.restore(position, &batch) {
+                    Ok(()) => found.restored.note(position, end),
+                    Err(error) => failed = Err(LogError::io("write again", found.segment.path(), error)),
+                }
+            }
+        };
+        let mut from = None;
+        loop {
+            from = self.commit.journal().read_again(from, &mut visit)?.next;
+            if from.is_none() {
+                return failed;
+            }
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! The two small files with which a log directory remembers corruption, and the search for it, across restarts.
+
+use std::io::{self, IoSlice};
+use std::path::Path;
+
+use loggos_protocol::ids::{Offset, PartitionId, TopicId};
+use loggos_storage::disk::OpenMode;
+
+use super::LogDir;
+use crate::LogError;
+use crate::recovery::SUSPECT_FILE;
+
+/// Where the scrubber continues: topic id, partition and offset, as text. It is a hint, and is never synced.
+const SCRUB_FILE: &str = "scrub";
+
+/// Where the scrubber is in its pass, which visits the logs in this order.
+pub type ScrubPosition = (TopicId, PartitionId, Offset);
+
+impl LogDir {
+    /// Whether its journal or checkpoint was found corrupt. Then it may lack records of any partition, also of one of which it
+    /// has no log.
+    pub fn is_suspect(&self) -> bool {
+        self.inner.disk.exists(&self.path().join(SUSPECT_FILE)).unwrap_or(true)
+    }
+
+    /// Notes that the broker has left every ISR that it could leave. Each log stays suspect until it is compared.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn clear_suspicion(&self) -> Result<(), LogError> {
+        let (disk, path) = (&self.inner.disk, self.path().join(SUSPECT_FILE));
+        match disk.remove_file(&path).and_then(|()| disk.sync_dir(self.path())) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(LogError::io("remove", &path, error))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Where the scrubber stopped, if that was within a pass.
+    pub fn scrub_position(&self) -> Option<ScrubPosition> {
+        let mode = OpenMode { read_only: true, ..OpenMode::default() };
+        let file = self.inner.disk.open(&self.path().join(SCRUB_FILE), mode).ok()?;
+        let mut bytes = [0; 128];
+        let len = file.read_at(&mut bytes, 0).ok()?;
+        let mut words = str::from_utf8(&bytes[..len]).ok()?.split_whitespace();
+        let topic = TopicId::parse(words.next()?)?;
+        Some((topic, PartitionId::new(words.next()?.parse().ok()?), Offset::new(words.next()?.parse().ok()?)))
+    }
+
+    /// Stores where the scrubber is, or that its pass is complete. Waits for the disk.
+    pub fn set_scrub_position(&self, position: Option<ScrubPosition>) {
+        let write = |path: &Path| {
+            let Some((topic, partition, offset)) = position else { return self.inner.disk.remove_file(path) };
+            let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
+            let text = format!("{topic} {partition} {offset}\n");
+            self.inner.disk.open(path, mode)?.write_all_at(&[IoSlice::new(text.as_bytes())], 0)
+        };
+        if let Err(error) = write(&self.path().join(SCRUB_FILE)) {
+            tracing::debug!(%error, "the scrubber's position is not stored");
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! A log directory's background thread: timed flushes, early writeback, disk measurements, checkpoints and erasure.
+
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use super::Inner;
+use crate::LogError;
+
+/// How often the upkeep looks whether a flush is due, while one is waited for; and otherwise.
+const TICK: Duration = Duration::from_millis(10);
+const TICK_IDLE: Duration = Duration::from_millis(100);
+/// How long a checkpoint that failed rests before it is tried again.
+const RETRY: Duration = Duration::from_secs(1);
+/// Checkpoints that logs ask for take at most one part in so many of the time.
+const REST_FACTOR: u32 = 10;
+
+/// When the next checkpoint is made.
+struct Schedule {
+    last: Instant,
+    /// How long a requested one waits after the last.
+    rest: Duration,
+    is_requested: bool,
+    has_failed: bool,
+}
+
+impl Inner {
+    pub(super) fn start_upkeep(inner: &Arc<Self>) -> Result<JoinHandle<()>, LogError> {
+        let mine = Arc::clone(inner);
+        std::thread::Builder::new()
+            .name("log-upkeep".to_owned())
+            .spawn(move || mine.keep_up())
+            .map_err(|error| LogError::io("start the upkeep of", &inner.path, error))
+    }
+
+    fn keep_up(&self) {
+        let mut schedule =
+            Schedule { last: Instant::now(), rest: Duration::ZERO, is_requested: false, has_failed: false };
+        let (mut pause, mut erased_at) = (TICK_IDLE, Instant::now());
+        while self.sleep(pause) {
+            let is_waiting = self.commit.tick((self.clock)());
+            let is_busy = self.commit.write_back();
+            if self.commit.failure().is_none() {
+                let (erasure, journal) = (&self.commit.erasure, self.commit.journal());
+                if erased_at.elapsed() >= self.options.checkpoint_interval && erasure.begin(journal) {
+                    erased_at = Instant::now();
+                }
+                schedule.is_requested |= erasure.finish(journal);
+                self.checkpoint_if_due(&mut schedule);
+                self.commit.break_even.refresh(self.disk.as_ref(), &self.path);
+            }
+            pause = if is_waiting || is_busy { TICK } else { TICK_IDLE };
+        }
+    }
+
+    /// False when the directory is closed.
+    fn sleep(&self, pause: Duration) -> bool {
+        let mut stop = self.stop.lock();
+        self.wake.wait_while_for(&mut stop, |stop| !*stop, pause);
+        !*stop
+    }
+
+    fn checkpoint_if_due(&self, schedule: &mut Schedule) {
+        schedule.is_requested |= self.commit.take_checkpoint_request();
+        let since = schedule.last.elapsed();
+        let is_due = if schedule.has_failed {
+            since >= RETRY
+        } else {
+            (schedule.is_requested && since >= schedule.rest)
+                || since >= self.options.checkpoint_interval
+                || self.needs_checkpoint()
+        };
+        if !is_due {
+            return;
+        }
+        let began = Instant::now();
+        let done = self.checkpoint();
+        if let Err(error) = &done {
+            tracing::error!(%error, "a checkpoint failed; retrying unless the log directory is offline");
+        }
+        let rest = began.elapsed() * REST_FACTOR;
+        *schedule = Schedule { last: Instant::now(), rest, is_requested: false, has_failed: done.is_err() };
+        self.remove_leftovers();
+    }
+}

@@ -1,0 +1,252 @@
+//! A log's entries in the commit journal: appends, and everything else that changes which bytes count (rule 1
+//! of docs/decisions/0006). Each entry names the replica by topic id, partition and incarnation, so that
+//! nothing old comes back under a reused name.
+//!
+//! ```text
+//! kind u8 | topic id 16 | partition i32 | incarnation u64 | a i64 | b u64 | then, for an append: the batch
+//! ```
+//! An append has a = its segment's base offset and b = its position in the file; so has a truncation, for the place
+//! of its cut, and the log's new end behind it; a moved log start has a = the offset. A reference is an append with the
+//! batch's header and greatest time (i64) in place of the batch. A fragment is an append of a part of a batch.
+//!
+//! Called by `flush` and `recovery`.
+
+use bytes::Bytes;
+use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
+use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicId};
+use loggos_storage::journal;
+
+use crate::LogId;
+
+/// Bytes in front of the batch.
+const HEAD: usize = 1 + 16 + 4 + 8 + 8 + 8;
+const APPEND: u8 = 1;
+const TRUNCATE: u8 = 2;
+const LOG_START: u8 = 3;
+const CREATE: u8 = 4;
+const DELETE: u8 = 5;
+const REFERENCE: u8 = 6;
+const FRAGMENT: u8 = 7;
+
+/// A change to a replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    /// Bytes of one batch went to this place.
+    Append {
+        /// The segment.
+        segment: Offset,
+        /// The position in its file.
+        position: u64,
+        /// The batch as it stands there.
+        batch: Bytes,
+    },
+    /// A batch stands at this place: its segment was synced, or its fragments came before.
+    Reference {
+        /// The segment.
+        segment: Offset,
+        /// The position in its file.
+        position: u64,
+        /// The batch's header, with its length and checksum.
+        header: BatchHeader,
+        /// The greatest time of its records.
+        time: Timestamp,
+    },
+    /// A part of a batch that is too large for one entry went to this place.
+    Fragment {
+        /// The segment.
+        segment: Offset,
+        /// The position in its file.
+        position: u64,
+        /// The part.
+        bytes: Bytes,
+    },
+    /// Everything from this place on was cut.
+    Truncate {
+        /// The log's end since then.
+        end: Offset,
+        /// The segment that is the last one since then.
+        segment: Offset,
+        /// Its length since then.
+        position: u64,
+    },
+    /// Everything before this offset was given up.
+    LogStart(Offset),
+    /// It was created; the topic's name follows.
+    Create(String),
+    /// It was deleted.
+    Delete,
+}
+
+/// A batch that was appended to a segment, and is yet to be journalled.
+#[derive(Debug)]
+pub(super) struct Written {
+    pub segment: Offset,
+    pub position: u64,
+    pub batch: Batch,
+    /// The greatest time of its records.
+    pub time: Timestamp,
+}
+
+impl Written {
+    /// Adds the entries from which replay can restore it, none with a body above `body_max` bytes.
+    pub(super) fn copy_into(self, entries: &mut Vec<journal::Entry>, id: &LogId, body_max: usize) {
+        let payload = &self.batch.payload;
+        if payload.len() <= body_max {
+            return entries.push(self.into_append(id));
+        }
+        let header = Bytes::copy_from_slice(&self.batch.header.encode());
+        let mut position = self.position;
+        for bytes in [header].into_iter().chain(payload.chunks(body_max).map(|part| payload.slice_ref(part)))
+        {
+            let len = bytes.len() as u64;
+            entries.push(change(id, &Change::Fragment { segment: self.segment, position, bytes }));
+            position += len;
+        }
+        entries.push(self.into_reference(id));
+    }
+
+    /// The entry for a batch whose bytes replay needn't restore.
+    pub(super) fn into_reference(self, id: &LogId) -> journal::Entry {
+        if self.batch.header.is_control() {
+            // Only the record says whether a marker commits or aborts.
+            return self.into_append(id);
+        }
+        let Self { segment, position, batch, time } = self;
+        change(id, &Change::Reference { segment, position, header: batch.header, time })
+    }
+
+    fn into_append(self, id: &LogId) -> journal::Entry {
+        let mut head = head(APPEND, id, self.segment.raw(), self.position, HEADER_LEN);
+        head.extend_from_slice(&self.batch.header.encode());
+        journal::Entry { head, body: self.batch.payload }
+    }
+}
+
+/// A change's entry.
+pub(super) fn change(id: &LogId, change: &Change) -> journal::Entry {
+    let (kind, offset, body) = match change {
+        Change::Append { segment, position, batch } => {
+            return journal::Entry {
+                head: head(APPEND, id, segment.raw(), *position, 0),
+                body: batch.clone(),
+            };
+        }
+        Change::Fragment { segment, position, bytes } => {
+            return journal::Entry {
+                head: head(FRAGMENT, id, segment.raw(), *position, 0),
+                body: bytes.clone(),
+            };
+        }
+        Change::Reference { segment, position, header, time } => {
+            let mut head = head(REFERENCE, id, segment.raw(), *position, HEADER_LEN + size_of::<i64>());
+            head.extend_from_slice(&header.encode());
+            head.extend_from_slice(&time.raw().to_be_bytes());
+            return journal::Entry { head, body: Bytes::new() };
+        }
+        Change::Truncate { end, segment, position } => {
+            let body = Bytes::copy_from_slice(&end.raw().to_be_bytes());
+            return journal::Entry { head: head(TRUNCATE, id, segment.raw(), *position, 0), body };
+        }
+        Change::LogStart(offset) => (LOG_START, offset.raw(), Bytes::new()),
+        Change::Create(topic) => (CREATE, 0, Bytes::from(topic.clone())),
+        Change::Delete => (DELETE, 0, Bytes::new()),
+    };
+    journal::Entry { head: head(kind, id, offset, 0, 0), body }
+}
+
+fn head(kind: u8, id: &LogId, a: i64, b: u64, more: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(HEAD + more);
+    bytes.push(kind);
+    bytes.extend_from_slice(&id.topic_id.to_bytes());
+    bytes.extend_from_slice(&id.partition.raw().to_be_bytes());
+    bytes.extend_from_slice(&id.incarnation.to_be_bytes());
+    bytes.extend_from_slice(&a.to_be_bytes());
+    bytes.extend_from_slice(&b.to_be_bytes());
+    bytes
+}
+
+/// The replica that a change applies to, by ids only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Replica {
+    /// The topic.
+    pub topic_id: TopicId,
+    /// The partition.
+    pub partition: PartitionId,
+    /// Which life of the replica.
+    pub incarnation: u64,
+}
+
+/// Reads an entry back; `None` for bytes that no version of ours wrote.
+pub(super) fn decode(bytes: &Bytes) -> Option<(Replica, Change)> {
+    let fixed: &[u8; HEAD] = bytes.first_chunk()?;
+    let topic_id = TopicId::from_bytes(fixed[1..17].try_into().ok()?);
+    let partition = PartitionId::new(i32::from_be_bytes(fixed[17..21].try_into().ok()?));
+    let incarnation = u64::from_be_bytes(fixed[21..29].try_into().ok()?);
+    let a = Offset::new(i64::from_be_bytes(fixed[29..37].try_into().ok()?));
+    let b = u64::from_be_bytes(fixed[37..45].try_into().ok()?);
+    let rest = bytes.slice(HEAD..);
+    let change = match fixed[0] {
+        APPEND => Change::Append { segment: a, position: b, batch: rest },
+        FRAGMENT => Change::Fragment { segment: a, position: b, bytes: rest },
+        REFERENCE => {
+            let (header, time) = rest.split_last_chunk()?;
+            let (header, time) =
+                (BatchHeader::decode(header).ok()?, Timestamp::new(i64::from_be_bytes(*time)));
+            Change::Reference { segment: a, position: b, header, time }
+        }
+        TRUNCATE => {
+            let end = Offset::new(i64::from_be_bytes(rest.as_ref().try_into().ok()?));
+            Change::Truncate { end, segment: a, position: b }
+        }
+        LOG_START => Change::LogStart(a),
+        CREATE => Change::Create(String::from_utf8(rest.to_vec()).ok()?),
+        DELETE => Change::Delete,
+        _ => return None,
+    };
+    Some((Replica { topic_id, partition, incarnation }, change))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+    use proptest::prelude::*;
+
+    fn id() -> LogId {
+        LogId {
+            topic_id: TopicId::from_bytes([7; 16]),
+            topic: "t".into(),
+            partition: PartitionId::new(3),
+            incarnation: 9,
+        }
+    }
+
+    #[test]
+    fn every_change_reads_back() {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.push(&RecordView { key: None, value: None, headers: &[], timestamp: Timestamp::new(8) });
+        let header = builder.build().header;
+        let changes = [
+            Change::Append { segment: Offset::new(5), position: 77, batch: Bytes::from_static(b"batch") },
+            Change::Truncate { end: Offset::new(4), segment: Offset::new(2), position: 90 },
+            Change::Fragment { segment: Offset::new(5), position: 78, bytes: Bytes::from_static(b"at") },
+            Change::Reference { segment: Offset::new(5), position: 77, header, time: Timestamp::new(8) },
+            Change::LogStart(Offset::new(2)),
+            Change::Create("orders".to_owned()),
+            Change::Delete,
+        ];
+        for expected in changes {
+            let entry = change(&id(), &expected);
+            let bytes = Bytes::from([&entry.head[..], &entry.body].concat());
+            let (replica, found) = decode(&bytes).expect("ours");
+            assert_eq!((replica, found), (id().replica(), expected));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_read_without_harm(bytes in proptest::collection::vec(any::<u8>(), 0..130)) {
+            decode(&Bytes::from(bytes));
+        }
+    }
+}

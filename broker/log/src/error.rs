@@ -1,0 +1,112 @@
+//! A log's errors, sorted by what the caller can do about them.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use loggos_protocol::ids::Offset;
+use loggos_storage::disk::is_out_of_descriptors;
+use loggos_storage::journal::JournalError;
+use thiserror::Error;
+
+use crate::producers::SequenceError;
+
+/// Why a log refuses.
+#[derive(Clone, Debug, Error)]
+pub enum LogError {
+    /// There is no space. Nothing was appended; try again when there is.
+    #[error("no space left for {}", path.display())]
+    Full {
+        /// The file that could not grow.
+        path: PathBuf,
+    },
+    /// The disk failed, and the log directory is offline until its next recovery; or no file descriptor was left.
+    #[error("can't {what} {}: {source}", path.display())]
+    Io {
+        /// The operation.
+        what: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// The operating system's error.
+        #[source]
+        source: Arc<io::Error>,
+    },
+    /// The journal failed; the log directory is offline until its next recovery.
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    /// Stored bytes are corrupt.
+    #[error("{} is damaged at byte {position}", path.display())]
+    Corrupt {
+        /// The file.
+        path: PathBuf,
+        /// Where, in bytes.
+        position: u64,
+    },
+    /// These offsets are known to be corrupt or missing.
+    #[error("the offsets from {first} up to {next} are corrupt or missing")]
+    Missing {
+        /// The first of them.
+        first: Offset,
+        /// The offset after the last.
+        next: Offset,
+    },
+    /// The offset is before the log's start or behind its end.
+    #[error("offset {offset} is outside {start} to {end}")]
+    OutOfRange {
+        /// The requested offset.
+        offset: Offset,
+        /// The first offset that there is.
+        start: Offset,
+        /// The offset that comes next.
+        end: Offset,
+    },
+    /// The batch's sequence number doesn't fit.
+    #[error(transparent)]
+    Sequence(#[from] SequenceError),
+    /// A replicated batch doesn't follow the log's end.
+    #[error("a batch at {found} doesn't follow the log's end at {expected}")]
+    Gap {
+        /// The log's end.
+        expected: Offset,
+        /// The batch's offset.
+        found: Offset,
+    },
+    /// A produced batch names another offset than the one that comes next, where offsets are given by producers.
+    #[error("a batch for offset {given} can't go to {next}")]
+    NotNext {
+        /// The log's end.
+        next: Offset,
+        /// The batch's offset.
+        given: Offset,
+    },
+    /// The log is being deleted or the broker stops.
+    #[error("the log is closed")]
+    Closed,
+}
+
+impl LogError {
+    pub(super) fn io(what: &'static str, path: &Path, source: io::Error) -> Self {
+        if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+            return Self::Full { path: path.to_owned() };
+        }
+        Self::Io { what, path: path.to_owned(), source: Arc::new(source) }
+    }
+
+    /// Whether nothing more can be written in this log directory.
+    pub fn takes_offline(&self) -> bool {
+        match self {
+            Self::Io { source, .. } => !is_out_of_descriptors(source),
+            Self::Journal(error) => !error.is_out_of_descriptors(),
+            _ => false,
+        }
+    }
+
+    /// The file or directory on which the disk failed.
+    pub fn failed_path(&self) -> Option<&Path> {
+        match self {
+            Self::Io { path, .. } => Some(path),
+            Self::Journal(error) => error.path(),
+            _ => None,
+        }
+    }
+}

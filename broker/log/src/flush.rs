@@ -1,0 +1,301 @@
+//! How appended batches become durable (docs/decisions/0006 and 0026). There are three routes:
+//!
+//! | route | for | the journal gets |
+//! |---|---|---|
+//! | journal | small appends | the batches |
+//! | bypass | a backlog above the disk's break-even size | references, after a sync of the segments |
+//! | checkpoint | topics that never ask for a flush | nothing |
+//!
+//! A log takes one route at a time, and holds later batches back meanwhile. So its journal entries have no gaps, and
+//! replay never has to scan a segment between two of them.
+//!
+//! Called by `log` after an append, by `sync_pool`, and by `dir` for its checkpoints.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_storage::journal::Lsn;
+
+use crate::entry::Written;
+use crate::segment::Segment;
+use crate::{Log, LogConfig, LogError, Recorded, Writer};
+
+/// A log that holds back more than this flushes, whatever its policy says.
+const HELD_BYTES_MAX: usize = 4 << 20;
+/// Journalled bytes of a log that are worth an early writeback.
+const WRITEBACK_BYTES: usize = 256 << 10;
+/// After a fetch, so many appended bytes go through the page cache, where the next fetches find them.
+const CACHED_AFTER_FETCH: usize = 256 << 20;
+/// Before a direct write, space is reserved for this many times its size, up to a bound.
+const RESERVED_WRITES: usize = 4;
+const RESERVED_BYTES_MAX: usize = 16 << 20;
+
+/// The batches of a log that the journal doesn't know of yet.
+#[derive(Debug, Default)]
+pub(super) struct Unflushed {
+    held: Vec<Written>,
+    bytes: usize,
+    /// The records for which no flush was asked yet, and when the first of them came.
+    records: u64,
+    since: Timestamp,
+    /// Whether a flush was asked for and has not begun.
+    is_due: bool,
+    /// Whether the upkeep asks it for timed flushes.
+    is_watched: bool,
+    /// Bytes journalled since the last writeback.
+    dirty_bytes: usize,
+    sync: SegmentSync,
+    /// The end of the batches that only a checkpoint can flush.
+    gap: Option<Offset>,
+    /// Whether appends wait in memory for a direct write.
+    pub is_direct: bool,
+    /// Its share of the sync pool's backlog.
+    charged: usize,
+    /// Where the journal has the log's creation or last truncation. Replaying either discards all that follows in the
+    /// segments, so nothing bypasses the journal before a checkpoint has passed this place.
+    pub reset_at: Lsn,
+}
+
+/// The state of a bypass.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum SegmentSync {
+    #[default]
+    Idle,
+    Queued,
+    /// It covers this many of the held batches.
+    Running(usize),
+}
+
+impl Unflushed {
+    pub(super) fn new(reset_at: Lsn) -> Self {
+        Self { reset_at, ..Self::default() }
+    }
+
+    /// Takes all held batches, also from a running sync.
+    fn take(&mut self) -> Vec<Written> {
+        (self.bytes, self.records, self.is_due) = (0, 0, false);
+        if let SegmentSync::Running(covered) = &mut self.sync {
+            *covered = 0;
+        }
+        std::mem::take(&mut self.held)
+    }
+
+    /// Leaves everything before `end` to the next checkpoint.
+    fn leave_to_checkpoint(&mut self, end: Offset) {
+        self.take();
+        self.gap = Some(end);
+    }
+
+    /// Notes that the journal entry at `lsn` has moved the log's end to `end`.
+    pub(super) fn reset(&mut self, lsn: Lsn, end: Offset) {
+        (self.reset_at, self.gap) = (lsn, self.gap.map(|_| end));
+    }
+}
+
+impl Log {
+    /// Notes that a consumer or follower reads this log, so that appends are worth their place in the page cache.
+    pub fn note_fetch(&self) {
+        self.cache_credit.store(CACHED_AFTER_FETCH, Ordering::Relaxed);
+    }
+
+    /// Decides whether the next `bytes` are appended to the page cache, or wait for a direct write.
+    pub(super) fn plan_append(&self, unflushed: &mut Unflushed, bytes: usize, config: &LogConfig) {
+        let spend = |credit: usize| (credit > 0).then(|| credit.saturating_sub(bytes));
+        let is_read = self.cache_credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
+        unflushed.is_direct = !is_read
+            && config.flushes_each_append()
+            && (unflushed.sync != SegmentSync::Idle || self.may_bypass(unflushed, bytes));
+    }
+
+    fn may_bypass(&self, unflushed: &Unflushed, more_bytes: usize) -> bool {
+        let backlog = self.core.journal_backlog.load(Ordering::Relaxed) + unflushed.bytes + more_bytes;
+        unflushed.gap.is_none() && self.commit.may_bypass(backlog, unflushed.reset_at)
+    }
+
+    /// Keeps an appended batch until its flush.
+    pub(super) fn hold(unflushed: &mut Unflushed, written: Written, config: &LogConfig, now: Timestamp) {
+        let header = &written.batch.header;
+        if config.never_flushes() {
+            return unflushed.leave_to_checkpoint(header.next_offset());
+        }
+        if unflushed.records == 0 {
+            unflushed.since = now;
+        }
+        // A batch that compaction has emptied must be flushed too.
+        unflushed.records += u64::try_from(header.record_count).unwrap_or(0).max(1);
+        unflushed.bytes += written.batch.len();
+        unflushed.held.push(written);
+    }
+
+    pub(super) fn flush_if_due(&self, writer: &mut Writer, config: &LogConfig, now: Timestamp) {
+        let unflushed = &mut writer.unflushed;
+        if unflushed.records == 0 {
+            return;
+        }
+        if config.flush_due(unflushed.records, unflushed.since, now) || unflushed.bytes > HELD_BYTES_MAX {
+            self.start_flush(unflushed);
+        } else if config.flush_ms != i64::MAX && !std::mem::replace(&mut unflushed.is_watched, true) {
+            self.commit.watch(self.me.clone());
+        }
+    }
+
+    /// Sends everything on its way to the disk now.
+    pub fn flush(&self) {
+        self.start_flush(&mut self.writer.lock().unflushed);
+    }
+
+    /// Flushes if it has waited for long enough; says whether it still waits.
+    pub(super) fn tick(&self, now: Timestamp) -> bool {
+        let config = self.config();
+        let unflushed = &mut self.writer.lock().unflushed;
+        if unflushed.records > 0 && config.flush_in(unflushed.since, now).is_some_and(|left| left.is_zero()) {
+            self.start_flush(unflushed);
+        }
+        unflushed.is_watched = unflushed.records > 0;
+        unflushed.is_watched
+    }
+
+    /// Chooses a route for the held batches, unless they have to wait for earlier ones.
+    fn start_flush(&self, unflushed: &mut Unflushed) {
+        (unflushed.records, unflushed.is_due) = (0, !unflushed.held.is_empty());
+        if unflushed.gap.is_some() {
+            if unflushed.bytes > HELD_BYTES_MAX {
+                unflushed.leave_to_checkpoint(self.log_end());
+            }
+            self.commit.want_checkpoint();
+        } else if unflushed.is_due && unflushed.sync == SegmentSync::Idle {
+            if self.may_bypass(unflushed, 0) && self.commit.syncs().request(&self.me) {
+                unflushed.sync = SegmentSync::Queued;
+            } else {
+                self.journal_held(unflushed);
+            }
+        }
+        self.charge(unflushed);
+    }
+
+    /// Hands the held batches to the journal at once, so that the log's next entry can't overtake them.
+    pub(super) fn journal_held(&self, unflushed: &mut Unflushed) {
+        if unflushed.held.is_empty() {
+            return;
+        }
+        if unflushed.gap.is_some() {
+            unflushed.leave_to_checkpoint(self.log_end());
+            return self.commit.want_checkpoint();
+        }
+        if let Some(active) = self.active_segment()
+            && let Err(error) = active.drain()
+        {
+            self.note_failure(&LogError::io("append to", active.path(), error));
+        }
+        let was_due = unflushed.dirty_bytes >= WRITEBACK_BYTES;
+        unflushed.dirty_bytes += unflushed.bytes;
+        if !was_due && unflushed.dirty_bytes >= WRITEBACK_BYTES {
+            self.commit.want_writeback(self.me.clone());
+        }
+        self.commit.journal_batches(&self.core, unflushed.take());
+    }
+
+    fn charge(&self, unflushed: &mut Unflushed) {
+        let bytes = if unflushed.sync == SegmentSync::Idle { 0 } else { unflushed.bytes };
+        self.commit.syncs().change_backlog(std::mem::replace(&mut unflushed.charged, bytes), bytes);
+    }
+
+    /// The first half of a bypass: makes the held batches durable in their segments. Appends go on meanwhile.
+    pub(super) fn sync_held(&self) -> Result<(), LogError> {
+        let first = {
+            let unflushed = &mut self.writer.lock().unflushed;
+            // It may have been truncated, or have left batches to a checkpoint, since it was queued.
+            let is_allowed = unflushed.gap.is_none() && self.commit.is_checkpointed(unflushed.reset_at);
+            let Some(first) = unflushed.held.first().filter(|_| is_allowed) else { return Ok(()) };
+            let first = first.segment;
+            unflushed.sync = SegmentSync::Running(unflushed.held.len());
+            (unflushed.records, unflushed.is_due) = (0, false);
+            if let Some(active) = self.active_segment().filter(|_| unflushed.is_direct) {
+                active.reserve_ahead((unflushed.bytes * RESERVED_WRITES).min(RESERVED_BYTES_MAX) as u64);
+            }
+            first
+        };
+        let segments = {
+            let segments = self.segments.read();
+            segments[segments.partition_point(|segment| segment.base < first)..].to_vec()
+        };
+        segments.iter().try_for_each(|segment| {
+            segment.sync().map(drop).map_err(|error| LogError::io("sync", segment.path(), error))
+        })
+    }
+
+    /// The second half: journals references to the synced batches, and starts the next flush.
+    pub(super) fn finish_sync(&self, synced: Result<(), LogError>) {
+        let unflushed = &mut self.writer.lock().unflushed;
+        match (synced, std::mem::take(&mut unflushed.sync)) {
+            (Ok(()), SegmentSync::Running(covered)) => {
+                let later = unflushed.held.split_off(covered);
+                unflushed.bytes = later.iter().map(|written| written.batch.len()).sum();
+                self.commit.journal_references(&self.core, std::mem::replace(&mut unflushed.held, later));
+            }
+            (Ok(()), _) => {}
+            // It was deleted, and its folder is gone.
+            (Err(LogError::Io { source, .. }), _)
+                if self.is_closed() && source.kind() == ErrorKind::NotFound =>
+            {
+                unflushed.take();
+            }
+            (Err(error), _) => {
+                self.note_failure(&error);
+                // The journal needs no new space, and a checkpoint restores from it what a full disk has lost.
+                self.journal_held(unflushed);
+            }
+        }
+        if unflushed.is_due {
+            self.start_flush(unflushed);
+        }
+        self.charge(unflushed);
+    }
+
+    /// Takes the directory offline, unless only space or descriptors are lacking.
+    pub(super) fn note_failure(&self, error: &LogError) {
+        self.commit.note(error);
+        if error.takes_offline() {
+            self.core.fail(error);
+        } else if self.has_lost() {
+            self.commit.want_checkpoint();
+        }
+    }
+
+    /// Notes that a checkpoint has become durable.
+    pub(super) fn checkpointed(&self, recorded: &Recorded) {
+        let unflushed = &mut self.writer.lock().unflushed;
+        // After a truncation, the recorded offsets name other records.
+        if recorded.record.since >= unflushed.reset_at && self.failure().is_none() {
+            self.core.advance(recorded.record.end);
+            unflushed.gap.take_if(|gap| *gap <= recorded.record.end);
+        }
+        if unflushed.is_due {
+            self.start_flush(unflushed);
+        }
+    }
+
+    fn active_segment(&self) -> Option<Arc<Segment>> {
+        self.segments.read().last().cloned()
+    }
+
+    /// Has the system begin to write what was appended.
+    pub(super) fn write_back(&self) {
+        self.writer.lock().unflushed.dirty_bytes = 0;
+        for segment in self.dirty_segments() {
+            segment.write_back();
+        }
+    }
+
+    /// Whether a full disk has lost something of it.
+    pub(super) fn has_lost(&self) -> bool {
+        self.failure().is_none() && self.segments.read().iter().any(|segment| segment.lost_from().is_some())
+    }
+
+    /// The segments with bytes that no sync has covered, oldest first.
+    pub(super) fn dirty_segments(&self) -> Vec<Arc<Segment>> {
+        self.segments.read().iter().filter(|segment| segment.is_dirty()).cloned().collect()
+    }
+}

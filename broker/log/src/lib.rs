@@ -1,0 +1,527 @@
+//! One partition's bytes on disk. A record is *flushed* once the directory's commit journal holds it, or refers to it in
+//! a synced segment (docs/decisions/0006 and 0026); what is not flushed is nobody's business but the producer's.
+//!
+//! | file | what it knows |
+//! |---|---|
+//! | `lib` | [`Log`], the writer: append, roll |
+//! | `progress`, `flush` | how far it is flushed, and by which route |
+//! | `break_even`, `sync_pool` | when appends bypass the journal, and the threads that sync them |
+//! | `truncation` | cuts at the end |
+//! | `retention` | expired and deleted records at the start |
+//! | `compaction`, `swap`, `replay_fence` | keeping the latest record of each key; replacing segment files |
+//! | `erasure`, `journal_erasure` | removing deleted records from the first segment, and from the journal |
+//! | `aside` | what is kept of a truncation |
+//! | `scrub`, `integrity`, `repair` | scanning for corruption; what is known of it; filling holes |
+//! | `reader` | what the log gives to read: slices of files, bytes not read |
+//! | `times` | records by their time |
+//! | `segment`, `index` | one base offset: its batches, finding them, its sparse index |
+//! | `open_files` | the segments' files, of which a bounded number is open |
+//! | `policy`, `producers`, `epochs` | pure rules: when to roll, flush, expire; sequences and transactions; leader epochs |
+//! | `transactions`, `producer_files` | markers and committed reads; producer state on disk |
+//! | `entry`, `commit`, `checkpoint` | what goes to the journal, when it may be forgotten |
+//! | `dir`, `folders` | the directory: lock, create, delete, checkpoints |
+//! | `recovery`, `restore` | what a start finds: in the directory, and of one log |
+//!
+//! Synchronous: no tokio, no socket. Called by `partition`, and by tools that look at files.
+
+mod aside;
+mod break_even;
+mod checkpoint;
+mod commit;
+mod compaction;
+mod dir;
+mod entry;
+mod epochs;
+mod erasure;
+mod error;
+mod flush;
+mod folders;
+mod index;
+mod integrity;
+mod journal_erasure;
+mod open_files;
+mod policy;
+mod producer_files;
+mod producers;
+mod progress;
+mod reader;
+mod recovery;
+mod repair;
+mod replay_fence;
+mod restore;
+mod retention;
+mod scrub;
+mod segment;
+mod swap;
+mod sync_pool;
+mod times;
+#[cfg(test)]
+mod transaction_tests;
+mod transactions;
+mod truncation;
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+
+use loggos_protocol::batch::Batch;
+use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Sequence, Timestamp, TopicId, TopicName};
+use parking_lot::{Mutex, RwLock};
+
+pub use commit::{Backpressure, JournalMode};
+pub use compaction::{Cleaned, CleanerResources, CleaningBounds};
+pub use dir::{DiskSigns, LogDir, LogDirOptions, ScrubPosition};
+pub use epochs::Epochs;
+pub use error::LogError;
+pub use integrity::Uncertain;
+pub use open_files::RunBlocking;
+pub use policy::{CompactionConfig, LogConfig};
+pub use producers::precedes;
+pub use producers::{
+    AbortedTransaction, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction, ProducerState, Producers,
+    Remembered, SequenceError, Verdict,
+};
+pub use reader::LogSlice;
+pub use repair::Supply;
+pub use scrub::Scrubbed;
+pub use times::TimedOffset;
+
+use checkpoint::LogRecord;
+use commit::Commit;
+use compaction::Compaction;
+use entry::{Replica, Written};
+use flush::Unflushed;
+use integrity::Integrity;
+use open_files::OpenFiles;
+use policy::BatchFacts;
+use producer_files::ProducerFiles;
+use progress::Core;
+use reader::Tail;
+use segment::{Piece, Segment};
+
+/// Which log: a topic's partition, and which life of this replica of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogId {
+    /// The topic's identity.
+    pub topic_id: TopicId,
+    /// The topic's name.
+    pub topic: TopicName,
+    /// The partition.
+    pub partition: PartitionId,
+    /// Drawn when the replica's folder is made.
+    pub incarnation: u64,
+}
+
+impl LogId {
+    fn replica(&self) -> Replica {
+        Replica { topic_id: self.topic_id, partition: self.partition, incarnation: self.incarnation }
+    }
+}
+
+impl fmt::Display for LogId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.topic, self.partition)
+    }
+}
+
+/// Told of a log's progress, on the journal's thread: it must not wait.
+pub trait LogListener: Send + Sync {
+    /// Everything before `end` is flushed.
+    fn flushed(&self, end: Offset);
+    /// Nothing more will be flushed.
+    fn failed(&self, error: &LogError);
+}
+
+/// The result of an append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Appended {
+    /// The first record's offset.
+    pub base_offset: Offset,
+    /// The offset after the last record: once the log is flushed up to it, so is the batch.
+    pub end: Offset,
+    /// Whether the batch had been appended before.
+    pub duplicate: bool,
+}
+
+/// A log as a checkpoint took it up.
+#[derive(Clone)]
+struct Recorded {
+    record: LogRecord,
+    /// How often it had changed by then.
+    changes: u64,
+}
+
+impl Recorded {
+    /// Differs if there is something to write.
+    const fn version(&self) -> (u64, Option<producers::FileId>) {
+        (self.changes, self.record.producer_snapshot)
+    }
+}
+
+/// The end of a log, and what is known of its records.
+struct Writer {
+    epochs: Epochs,
+    unflushed: Unflushed,
+    /// How often anything has changed that a checkpoint holds.
+    changes: u64,
+}
+
+/// A partition's log.
+pub struct Log {
+    core: Arc<Core>,
+    dir: PathBuf,
+    files: Arc<OpenFiles>,
+    commit: Arc<Commit>,
+    me: Weak<Self>,
+    config: RwLock<Arc<LogConfig>>,
+    writer: Mutex<Writer>,
+    /// Apart from the writer, so that readers never wait for the disk. Locked last.
+    producers: Mutex<Producers>,
+    producer_files: Mutex<ProducerFiles>,
+    segments: RwLock<Vec<Arc<Segment>>>,
+    tail: Mutex<Tail>,
+    /// How many more appended bytes go through the page cache for the sake of readers.
+    cache_credit: AtomicUsize,
+    compaction: Compaction,
+    integrity: Mutex<Integrity>,
+    /// Held during a survey, so that readers who meet the same corruption wait for one.
+    surveying: Mutex<()>,
+}
+
+impl Log {
+    /// An empty log; recovery sets what it found.
+    fn assemble(
+        id: LogId,
+        dir: PathBuf,
+        files: Arc<OpenFiles>,
+        commit: Arc<Commit>,
+        config: LogConfig,
+    ) -> Arc<Self> {
+        let core = Core::new(id);
+        let writer = Writer {
+            epochs: Epochs::default(),
+            unflushed: Unflushed::new(commit.journal().durable_end()),
+            changes: 0,
+        };
+        Arc::new_cyclic(|me| Self {
+            core: Arc::new(core),
+            dir,
+            files,
+            commit,
+            me: me.clone(),
+            config: RwLock::new(Arc::new(config)),
+            writer: Mutex::new(writer),
+            producers: Mutex::default(),
+            producer_files: Mutex::default(),
+            segments: RwLock::new(Vec::new()),
+            tail: Mutex::new(Tail::default()),
+            cache_credit: AtomicUsize::new(0),
+            compaction: Compaction::default(),
+            integrity: Mutex::default(),
+            surveying: Mutex::default(),
+        })
+    }
+
+    /// Which log this is.
+    pub fn id(&self) -> &LogId {
+        &self.core.id
+    }
+
+    /// The first offset that can be read.
+    pub fn log_start(&self) -> Offset {
+        Offset::new(self.core.start.load(Ordering::Acquire))
+    }
+
+    /// The offset that the next record gets.
+    pub fn log_end(&self) -> Offset {
+        self.core.end()
+    }
+
+    /// Everything before it survives a crash of the machine.
+    pub fn flushed_end(&self) -> Offset {
+        Offset::new(self.core.flushed.load(Ordering::Acquire))
+    }
+
+    /// Bytes of all its segments.
+    pub fn size(&self) -> u64 {
+        self.segments.read().iter().map(|segment| segment.len()).sum()
+    }
+
+    /// Why it can't be written, if so.
+    pub fn failure(&self) -> Option<LogError> {
+        self.core.failed.lock().clone()
+    }
+
+    /// Sets who is told of progress; once.
+    pub fn listen(&self, listener: Arc<dyn LogListener>) {
+        let _ = self.core.listener.set(listener);
+    }
+
+    /// The configs in force.
+    pub fn config(&self) -> Arc<LogConfig> {
+        Arc::clone(&self.config.read())
+    }
+
+    /// Sets the configs; they hold from the next append on.
+    pub fn set_config(&self, config: LogConfig) {
+        *self.config.write() = Arc::new(config);
+    }
+
+    /// The largest leader epoch not above `epoch` that this log knows, and where it ends (KIP-101).
+    pub fn epoch_end(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+        self.writer.lock().epochs.end_of(epoch, self.log_end())
+    }
+
+    /// The leader epoch of the record at `offset`.
+    pub fn epoch_of(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.writer.lock().epochs.of(offset)
+    }
+
+    /// The leader epoch of the last append.
+    pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
+        self.writer.lock().epochs.latest()
+    }
+
+    /// Whether it takes no appends any more.
+    pub fn is_closed(&self) -> bool {
+        self.core.closed.load(Ordering::Acquire)
+    }
+
+    /// Notes the epoch of a new leader before its first append.
+    pub fn begin_epoch(&self, epoch: LeaderEpoch) {
+        let mut writer = self.writer.lock();
+        writer.epochs.assign(epoch, self.log_end());
+        writer.changes += 1;
+    }
+
+    /// Forgets an epoch without records, so that fetches name that of the last record. Skipped while the disk holds the writer,
+    /// because the next leader has it truncated too.
+    pub fn end_epoch(&self) {
+        let Some(mut writer) = self.writer.try_lock() else { return };
+        let latest = writer.epochs.latest();
+        writer.epochs.truncate(self.log_end());
+        writer.changes += u64::from(writer.epochs.latest() != latest);
+    }
+
+    /// Appends a producer's batch as the leader of `epoch`: stamps its offsets and its epoch, and hands it to the
+    /// disk. It is flushed when [`LogListener::flushed`] reaches [`Appended::end`].
+    ///
+    /// # Errors
+    /// `Sequence`, `NotNext`, `Full`, `Closed`, and errors that take the directory offline.
+    pub fn append_as_leader(
+        &self,
+        batch: Batch,
+        epoch: LeaderEpoch,
+        now: Timestamp,
+    ) -> Result<Appended, LogError> {
+        self.append_after(None, batch, epoch, now)
+    }
+
+    /// The same, provided that the log has the producer's batch that begins at `predecessor`.
+    ///
+    /// # Errors
+    /// As [`Log::append_as_leader`]; [`SequenceError::Overtaking`] when it hasn't.
+    pub fn append_after(
+        &self,
+        predecessor: Option<Sequence>,
+        batch: Batch,
+        epoch: LeaderEpoch,
+        now: Timestamp,
+    ) -> Result<Appended, LogError> {
+        let config = self.config();
+        let mut writer = self.writer.lock();
+        self.core.check()?;
+        if let Some(missing) = predecessor.filter(|first| !self.producers.lock().has(&batch.header, *first)) {
+            return Err(SequenceError::Overtaking { missing }.into());
+        }
+        if let Verdict::Duplicate(known) = self.producers.lock().check(&batch.header)? {
+            let end = known.last_offset.next();
+            return Ok(Appended { base_offset: known.base_offset, end, duplicate: true });
+        }
+        let (next, given) = (self.log_end(), batch.header.base_offset);
+        if config.offsets_given && given != next {
+            return Err(LogError::NotNext { next, given });
+        }
+        self.append_at_end(&mut writer, batch, epoch, &config, now)
+    }
+
+    /// Gives a batch its offsets and its leader epoch, and writes it.
+    fn append_at_end(
+        &self,
+        writer: &mut Writer,
+        mut batch: Batch,
+        epoch: LeaderEpoch,
+        config: &LogConfig,
+        now: Timestamp,
+    ) -> Result<Appended, LogError> {
+        batch.header.base_offset = self.log_end();
+        batch.header.leader_epoch = epoch;
+        self.plan_append(&mut writer.unflushed, batch.len(), config);
+        self.write(writer, &batch, config, now)?;
+        self.flush_if_due(writer, config, now);
+        Ok(Appended {
+            base_offset: batch.header.base_offset,
+            end: batch.header.next_offset(),
+            duplicate: false,
+        })
+    }
+
+    /// Appends what a leader sent, as it is; batches that the log has already are left out.
+    ///
+    /// # Errors
+    /// `Gap`, and as [`Log::append_as_leader`].
+    pub fn append_as_follower(&self, batches: &[Batch], now: Timestamp) -> Result<(), LogError> {
+        let config = self.config();
+        let mut writer = self.writer.lock();
+        self.core.check()?;
+        self.plan_append(&mut writer.unflushed, batches.iter().map(Batch::len).sum(), &config);
+        let written = batches.iter().try_for_each(|batch| self.follow(&mut writer, batch, &config, now));
+        // Flush after a partial write on a full disk too: a follower fetches no more until then.
+        self.flush_if_due(&mut writer, &config, now);
+        written
+    }
+
+    /// Writes a batch of the leader's, unless it is here.
+    fn follow(
+        &self,
+        writer: &mut Writer,
+        batch: &Batch,
+        config: &LogConfig,
+        now: Timestamp,
+    ) -> Result<(), LogError> {
+        let (expected, found) = (self.log_end(), batch.header.base_offset);
+        if batch.header.next_offset() <= expected {
+            return Ok(());
+        }
+        // Replicas merge removed batches differently, and a log can start inside a batch.
+        if found < expected
+            && (batch.header.record_count == 0 || expected == self.log_start())
+            && let Some(rest) = batch.starting_at(expected)
+        {
+            return self.write(writer, &rest, config, now);
+        }
+        if found != expected {
+            return Err(LogError::Gap { expected, found });
+        }
+        self.write(writer, batch, config, now)
+    }
+
+    fn write(
+        &self,
+        writer: &mut Writer,
+        batch: &Batch,
+        config: &LogConfig,
+        now: Timestamp,
+    ) -> Result<(), LogError> {
+        let header = &batch.header;
+        assert_eq!(header.base_offset, self.log_end(), "{}: a batch doesn't continue the log", self.id());
+        // A leader of an older version sends headers without the greatest time as they came. Records that nobody can unpack
+        // have none.
+        let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
+        let last_offset = header.last_offset();
+        let facts = BatchFacts { len: batch.len() as u64, last_offset, timestamp: time, now };
+        let failed = |error: &LogError| self.note_failure(error);
+        let segment = self.segment_for(facts, header.base_offset, config).inspect_err(failed)?;
+        let piece = Piece { batch, time, is_direct: writer.unflushed.is_direct };
+        let appended = segment.append(piece, now, config.index_interval_bytes);
+        let position =
+            appended.map_err(|error| LogError::io("append to", segment.path(), error)).inspect_err(failed)?;
+        writer.epochs.appended(header);
+        self.producers.lock().appended(batch, now);
+        if header.is_sparse() {
+            self.compaction.copied_sparse(header.next_offset());
+        }
+        writer.changes += 1;
+        self.tail.lock().push(header, segment.base, position);
+        let written = Written { segment: segment.base, position, batch: batch.clone(), time };
+        Self::hold(&mut writer.unflushed, written, config, now);
+        self.core.end.store(header.next_offset().raw(), Ordering::Release);
+        Ok(())
+    }
+
+    /// The segment that a batch goes to: the active one, or a new one.
+    fn segment_for(
+        &self,
+        batch: BatchFacts,
+        base: Offset,
+        config: &LogConfig,
+    ) -> Result<Arc<Segment>, LogError> {
+        let active = self.segments.read().last().cloned();
+        if let Some(active) = &active
+            && !policy::must_roll(active.facts(), batch, config)
+            && (active.len() > 0 || active.base == base)
+        {
+            return Ok(Arc::clone(active));
+        }
+        if let Some(active) = &active
+            && active.len() > 0
+        {
+            let sealed = self.files.blocking(|| active.seal());
+            sealed.map_err(|error| LogError::io("close", active.path(), error))?;
+        }
+        let made = Segment::create(&self.files, &self.dir, base);
+        let segment = Arc::new(made.map_err(|error| LogError::io("make a segment in", &self.dir, error))?);
+        let mut segments = self.segments.write();
+        if let Some(empty) = segments.pop_if(|last| last.len() == 0 && last.base != base) {
+            let _ = empty.remove();
+        }
+        segments.retain(|known| known.base != base);
+        segments.push(Arc::clone(&segment));
+        Ok(segment)
+    }
+
+    /// This log's checkpoint record; the caller must sync everything before its end.
+    fn record(&self) -> Recorded {
+        let writer = self.writer.lock();
+        let segments = self.segments.read();
+        let active = segments.last();
+        let facts: Vec<_> = segments.iter().map(|segment| segment.facts()).collect();
+        let id = &self.core.id;
+        let (producers, producer_snapshot) = self.producer_files.lock().record(&mut self.producers.lock());
+        let record = LogRecord {
+            topic: id.topic.as_str().to_owned(),
+            topic_id: id.topic_id.to_string(),
+            partition: id.partition,
+            incarnation: id.incarnation,
+            start: self.log_start(),
+            end: self.log_end(),
+            since: self.commit.journal().durable_end(),
+            active: active.map_or(self.log_end(), |active| active.base),
+            active_len: active.map_or(0, |active| active.len()),
+            compaction: self.compaction.progress(),
+            times: facts
+                .iter()
+                .map(|facts| {
+                    (facts.base, facts.first_timestamp, facts.max_timestamp.unwrap_or(Timestamp::NONE))
+                })
+                .collect(),
+            untimed: Some(
+                facts.iter().filter(|facts| facts.max_timestamp.is_none()).map(|facts| facts.base).collect(),
+            ),
+            lengths: facts.iter().map(|facts| facts.len).collect(),
+            epochs: writer.epochs.pairs().to_vec(),
+            exact_epochs_from: Some(writer.epochs.exact_from()),
+            integrity: self.integrity.lock().clone(),
+            producers,
+            producer_snapshot,
+        };
+        assert!(
+            record.start <= record.end && record.active <= record.end,
+            "{}: the log start or the active segment lies behind the log end",
+            self.id()
+        );
+        Recorded { record, changes: writer.changes }
+    }
+
+    /// Refuses everything from now on.
+    fn close(&self) {
+        self.core.closed.store(true, Ordering::Release);
+    }
+}
+
+impl fmt::Debug for Log {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Log").field("id", &self.core.id).field("end", &self.log_end()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,233 @@
+//! What a log knows of its producers: sequence numbers, epochs and transactions (KIP-98). Pure.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod` | [`Producers`]: all producers of a log, the last stable offset, truncation |
+//! | `state` | one producer, and the checks of its batches and markers |
+//! | `aborted` | the index of aborted transactions |
+//! | `snapshot` | the stored forms |
+//!
+//! All of it follows from the log's batches, so leaders, followers and recovery feed it through [`Producers::appended`].
+
+mod aborted;
+mod snapshot;
+mod state;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+use loggos_protocol::batch::{Batch, BatchHeader, Marker};
+use loggos_protocol::ids::{Offset, ProducerId, Sequence, Timestamp};
+
+pub use aborted::AbortedTransaction;
+pub(super) use aborted::{AbortedIndex, FileId};
+pub(super) use snapshot::{InlineProducer, decode_aborted, encode_aborted};
+pub use state::precedes;
+pub use state::{
+    LastMarker, MarkerSource, MarkerVerdict, OpenTransaction, ProducerState, Remembered, SequenceError,
+    Verdict,
+};
+
+/// The most markers that can be undone. Older ones count as replicated, which exposes only decided transactions.
+const UNREPLICATED_MAX: usize = 16_384;
+
+/// A marker that the high watermark has not passed, so that a truncation may still remove it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct UnreplicatedMarker {
+    offset: Offset,
+    producer_id: ProducerId,
+    /// The producer's state before the marker.
+    before: Option<ProducerState>,
+}
+
+impl UnreplicatedMarker {
+    fn first_offset(&self) -> Option<Offset> {
+        self.before.as_ref()?.first_offset()
+    }
+}
+
+/// All producers of one partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Producers {
+    states: BTreeMap<ProducerId, ProducerState>,
+    unreplicated: VecDeque<UnreplicatedMarker>,
+    /// Every marker from this offset on is in `unreplicated`.
+    undoable_from: Offset,
+    /// The first offsets of the transactions that are open or whose marker is unreplicated.
+    unstable: BTreeSet<Offset>,
+    aborted: AbortedIndex,
+    needs_rebuild: bool,
+    /// Whether nothing has changed since the last snapshot.
+    is_saved: bool,
+}
+
+impl Producers {
+    /// All states, by producer id.
+    pub fn states(&self) -> impl Iterator<Item = (&ProducerId, &ProducerState)> {
+        self.states.iter()
+    }
+
+    /// One producer's state.
+    pub fn state(&self, id: ProducerId) -> Option<&ProducerState> {
+        self.states.get(&id)
+    }
+
+    /// Whether the log has the record of this sequence, of the producer and epoch of `header`.
+    pub fn has(&self, header: &BatchHeader, sequence: Sequence) -> bool {
+        let state = self.state(header.producer_id);
+        state.is_some_and(|state| precedes(sequence, state.expected(header.producer_epoch)))
+    }
+
+    /// Whether the log lacks records that the batch's producer has numbered before it.
+    pub fn has_gap_before(&self, header: &BatchHeader) -> bool {
+        let state = self.state(header.producer_id);
+        let expected = state.map_or(Sequence::new(0), |state| state.expected(header.producer_epoch));
+        let is_fenced = state.is_some_and(|state| header.producer_epoch < state.epoch);
+        header.has_producer() && !is_fenced && precedes(expected, header.base_sequence)
+    }
+
+    /// Checks a client's batch. An unknown producer, new or expired, may begin with any sequence, as in Kafka.
+    ///
+    /// # Errors
+    /// `OutOfOrder`, `Fenced` and `TransactionOpen`.
+    pub fn check(&self, header: &BatchHeader) -> Result<Verdict, SequenceError> {
+        self.state(header.producer_id).map_or(Ok(Verdict::Append), |state| state.check(header))
+    }
+
+    /// Whether appending the batch would open a transaction, which the transaction coordinator has to allow.
+    pub fn needs_verification(&self, header: &BatchHeader) -> bool {
+        header.is_transactional()
+            && match self.check(header) {
+                Ok(Verdict::Append) => {
+                    self.state(header.producer_id).is_none_or(|state| state.transaction.is_none())
+                }
+                // EndTxn is answered before the markers are written. The coordinator's answer waits for them.
+                Err(SequenceError::TransactionOpen { .. }) => true,
+                _ => false,
+            }
+    }
+
+    /// Checks a marker.
+    ///
+    /// # Errors
+    /// `Fenced` and `CoordinatorFenced`: the marker belongs to a transaction that has already ended here.
+    pub fn check_marker(
+        &self,
+        marker: &Marker,
+        source: MarkerSource,
+    ) -> Result<MarkerVerdict, SequenceError> {
+        self.state(marker.producer_id)
+            .map_or(Ok(MarkerVerdict::Append), |state| state.check_marker(marker, source))
+    }
+
+    /// Applies an appended batch, whose offsets are set. Only a control batch needs its payload.
+    pub fn appended(&mut self, batch: &Batch, now: Timestamp) {
+        let header = &batch.header;
+        if !header.has_producer() {
+            return;
+        }
+        self.is_saved = false;
+        if let Some(marker) = Marker::of(batch) {
+            self.end_transaction(&marker, header.base_offset, now);
+        } else if !header.is_control() {
+            let state = self.states.entry(header.producer_id).or_default();
+            state.appended(header, now);
+            self.unstable.extend(state.first_offset());
+        }
+    }
+
+    fn end_transaction(&mut self, marker: &Marker, offset: Offset, now: Timestamp) {
+        let producer_id = marker.producer_id;
+        let undo = UnreplicatedMarker { offset, producer_id, before: self.state(producer_id).cloned() };
+        if let Some(first_offset) = undo.first_offset().filter(|_| !marker.committed) {
+            self.aborted.recent.push(AbortedTransaction { producer_id, first_offset, last_offset: offset });
+        }
+        self.states.entry(producer_id).or_default().end_transaction(marker, offset, now);
+        self.unreplicated.push_back(undo);
+        if self.unreplicated.len() > UNREPLICATED_MAX {
+            self.replicated(self.unreplicated[0].offset.next());
+        }
+    }
+
+    /// Notes that the markers before `high_watermark` are on all replicas in sync.
+    pub fn replicated(&mut self, high_watermark: Offset) {
+        while let Some(marker) = self.unreplicated.front().filter(|marker| marker.offset < high_watermark) {
+            if let Some(first) = marker.first_offset() {
+                self.unstable.remove(&first);
+            }
+            self.undoable_from = marker.offset.next();
+            self.unreplicated.pop_front();
+        }
+    }
+
+    /// The offset before which every transaction has a replicated marker; at most `high_watermark`.
+    pub fn last_stable_offset(&mut self, high_watermark: Offset) -> Offset {
+        self.replicated(high_watermark);
+        self.unstable.first().map_or(high_watermark, |first| high_watermark.min(*first))
+    }
+
+    /// The aborted transactions that overlap `range`, without those that a log has moved to files.
+    pub fn aborted(&self, range: Range<Offset>) -> Vec<AbortedTransaction> {
+        self.aborted.recent_in(&range).collect()
+    }
+
+    /// Undoes the batches from `end` on: a transaction that loses its marker is open again. After undoing a replicated
+    /// marker, the state [needs a rebuild](Self::needs_rebuild).
+    pub fn truncate(&mut self, end: Offset) {
+        self.is_saved = false;
+        self.needs_rebuild |= end < self.undoable_from;
+        let kept = self.unreplicated.partition_point(|marker| marker.offset < end);
+        for marker in self.unreplicated.drain(kept..).rev() {
+            match marker.before {
+                Some(before) => self.states.insert(marker.producer_id, before),
+                None => self.states.remove(&marker.producer_id),
+            };
+        }
+        self.states.retain(|_, state| state.truncate(end));
+        self.unstable.retain(|first| *first < end);
+        self.aborted.truncate(end);
+    }
+
+    /// Forgets the producers that were last seen before `before` and have no open transaction; whether there were any.
+    pub fn expire(&mut self, before: Timestamp) -> bool {
+        let count = self.states.len();
+        self.states.retain(|_, state| state.seen >= before || state.transaction.is_some());
+        self.unreplicated.shrink_to_fit();
+        self.is_saved &= self.states.len() == count;
+        self.states.len() < count
+    }
+
+    /// Whether the state is incomplete, and has to be replaced by one built from all batches of the log.
+    pub const fn needs_rebuild(&self) -> bool {
+        self.needs_rebuild
+    }
+
+    /// Notes that a file of the state is lost.
+    pub(super) const fn invalidate(&mut self) {
+        (self.needs_rebuild, self.is_saved) = (true, false);
+    }
+
+    pub(super) const fn aborted_index(&self) -> &AbortedIndex {
+        &self.aborted
+    }
+
+    /// Drops the aborted transactions whose markers lie before `offset`.
+    pub(super) fn forget_aborted_before(&mut self, offset: Offset) {
+        self.is_saved &= !self.aborted.forget_before(offset);
+    }
+
+    /// A file's worth of aborted transactions with replicated markers, if there are so many in memory.
+    pub(super) fn aborted_to_spill(&self) -> Option<&[AbortedTransaction]> {
+        self.aborted.to_spill(self.undoable_from)
+    }
+
+    /// Notes that `file` holds `entries`. Does nothing if the index has changed since they were taken.
+    pub(super) fn spilled(&mut self, entries: &[AbortedTransaction], file: FileId) {
+        if self.aborted_to_spill() == Some(entries) {
+            self.aborted.spilled(file);
+            self.is_saved = false;
+        }
+    }
+}

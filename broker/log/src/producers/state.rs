@@ -1,0 +1,253 @@
+//! One producer in one partition (KIP-98). A batch that was appended before is answered with the offset that it got then,
+//! and one that skips a sequence number is refused. A marker ends only the transaction that it was decided for. Pure.
+
+use std::collections::VecDeque;
+
+use loggos_protocol::batch::{BatchHeader, Marker};
+use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// Batches remembered per producer: as many as a producer may have in flight.
+const BATCHES_KEPT: usize = 5;
+
+/// The sequences and offsets of one batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Remembered {
+    /// Its first record's sequence.
+    pub first: Sequence,
+    /// Its last record's sequence.
+    pub last: Sequence,
+    /// Its first record's offset.
+    pub base_offset: Offset,
+    /// Its last record's offset.
+    pub last_offset: Offset,
+    /// Its greatest time.
+    pub timestamp: Timestamp,
+}
+
+/// A transaction with records and without a marker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpenTransaction {
+    /// The offset of its first record.
+    pub first_offset: Offset,
+    /// When this replica appended that record.
+    pub since: Timestamp,
+}
+
+/// A producer's latest marker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LastMarker {
+    /// Its offset.
+    pub offset: Offset,
+    /// The number of the coordinator's decision.
+    pub coordinator_epoch: i32,
+    /// Whether it ended a transaction of a lower producer epoch than its own.
+    pub ended_earlier_epoch: bool,
+}
+
+/// One producer in this partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProducerState {
+    /// The epoch of its latest batch or marker.
+    pub epoch: ProducerEpoch,
+    /// The sequence that comes next in this epoch.
+    pub next_sequence: Sequence,
+    /// The latest batches of this epoch, oldest first.
+    pub batches: VecDeque<Remembered>,
+    /// When the latest batch or marker was appended.
+    pub seen: Timestamp,
+    /// Its open transaction.
+    pub transaction: Option<OpenTransaction>,
+    /// Its latest marker.
+    pub last_marker: Option<LastMarker>,
+}
+
+/// Who sends a marker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MarkerSource {
+    /// A tool that ends a hanging transaction. It repeats the epochs that DescribeProducers shows.
+    Administrator,
+    /// A coordinator, for transaction version 1: each decision has a new coordinator epoch.
+    CoordinatorV1,
+    /// A coordinator, for transaction version 2: each decision has a new producer epoch as well.
+    CoordinatorV2,
+}
+
+/// The result of a marker's check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MarkerVerdict {
+    /// It is new.
+    Append,
+    /// It is there already.
+    Duplicate,
+}
+
+/// The result of a batch's sequence check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// It comes next.
+    Append,
+    /// It is there already.
+    Duplicate(Remembered),
+}
+
+/// Why a batch isn't taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SequenceError {
+    /// A batch before it is missing: the producer is to send that first.
+    #[error("sequence {found} of producer {producer} doesn't follow {expected}")]
+    OutOfOrder {
+        /// The batch's producer.
+        producer: ProducerId,
+        /// The expected sequence.
+        expected: Sequence,
+        /// The received sequence.
+        found: Sequence,
+    },
+    /// A batch before it was refused, and its retry hasn't arrived yet.
+    #[error("the batch of sequence {missing} is still to come")]
+    Overtaking {
+        /// The first sequence of that batch.
+        missing: Sequence,
+    },
+    /// The producer has appended with a newer epoch.
+    #[error("epoch {found} of producer {producer} is older than {current}")]
+    Fenced {
+        /// The batch's producer.
+        producer: ProducerId,
+        /// The epoch that holds.
+        current: ProducerEpoch,
+        /// The epoch that came.
+        found: ProducerEpoch,
+    },
+    /// The batch is not transactional, or is of a later epoch than the open transaction.
+    #[error("producer {producer} has an open transaction that the batch is not part of")]
+    TransactionOpen {
+        /// The batch's producer.
+        producer: ProducerId,
+    },
+    /// The log has the marker of a later decision.
+    #[error("coordinator epoch {found} is older than {current}")]
+    CoordinatorFenced {
+        /// That of the producer's latest marker.
+        current: i32,
+        /// That of the refused marker.
+        found: i32,
+    },
+}
+
+/// Whether `later` comes behind `first`; sequences begin at 0 again behind the largest.
+pub fn precedes(first: Sequence, later: Sequence) -> bool {
+    let ahead = later.raw().wrapping_sub(first.raw()) & i32::MAX;
+    ahead != 0 && ahead < i32::MAX / 2
+}
+
+impl ProducerState {
+    /// The first offset of the open transaction.
+    pub fn first_offset(&self) -> Option<Offset> {
+        self.transaction.map(|open| open.first_offset)
+    }
+
+    /// The sequence that comes next in `epoch`.
+    pub(super) fn expected(&self, epoch: ProducerEpoch) -> Sequence {
+        if epoch == self.epoch { self.next_sequence } else { Sequence::new(0) }
+    }
+
+    pub(super) fn check(&self, header: &BatchHeader) -> Result<Verdict, SequenceError> {
+        let (producer, epoch, found) = (header.producer_id, header.producer_epoch, header.base_sequence);
+        if epoch < self.epoch {
+            return Err(SequenceError::Fenced { producer, current: self.epoch, found: epoch });
+        }
+        let known =
+            self.batches.iter().find(|batch| batch.first == found && batch.last == header.last_sequence());
+        // No client retries a batch of a transaction that has ended. After a restore, a new producer may have been given this epoch.
+        let has_ended =
+            |known: &Remembered| self.last_marker.is_some_and(|marker| marker.offset > known.last_offset);
+        if let Some(known) = known.filter(|known| epoch == self.epoch && !has_ended(known)) {
+            return Ok(Verdict::Duplicate(*known));
+        }
+        let expected = self.expected(epoch);
+        if found != expected {
+            return Err(SequenceError::OutOfOrder { producer, expected, found });
+        }
+        if self.transaction.is_some() && (epoch != self.epoch || !header.is_transactional()) {
+            return Err(SequenceError::TransactionOpen { producer });
+        }
+        Ok(Verdict::Append)
+    }
+
+    pub(super) fn check_marker(
+        &self,
+        marker: &Marker,
+        source: MarkerSource,
+    ) -> Result<MarkerVerdict, SequenceError> {
+        let (producer, epoch, found) = (marker.producer_id, marker.producer_epoch, marker.coordinator_epoch);
+        // A version 2 marker carries the epoch of the transaction after its own.
+        let is_bumped_already = source == MarkerSource::CoordinatorV2 && epoch == self.epoch;
+        if epoch < self.epoch || (is_bumped_already && self.transaction.is_some()) {
+            return Err(SequenceError::Fenced { producer, current: self.epoch, found: epoch });
+        }
+        // A higher producer epoch proves a later decision, even if a tool has written an arbitrary coordinator epoch.
+        let Some(last) = self.last_marker.filter(|_| epoch == self.epoch) else {
+            return Ok(MarkerVerdict::Append);
+        };
+        let current = last.coordinator_epoch;
+        // Coordinator epochs wrap around as sequences do.
+        if precedes(Sequence::new(found), Sequence::new(current)) {
+            return Err(SequenceError::CoordinatorFenced { current, found });
+        }
+        let is_duplicate = match source {
+            MarkerSource::Administrator => self.transaction.is_none(),
+            MarkerSource::CoordinatorV1 | MarkerSource::CoordinatorV2 => found == current,
+        };
+        Ok(if is_duplicate { MarkerVerdict::Duplicate } else { MarkerVerdict::Append })
+    }
+
+    pub(super) fn appended(&mut self, header: &BatchHeader, now: Timestamp) {
+        self.seen_in(header.producer_epoch, now);
+        if self.batches.len() == BATCHES_KEPT {
+            self.batches.pop_front();
+        }
+        self.batches.push_back(Remembered {
+            first: header.base_sequence,
+            last: header.last_sequence(),
+            base_offset: header.base_offset,
+            last_offset: header.last_offset(),
+            timestamp: header.max_timestamp,
+        });
+        self.next_sequence = header.last_sequence().plus(1);
+        // A batch that the cleaner has emptied belongs to a transaction that ended long ago.
+        if header.is_transactional() && header.record_count > 0 {
+            self.transaction.get_or_insert(OpenTransaction { first_offset: header.base_offset, since: now });
+        }
+    }
+
+    pub(super) fn end_transaction(&mut self, marker: &Marker, offset: Offset, now: Timestamp) {
+        let ended_earlier_epoch = self.transaction.take().is_some() && self.epoch < marker.producer_epoch;
+        self.seen_in(marker.producer_epoch, now);
+        self.last_marker =
+            Some(LastMarker { offset, coordinator_epoch: marker.coordinator_epoch, ended_earlier_epoch });
+    }
+
+    fn seen_in(&mut self, epoch: ProducerEpoch, now: Timestamp) {
+        if epoch != self.epoch {
+            (self.epoch, self.next_sequence, self.batches) = (epoch, Sequence::new(0), VecDeque::new());
+        }
+        self.seen = now;
+    }
+
+    /// Undoes the data batches from `end` on; whether anything is left.
+    pub(super) fn truncate(&mut self, end: Offset) -> bool {
+        // A producer that loses all of its batches in flight sends them again, and none may overtake the first.
+        let has_full_window = self.batches.len() == BATCHES_KEPT;
+        if let Some(first_cut) = self.batches.iter().position(|batch| batch.last_offset >= end) {
+            self.next_sequence = self.batches[first_cut].first;
+            self.batches.truncate(first_cut);
+        }
+        self.transaction.take_if(|open| open.first_offset >= end);
+        has_full_window
+            || !self.batches.is_empty()
+            || self.transaction.is_some()
+            || self.last_marker.is_some()
+    }
+}

@@ -1,0 +1,439 @@
+//! Reads from a log: they return slices of segment files, without reading the bytes. Readers never wait for
+//! the writer, but for a moment at the tail's lock.
+//!
+//! Bytes from before this start, and those that have left the page cache, are checked at their next read: corrupt data is
+//! reported and never sent. Called by `partition`.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use loggos_protocol::batch::{self, BatchHeader};
+use loggos_protocol::ids::Offset;
+use loggos_protocol::kafka::fetch_response::Records;
+use loggos_storage::disk::{self, DiskFile};
+
+use crate::segment::Segment;
+use crate::segment::{EmptyPairs, Placed, is_damage};
+use crate::{Log, LogError};
+
+/// Batches at the end whose places are kept in memory: a reader near the end needs no index.
+const TAIL_BATCHES: usize = 128;
+
+/// The places of the last batches.
+#[derive(Debug, Default)]
+pub(super) struct Tail {
+    batches: VecDeque<BatchPlace>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct BatchPlace {
+    base: Offset,
+    next: Offset,
+    segment: Offset,
+    position: u64,
+    len: u64,
+    is_sparse: bool,
+}
+
+impl BatchPlace {
+    const fn new(header: &BatchHeader, segment: Offset, position: u64) -> Self {
+        let (base, next, len) = (header.base_offset, header.next_offset(), header.total_len() as u64);
+        Self { base, next, segment, position, len, is_sparse: header.is_sparse() }
+    }
+}
+
+impl Tail {
+    pub(super) fn push(&mut self, header: &BatchHeader, segment: Offset, position: u64) {
+        if self.batches.len() == TAIL_BATCHES {
+            self.batches.pop_front();
+        }
+        self.batches.push_back(BatchPlace::new(header, segment, position));
+    }
+
+    pub(super) fn forget_before(&mut self, offset: Offset) {
+        self.batches.retain(|batch| batch.base >= offset);
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.batches.clear();
+    }
+
+    /// The batch with the record at `offset`, or the first one behind it.
+    fn find(&self, offset: Offset) -> Option<BatchPlace> {
+        self.batches.front().filter(|first| first.base <= offset)?;
+        let at = self.batches.partition_point(|batch| batch.next <= offset);
+        self.batches.get(at).copied()
+    }
+
+    /// Where in segment `base` the bytes before `upto` end, if the tail knows.
+    fn limit(&self, segment: Offset, upto: Offset) -> Option<u64> {
+        self.batches.front().filter(|first| first.base <= upto)?;
+        let at = self.batches.partition_point(|batch| batch.base < upto);
+        match self.batches.get(at) {
+            Some(batch) if batch.segment == segment => Some(batch.position),
+            // The segment ends before `upto`: at the end of its last batch.
+            _ => {
+                let last = self.batches.range(..at).rev().find(|batch| batch.segment == segment)?;
+                Some(last.position + last.len)
+            }
+        }
+    }
+}
+
+/// A range of a segment file: whole batches from its first byte on, the last one perhaps cut.
+#[derive(Clone, Debug)]
+pub struct LogSlice {
+    file: Arc<dyn DiskFile>,
+    position: u64,
+    len: usize,
+    segment: Arc<Segment>,
+    log: Weak<Log>,
+    /// The base offset of its first batch.
+    base: Offset,
+    has_more: bool,
+    /// Whether its first batch has offsets without a record.
+    starts_sparse: bool,
+    avoids_empty_pairs: bool,
+}
+
+impl Records for LogSlice {
+    #[inline]
+    fn len(&self) -> usize {
+        Self::len(self)
+    }
+}
+
+impl LogSlice {
+    /// The file.
+    pub fn file(&self) -> &Arc<dyn DiskFile> {
+        &self.file
+    }
+
+    /// Where the range begins in it, in bytes.
+    pub const fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Its bytes.
+    pub const fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether it has no bytes.
+    pub const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Whether it ends at a limit of bytes or at the end of a segment, with readable records behind it.
+    pub const fn has_more(&self) -> bool {
+        self.has_more
+    }
+
+    /// The offset behind its last batch, if it ends before the read's limit and the segment can tell.
+    pub(super) fn end_offset(&self, every: u64) -> Option<Offset> {
+        let end = self.has_more.then_some(self.position + self.len as u64)?;
+        Some(self.segment.find_ending_at(end, every).ok()??.header.next_offset())
+    }
+
+    /// The file's name, for messages.
+    pub fn path(&self) -> &Path {
+        self.segment.path()
+    }
+
+    /// Reads the bytes: for those who can't have the kernel send them.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn read(&self) -> io::Result<Bytes> {
+        let mut bytes = vec![0; self.len];
+        self.file.read_exact_at(&mut bytes, self.position)?;
+        Ok(bytes.into())
+    }
+
+    /// Whether these bytes were written or checked since the start, and have stayed in the page cache.
+    pub fn is_checked(&self) -> bool {
+        let (segment, end) = (&self.segment, self.position + self.len as u64);
+        if segment.lost_from().is_some_and(|lost| lost < end)
+            || !segment.unchecked.lock().covers(self.position, end)
+        {
+            return false;
+        }
+        if segment.is_synced_at(self.position) && self.file.is_cached(self.position, 1) == Some(false) {
+            // Readahead is about to cache the bytes behind these, which have been on the disk as well.
+            segment.unchecked.lock().doubt(self.position, segment.len().max(end));
+            return false;
+        }
+        true
+    }
+
+    /// Reads the bytes, with zeros in place of what the disk can't read: their checksums tell.
+    fn read_past_damage(&self) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; self.len];
+        let unreadable = disk::read_past_damage(self.file.as_ref(), &mut bytes, self.position)?;
+        if let Some(first) = unreadable.first() {
+            let position = self.position + first.start as u64;
+            tracing::error!(path = %self.path().display(), position, "disk read error in a segment; treating the range as corrupt");
+        }
+        Ok(bytes)
+    }
+
+    /// Has these bytes checked again before they are sent next: the disk couldn't read them.
+    pub fn doubt(&self) {
+        self.segment.unchecked.lock().doubt(self.position, self.position + self.len as u64);
+    }
+
+    /// Reads the bytes and checks their checksums, offsets and leader epochs. Ends the slice with its last intact batch.
+    /// Waits for the disk.
+    ///
+    /// # Errors
+    /// `Corrupt` when its first batch is corrupt.
+    pub fn check(&mut self) -> Result<(), LogError> {
+        self.verify()?;
+        self.end_before_empty_pair();
+        Ok(())
+    }
+
+    /// The same; returns the offset behind the last intact batch.
+    pub(super) fn verify(&mut self) -> Result<Offset, LogError> {
+        let log = self.log.upgrade().ok_or(LogError::Closed)?;
+        let bytes = self.read_past_damage().map_err(|error| LogError::io("read", self.path(), error));
+        let bytes = bytes.inspect_err(|error| log.report(error))?;
+        let epochs = log.writer.lock().epochs.clone();
+        let (mut intact, mut next, mut is_corrupt) = (0, self.base, false);
+        let mut empty_pairs = EmptyPairs::default();
+        for view in batch::scan(&bytes) {
+            let view = view.ok().filter(|view| view.check_crc().is_ok() && epochs.admits(&view.header));
+            let Some(view) = view.filter(|view| self.segment.follows(next, view.header.base_offset)) else {
+                is_corrupt = true;
+                break;
+            };
+            empty_pairs.note(&Placed { position: self.position + intact as u64, header: view.header });
+            (intact, next) = (intact + view.bytes.len(), view.header.next_offset());
+        }
+        let end = self.position + intact as u64;
+        self.segment.empty_pairs.lock().merge(empty_pairs, end);
+        self.segment.unchecked.lock().note(self.position, end);
+        if is_corrupt || intact == 0 {
+            self.segment.unchecked.lock().doubt(end, self.position + self.len as u64);
+            let error = corrupt(&self.segment, end);
+            log.report(&error);
+            if intact == 0 {
+                return Err(error);
+            }
+        }
+        (self.has_more, self.len) = (self.has_more || intact < self.len, intact);
+        Ok(next)
+    }
+
+    /// Ends the slice before two empty batches in a row, also those that a later check finds.
+    pub fn avoid_empty_pairs(&mut self) {
+        self.avoids_empty_pairs = true;
+        self.end_before_empty_pair();
+    }
+
+    fn end_before_empty_pair(&mut self) {
+        let pair = self.segment.empty_pairs.lock().first_after(self.position);
+        if let Some(end) =
+            pair.filter(|end| self.avoids_empty_pairs && *end < self.position + self.len as u64)
+        {
+            (self.len, self.has_more) = ((end - self.position) as usize, true);
+        }
+    }
+}
+
+/// How much a read may give.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadLimit {
+    /// Nothing at or behind this offset.
+    pub upto: Offset,
+    /// At most so many bytes.
+    pub max_bytes: usize,
+    /// But the first batch as a whole in any case.
+    pub at_least_one: bool,
+}
+
+impl Log {
+    /// Ends a slice before its last batch if that is cut. Costs an index lookup, so ordinary reads leave it to the client.
+    pub fn drop_partial_batch(&self, slice: &mut LogSlice) {
+        let end = slice.position + slice.len as u64;
+        if slice.has_more
+            && let Ok(Some(last)) = slice.segment.find_ending_at(end, self.config().index_interval_bytes)
+            && last.end() > end
+            && last.position > slice.position
+        {
+            slice.len = (last.position - slice.position) as usize;
+        }
+    }
+
+    /// The bytes from the batch with the record at `from` on; `None` when there are none within the limit.
+    ///
+    /// # Errors
+    /// `OutOfRange` before the log start and behind the log end; `Missing` in a hole; `Corrupt`; the disk's.
+    pub fn read(
+        &self,
+        from: Offset,
+        upto: Offset,
+        limit: (usize, bool),
+    ) -> Result<Option<LogSlice>, LogError> {
+        let limit = ReadLimit { upto, max_bytes: limit.0, at_least_one: limit.1 };
+        self.slice(from, limit).inspect_err(|error| self.report(error))
+    }
+
+    fn slice(&self, from: Offset, limit: ReadLimit) -> Result<Option<LogSlice>, LogError> {
+        let upto = limit.upto;
+        let (start, end) = (self.log_start(), self.log_end());
+        if from < start || from > end {
+            return Err(LogError::OutOfRange { offset: from, start, end });
+        }
+        if from >= upto || (limit.max_bytes == 0 && !limit.at_least_one) {
+            return Ok(None);
+        }
+        let Some((segment, first)) = self.locate(from)? else { return Ok(None) };
+        let BatchPlace { base, position, len: first_len, is_sparse: starts_sparse, .. } = first;
+        if base >= upto {
+            return Ok(None);
+        }
+        let next = self.base_after(&segment);
+        let hole = segment.holes.lock().iter().map(|hole| hole.bytes.start).find(|start| *start > position);
+        let readable = self.end_of_readable(&segment, next, upto)?;
+        let end = hole.map_or(readable, |hole| hole.min(readable));
+        let wanted = end.saturating_sub(position).min(limit.max_bytes as u64);
+        let len = if wanted >= first_len {
+            wanted
+        } else if limit.at_least_one {
+            first_len
+        } else {
+            return Ok(None);
+        };
+        let file = segment.file().map_err(|error| LogError::io("open", segment.path(), error))?;
+        let has_more = position + len < readable || next.is_some_and(|next| next < upto);
+        Ok(Some(LogSlice {
+            file,
+            position,
+            len: len as usize,
+            segment,
+            log: self.me.clone(),
+            base,
+            has_more,
+            starts_sparse,
+            avoids_empty_pairs: false,
+        }))
+    }
+
+    /// The same for a consumer. Some clients stall on a response without a record from `from` on, so the
+    /// slice starts with the next batch that has one, if there is one before `upto`.
+    ///
+    /// # Errors
+    /// As [`Log::read`].
+    pub fn read_records(
+        &self,
+        from: Offset,
+        upto: Offset,
+        limit: (usize, bool),
+    ) -> Result<Option<LogSlice>, LogError> {
+        let mut found = self.read(from, upto, limit)?;
+        if found.as_ref().is_some_and(|slice| slice.starts_sparse)
+            && let next = self.next_with_records(from).inspect_err(|error| self.report(error))?
+            && let Some(next) = next.filter(|next| *next < upto)
+        {
+            found = self.read(next, upto, limit)?;
+        }
+        Ok(found)
+    }
+
+    /// The first offset from `from` on whose batch has such a record, or is missing.
+    fn next_with_records(&self, mut from: Offset) -> Result<Option<Offset>, LogError> {
+        let every = self.config().index_interval_bytes;
+        loop {
+            let (segment, next) = {
+                let segments = self.segments.read();
+                let at = segments.partition_point(|segment| segment.base <= from).saturating_sub(1);
+                (segments.get(at).cloned(), segments.get(at + 1).map(|next| next.base))
+            };
+            let Some(segment) = segment else { return Ok(None) };
+            let failed = |error| walked(&segment, error);
+            let records =
+                segment.find_records(from, every).map_err(failed)?.map(|found| found.header.base_offset);
+            let holes = segment.holes().into_iter().map(|hole| hole.offsets);
+            let hole = holes.filter(|hole| !hole.is_empty() && hole.end > from).map(|hole| hole.start);
+            match (hole.chain(records).min(), next) {
+                (Some(found), _) => return Ok(Some(found.max(from))),
+                (None, Some(next)) if segment.ends_at(next, every).map_err(failed)? => from = next,
+                (None, Some(_)) => return Err(corrupt(&segment, segment.len())),
+                (None, None) => return Ok(None),
+            }
+        }
+    }
+
+    /// The batch with the record at `offset`: from the tail, or else through the index. `None` at the log end.
+    fn locate(&self, offset: Offset) -> Result<Option<(Arc<Segment>, BatchPlace)>, LogError> {
+        // Read first: everything before it is in the segments.
+        let end = self.log_end();
+        // Locked first: compaction replaces a segment and its entries in the tail together.
+        let segments = self.segments.read();
+        if let Some(batch) = self.tail.lock().find(offset) {
+            let at = segments.binary_search_by_key(&batch.segment, |segment| segment.base);
+            return Ok(at.ok().map(|at| (Arc::clone(&segments[at]), batch)));
+        }
+        let at = segments.partition_point(|segment| segment.base <= offset).saturating_sub(1);
+        let Some(segment) = segments.get(at).filter(|_| offset < end).cloned() else { return Ok(None) };
+        drop(segments);
+        if let Some(hole) = segment.holes.lock().iter().find(|hole| hole.offsets.contains(&offset)) {
+            return Err(LogError::Missing { first: hole.offsets.start, next: hole.offsets.end });
+        }
+        let found = segment.find(offset, segment.len(), self.config().index_interval_bytes);
+        match found.map_err(|error| walked(&segment, error))? {
+            Some(placed) if placed.header.base_offset <= offset => {
+                let batch = BatchPlace::new(&placed.header, segment.base, placed.position);
+                Ok(Some((segment, batch)))
+            }
+            // A truncation or retention came between.
+            _ if offset >= self.log_end() || offset < self.log_start() => Ok(None),
+            _ => Err(corrupt(&segment, segment.len())),
+        }
+    }
+
+    /// Where the segment behind this one begins.
+    pub(super) fn base_after(&self, segment: &Segment) -> Option<Offset> {
+        let segments = self.segments.read();
+        let at = segments.partition_point(|other| other.base <= segment.base);
+        segments.get(at).map(|next| next.base)
+    }
+
+    /// Where in `segment`, whose successor begins at `next`, the bytes before `upto` end.
+    fn end_of_readable(
+        &self,
+        segment: &Segment,
+        next: Option<Offset>,
+        upto: Offset,
+    ) -> Result<u64, LogError> {
+        let len = segment.len();
+        if next.is_some_and(|next| next <= upto) {
+            return Ok(len);
+        }
+        if let Some(limit) = self.tail.lock().limit(segment.base, upto) {
+            return Ok(limit);
+        }
+        let every = self.config().index_interval_bytes;
+        let first_beyond = segment.find(upto, len, every).map_err(|error| walked(segment, error))?;
+        Ok(first_beyond.map_or(len, |placed| placed.position))
+    }
+}
+
+/// Classifies an error from reading a segment's headers.
+pub(super) fn walked(segment: &Segment, error: io::Error) -> LogError {
+    if is_damage(&error) {
+        tracing::debug!(%error, path = %segment.path().display(), "can't walk a segment");
+        return corrupt(segment, 0);
+    }
+    LogError::io("read", segment.path(), error)
+}
+
+/// The error for bytes that fail their checks. Those that a full disk has lost will come back from the journal.
+fn corrupt(segment: &Segment, position: u64) -> LogError {
+    let path = segment.path().to_owned();
+    if segment.lost_from().is_some() { LogError::Full { path } } else { LogError::Corrupt { path, position } }
+}

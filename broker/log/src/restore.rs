@@ -1,0 +1,531 @@
+//! One log on its way through a start: what the checkpoint says of it, batches put back where they were, changes done
+//! again, and the tail behind them kept as far as it is whole (rules 6 and 7 of docs/decisions/0006). Corruption
+//! becomes holes, and never shortens the log (docs/decisions/0028).
+//!
+//! Called by `recovery` alone.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use loggos_protocol::batch::{Batch, BatchHeader};
+use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_storage::journal::Lsn;
+
+use crate::commit::Commit;
+use crate::compaction::Progress;
+use crate::epochs::Epochs;
+use crate::integrity::{Integrity, log_holes};
+use crate::open_files::OpenFiles;
+use crate::producer_files::{self, ProducerFiles};
+use crate::producers::{FileId, Producers};
+use crate::segment::{Hole, LOG_SUFFIX, Scanner, Segment, file_name, is_damage};
+use crate::{Log, LogConfig, LogError, LogId, aside, swap};
+
+const UNLIMITED: Offset = Offset::new(i64::MAX);
+
+/// One log being recovered.
+pub(super) struct Recovering {
+    pub(super) id: LogId,
+    pub(super) dir: PathBuf,
+    pub(super) segments: Vec<Arc<Segment>>,
+    pub(super) start: Offset,
+    /// The end of what is known to be flushed, and its place.
+    pub(super) end: Offset,
+    /// Journal entries before this position are applied already.
+    pub(super) since: Lsn,
+    pub(super) compaction: Progress,
+    pub(super) place: (Offset, u64),
+    pub(super) epochs: Epochs,
+    pub(super) producers: Producers,
+    pub(super) producer_snapshot: Option<FileId>,
+    /// Bytes that the checkpoint or a reference promises and the segments lack: lost, unless the journal says that they went.
+    pub(super) missing: Vec<Missing>,
+    /// The base offset of each closed segment in the checkpoint, with its length if that is recorded.
+    pub(super) closed: BTreeMap<Offset, Option<u64>>,
+    pub(super) integrity: Integrity,
+    /// Whether a journal entry didn't fit the log, so that the later ones are of no use.
+    pub(super) is_derailed: bool,
+    /// Whether all of its files are scanned, as no checkpoint describes it.
+    pub(super) is_adopted: bool,
+    pub(super) failure: Option<LogError>,
+    /// Whether the journal holds more of it than could be done since.
+    pub(super) is_behind: bool,
+}
+
+pub(super) struct Missing {
+    pub(super) segment: Offset,
+    /// The first missing byte.
+    pub(super) from: u64,
+    /// The offset that the promise reaches to.
+    pub(super) upto: Offset,
+}
+
+/// The segments in a replica's folder, rising.
+pub(super) fn open_segments(files: &Arc<OpenFiles>, dir: &Path) -> io::Result<Vec<Arc<Segment>>> {
+    let entries = swap::recover(files.disk().as_ref(), dir)?;
+    let mut segments = Vec::new();
+    for entry in entries.iter().filter(|entry| !entry.is_dir) {
+        let base = entry.name.strip_suffix(LOG_SUFFIX).and_then(|base| base.parse().ok());
+        let Some(base) = base.map(Offset::new).filter(|base| file_name(*base, LOG_SUFFIX) == entry.name)
+        else {
+            continue;
+        };
+        segments.push(Arc::new(Segment::open(files, dir, base, entry)));
+    }
+    segments.sort_by_key(|segment| segment.base);
+    Ok(segments)
+}
+
+impl Recovering {
+    /// A log of which only the segments are known, and nothing in them yet.
+    pub(super) fn new(
+        id: LogId,
+        dir: PathBuf,
+        segments: Vec<Arc<Segment>>,
+        start: Offset,
+        since: Lsn,
+    ) -> Self {
+        Self {
+            id,
+            dir,
+            segments,
+            start,
+            end: start,
+            since,
+            compaction: Progress::default(),
+            place: (start, 0),
+            epochs: Epochs::default(),
+            producers: Producers::default(),
+            producer_snapshot: None,
+            missing: Vec::new(),
+            closed: BTreeMap::new(),
+            integrity: Integrity::default(),
+            is_derailed: false,
+            is_adopted: false,
+            failure: None,
+            is_behind: false,
+        }
+    }
+
+    /// Whether the segments can hold acknowledged batches that neither the checkpoint nor the journal knows.
+    const fn is_suspect(&self) -> bool {
+        self.integrity.certain_end.is_some()
+    }
+
+    /// Notes that journal entries of this log may be lost here.
+    pub(super) fn suspect(&mut self) {
+        self.integrity.suspect_from(if self.is_adopted { self.start } else { self.end });
+    }
+
+    /// Takes up the contiguous batches of a log that no checkpoint describes. Later scans continue behind corruption.
+    pub(super) fn adopt(&mut self, now: Timestamp) -> Result<(), LogError> {
+        self.is_adopted = true;
+        self.scan(None, now)?;
+        self.integrity.is_start_unknown = true;
+        self.integrity.suspect_from(UNLIMITED);
+        Ok(())
+    }
+
+    fn failed(&self, what: &'static str) -> impl Fn(io::Error) -> LogError + use<> {
+        let dir = self.dir.clone();
+        move |error| LogError::io(what, &dir, error)
+    }
+
+    /// Puts a batch where it was. A batch that the log has already is skipped.
+    pub(super) fn append(
+        &mut self,
+        files: &Arc<OpenFiles>,
+        place: (Offset, u64),
+        bytes: &Bytes,
+        now: Timestamp,
+    ) -> Result<(), LogError> {
+        let Ok(batch) = Batch::from_bytes(bytes) else {
+            self.derail();
+            return Ok(());
+        };
+        if self.is_next(&batch.header, place, now)? {
+            self.write(files, place, bytes)?;
+            self.note(&batch, place, batch.greatest_time().unwrap_or(Timestamp::NONE), now);
+        }
+        Ok(())
+    }
+
+    /// Puts a part of a batch where it was.
+    pub(super) fn fragment(
+        &mut self,
+        files: &Arc<OpenFiles>,
+        place: (Offset, u64),
+        bytes: &[u8],
+    ) -> Result<(), LogError> {
+        if place < self.place { Ok(()) } else { self.write(files, place, bytes) }
+    }
+
+    /// Takes up a batch that stands in its segment. Like checkpointed data, it is checked at its first read.
+    pub(super) fn reference(
+        &mut self,
+        place: (Offset, u64),
+        header: BatchHeader,
+        time: Timestamp,
+        now: Timestamp,
+    ) -> Result<(), LogError> {
+        if !self.is_next(&header, place, now)? {
+            return Ok(());
+        }
+        self.note(&Batch { header, payload: Bytes::new() }, place, time, now);
+        let held = self.segment(place.0).map_or(0, |segment| segment.len());
+        if held < self.place.1 {
+            self.missing.push(Missing { segment: place.0, from: held.max(place.1), upto: self.end });
+        }
+        Ok(())
+    }
+
+    /// Whether a journalled batch continues the log; false if the log has it already.
+    fn is_next(
+        &mut self,
+        header: &BatchHeader,
+        place: (Offset, u64),
+        now: Timestamp,
+    ) -> Result<bool, LogError> {
+        if header.next_offset() <= self.end {
+            return Ok(false);
+        }
+        // A corrupt journal has gaps, as has one of format 1. Their batches are looked for in the segments.
+        self.scan(Some(header.base_offset), now)?;
+        if header.base_offset != self.end {
+            self.suspect();
+            self.scan(Some(header.base_offset), now)?;
+        }
+        if self.is_suspect() && (header.base_offset < self.end || (place < self.place && self.place.1 > 0)) {
+            self.derail();
+            return Ok(false);
+        }
+        if header.base_offset > self.end {
+            self.integrity.reported.insert(place.0);
+        }
+        Ok(true)
+    }
+
+    fn derail(&mut self) {
+        self.suspect();
+        self.is_derailed = true;
+    }
+
+    /// Leaves a hole from the end up to `offset`.
+    fn skip_to(&mut self, offset: Offset) {
+        self.integrity.reported.extend([self.place.0, self.end]);
+        self.integrity.is_producer_state_partial = true;
+        self.end = offset;
+    }
+
+    fn segment(&self, base: Offset) -> Option<&Arc<Segment>> {
+        self.segments.binary_search_by_key(&base, |segment| segment.base).ok().map(|at| &self.segments[at])
+    }
+
+    fn write(
+        &mut self,
+        files: &Arc<OpenFiles>,
+        (base, position): (Offset, u64),
+        bytes: &[u8],
+    ) -> Result<(), LogError> {
+        let at = self.segments.partition_point(|segment| segment.base < base);
+        if self.segment(base).is_none() {
+            let made = Segment::create(files, &self.dir, base).map_err(self.failed("make a segment in"))?;
+            self.segments.insert(at, Arc::new(made));
+        }
+        self.segments[at].restore(position, bytes).map_err(self.failed("restore"))
+    }
+
+    /// Takes up a batch that stands at `place`, and whose records' greatest time is `time`.
+    fn note(&mut self, batch: &Batch, place: (Offset, u64), time: Timestamp, now: Timestamp) {
+        let header = &batch.header;
+        // Of a segment that the checkpoint doesn't know, or that has grown since.
+        if let Some(segment) = self.segment(place.0) {
+            segment.index.lock().note_time(time);
+        }
+        if header.base_offset > self.end {
+            self.skip_to(header.base_offset);
+        }
+        // Which epoch the offsets in a hole had is known only if it is the same on both sides.
+        if self.integrity.is_producer_state_partial && self.epochs.latest() != Some(header.leader_epoch) {
+            self.epochs.inexact_before(header.base_offset);
+        }
+        self.epochs.appended(header);
+        if header.is_sparse() {
+            self.compaction.copied_sparse(header.next_offset());
+        }
+        self.producers.appended(batch, now);
+        self.end = header.next_offset();
+        self.place = (place.0, place.1 + header.total_len() as u64);
+    }
+
+    pub(super) fn truncate(
+        &mut self,
+        end: Offset,
+        place: (Offset, u64),
+        now: Timestamp,
+    ) -> Result<(), LogError> {
+        self.cut_at(place).map_err(self.failed("truncate"))?;
+        // A log that never flushes has no entries for the batches before the cut, and may have lost them.
+        self.scan(Some(end), now)?;
+        if self.end < end {
+            return Ok(());
+        }
+        self.compaction.truncate(end, self.start);
+        // The missing bytes were truncated since: that may have reached the disk before the crash.
+        self.missing.retain(|missing| (missing.segment, missing.from) < place);
+        self.missing.iter_mut().for_each(|missing| missing.upto = missing.upto.min(end));
+        self.closed.retain(|base, _| *base < place.0);
+        self.start = self.start.min(end);
+        self.epochs.truncate(end);
+        self.producers.truncate(end);
+        (self.end, self.place) = (end, place);
+        Ok(())
+    }
+
+    pub(super) fn start_at(&mut self, offset: Offset, now: Timestamp) -> Result<(), LogError> {
+        let failed = self.failed("remove a segment of");
+        self.start = self.start.max(offset);
+        let gone = self.segments.windows(2).take_while(|pair| pair[1].base <= offset).count();
+        for segment in self.segments.drain(..gone) {
+            segment.remove().map_err(&failed)?;
+        }
+        // A log that never flushes has no entries for the batches around its new start.
+        let first = self.segments.first().map(|first| first.base);
+        if let Some(base) = first.filter(|base| self.end < *base && *base <= offset) {
+            self.begin_at(base);
+        }
+        self.scan(Some(offset), now)?;
+        let has_unread = self.segments.last().is_some_and(|last| (last.base, last.len()) > self.place);
+        if offset > self.end && self.is_suspect() && has_unread {
+            self.skip_to(offset);
+        } else if offset > self.end {
+            for segment in self.segments.drain(..) {
+                segment.remove().map_err(&failed)?;
+            }
+            self.begin_at(offset);
+        }
+        self.epochs.start_from(offset);
+        Ok(())
+    }
+
+    /// Forgets everything before the segment with this base offset.
+    fn begin_at(&mut self, base: Offset) {
+        (self.end, self.place) = (base, (base, 0));
+        (self.epochs, self.producers) = (Epochs::default(), Producers::default());
+    }
+
+    /// Takes up the intact batches behind the known end, until `upto`. Anything else ends the scan as a torn tail, unless the
+    /// log is suspect.
+    fn scan(&mut self, upto: Option<Offset>, now: Timestamp) -> Result<(), LogError> {
+        let (failed, upto) = (self.failed("scan"), upto.unwrap_or(UNLIMITED));
+        while self.end < upto {
+            let base = self.place.0;
+            let next = self.segments.iter().map(|next| next.base).find(|next| *next > base);
+            if let Some(segment) = self.segment(base).cloned() {
+                let mut scanner = Scanner::new(&segment, segment.len());
+                while self.end < upto {
+                    let found = if self.is_suspect() {
+                        scanner.next_intact(self.place.1, self.end..next.unwrap_or(UNLIMITED))
+                    } else {
+                        let here = scanner.batch_at(self.place.1);
+                        here.map(|here| here.filter(|batch| batch.header.base_offset == self.end))
+                            .map(|here| here.map(|batch| (self.place.1, batch)))
+                    };
+                    let found = found.map_err(&failed)?.filter(|(_, batch)| batch.header.base_offset < upto);
+                    let Some((position, batch)) = found else { break };
+                    if position > self.place.1 {
+                        self.integrity.reported.insert(base);
+                    }
+                    if !self.is_adopted {
+                        // It may stand in the page cache alone, and no sync would write it.
+                        segment.restore(position, &batch.to_bytes()).map_err(&failed)?;
+                    }
+                    self.note(
+                        &batch,
+                        (base, position),
+                        batch.greatest_time().unwrap_or(Timestamp::NONE),
+                        now,
+                    );
+                }
+                if self.end >= upto || (self.place.1 < segment.len() && !self.is_suspect()) {
+                    break;
+                }
+            }
+            // A segment's name tells that the offsets before it were given out.
+            match next
+                .filter(|next| *next == self.end || (self.is_suspect() && (self.end..=upto).contains(next)))
+            {
+                Some(next) if next > self.end => self.skip_to(next),
+                Some(_) => {}
+                None => break,
+            }
+            self.place = (self.end, 0);
+        }
+        Ok(())
+    }
+
+    /// Ends the replay: keeps what is intact behind the flushed end, truncates the rest, and finds the holes. Returns whether
+    /// a file or the producer state has changed.
+    pub(super) fn finish(&mut self, files: &Arc<OpenFiles>, now: Timestamp) -> Result<bool, LogError> {
+        let (failed, start) = (self.failed("recover"), self.start);
+        // Deleted segments may reappear, because their removal isn't synced.
+        let gone = self.segments.windows(2).take_while(|pair| pair[1].base <= start).count();
+        for segment in self.segments.drain(..gone) {
+            segment.remove().map_err(&failed)?;
+        }
+        self.scan(None, now)?;
+        if self.is_suspect() {
+            self.keep_corrupt_tail(now)?;
+        }
+        let mut has_changed = self.segments.last().is_some_and(|last| (last.base, last.len()) > self.place);
+        self.cut_at(self.place).map_err(&failed)?;
+        self.segments.iter().for_each(|segment| segment.allow_gaps_before(start));
+        has_changed |= self.replace_lost_files(files)?;
+        self.compare_with_checkpoint().map_err(&failed)?;
+        let every = LogConfig::default().index_interval_bytes;
+        if let Some(active) = self.segments.last() {
+            match active.reopen_index(every) {
+                Err(error) if is_damage(&error) => drop(self.integrity.reported.insert(active.base)),
+                reopened => reopened.map_err(&failed)?,
+            }
+        }
+        self.survey(every).map_err(&failed)?;
+        if self.producers.needs_rebuild() {
+            let mut corrupt = Vec::new();
+            self.producers = producer_files::rebuild(&self.segments, start, now, &mut corrupt)?;
+            self.integrity.is_producer_state_partial = !corrupt.is_empty();
+            self.integrity.reported.extend(corrupt);
+            self.survey(every).map_err(&failed)?;
+            has_changed = true;
+        }
+        if start < self.end && self.end < self.compaction.cleaned_before {
+            // The crash came between a truncation and the emptying that it needs.
+            self.integrity.suspect_from(start);
+        }
+        assert!(start <= self.end, "{}: the log start lies behind the recovered end", self.id);
+        Ok(has_changed)
+    }
+
+    /// Keeps the offsets of the corrupt batches at the end, as far as their headers tell them, and puts the rest aside.
+    fn keep_corrupt_tail(&mut self, now: Timestamp) -> Result<(), LogError> {
+        if let Some(segment) = self.segment(self.place.0).cloned() {
+            let mut scanner = Scanner::new(&segment, segment.len());
+            while let Some(header) = scanner.header_at(self.place.1).map_err(self.failed("scan"))?
+                && header.base_offset == self.end
+                && (0..header.batch_length).contains(&header.last_offset_delta)
+                && self.place.1 + header.total_len() as u64 <= segment.len()
+            {
+                self.skip_to(header.next_offset());
+                self.place.1 += header.total_len() as u64;
+            }
+        }
+        for segment in self.segments.iter().filter(|segment| segment.base >= self.place.0) {
+            let (first, position) =
+                if segment.base == self.place.0 { (self.end, self.place.1) } else { (segment.base, 0) };
+            let rest = Hole { offsets: first..first, bytes: position..segment.len() };
+            aside::keep_hole(&self.dir, segment, &rest, now)?;
+        }
+        Ok(())
+    }
+
+    /// Gives the log a first segment, and an active one of the promised length, if they are lost; whether they were.
+    fn replace_lost_files(&mut self, files: &Arc<OpenFiles>) -> Result<bool, LogError> {
+        let (start, (active, len)) = (self.start, self.place);
+        let lost = self.missing.iter().filter(|missing| missing.upto > start);
+        self.integrity.reported.extend(lost.map(|missing| missing.segment.max(start)));
+        let before = (self.segments.len(), self.segments.last().map(|last| last.len()));
+        match self.segment(active).map(|segment| segment.len()) {
+            Some(held) if held >= len => {}
+            None if start == self.end => {}
+            // Zeros keep the positions of later batches what the journal says.
+            _ if len > 0 => self.write(files, (active, len - 1), &[0])?,
+            _ => self.write(files, (active, 0), &[])?,
+        }
+        if start < self.end && self.segments.first().is_some_and(|first| first.base > start) {
+            self.write(files, (start, 0), &[])?;
+            self.integrity.reported.insert(start);
+        }
+        let has_changed = before != (self.segments.len(), self.segments.last().map(|last| last.len()));
+        if has_changed {
+            self.integrity.reported.insert(active);
+        }
+        Ok(has_changed)
+    }
+
+    /// Reports the closed segments that are shorter than in the checkpoint, or lack their successor. Compaction changes both.
+    fn compare_with_checkpoint(&mut self) -> io::Result<()> {
+        for pair in self.segments.windows(2) {
+            let mut listed = self.closed.range(pair[0].base..pair[1].base);
+            let is_same = listed.next().is_none_or(|(base, len)| {
+                *base == pair[0].base && len.is_none_or(|len| len == pair[0].len()) && listed.next().is_none()
+            });
+            if is_same {
+                continue;
+            }
+            match pair[0].ends_at(pair[1].base, LogConfig::default().index_interval_bytes) {
+                Ok(true) => {}
+                Err(error) if !is_damage(&error) => return Err(error),
+                _ => drop(self.integrity.reported.insert(pair[0].base)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the holes of the reported segments, and of those that had some before.
+    fn survey(&mut self, every: u64) -> io::Result<()> {
+        let reported = std::mem::take(&mut self.integrity.reported);
+        for (at, segment) in self.segments.iter().enumerate() {
+            let next = self.segments.get(at + 1).map(|next| next.base);
+            let had_holes = self.integrity.with_holes.remove(&segment.base);
+            if !had_holes && reported.range(segment.base..next.unwrap_or(UNLIMITED)).next().is_none() {
+                continue;
+            }
+            let holes = segment
+                .find_holes(segment.len(), next.unwrap_or(self.end), |header| self.epochs.admits(header))?;
+            if holes != segment.holes() {
+                log_holes(&self.id, segment, &holes);
+            }
+            self.integrity.with_holes.extend((!holes.is_empty()).then_some(segment.base));
+            *segment.holes.lock() = holes;
+            segment.rebuild(every, next.is_some())?;
+        }
+        Ok(())
+    }
+
+    /// Takes away the files' bytes from this place on.
+    fn cut_at(&mut self, (base, position): (Offset, u64)) -> io::Result<()> {
+        while let Some(gone) = self.segments.pop_if(|segment| segment.base > base) {
+            gone.remove()?;
+        }
+        if let Some(active) = self.segments.last()
+            && active.base == base
+            && active.len() > position
+        {
+            active.shorten(position)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn into_log(self, files: &Arc<OpenFiles>, commit: &Arc<Commit>) -> Arc<Log> {
+        let log =
+            Log::assemble(self.id, self.dir, Arc::clone(files), Arc::clone(commit), LogConfig::default());
+        *log.integrity.lock() = self.integrity;
+        *log.segments.write() = self.segments;
+        *log.producers.lock() = self.producers;
+        *log.producer_files.lock() = ProducerFiles::new(self.producer_snapshot);
+        log.compaction.restore(self.compaction);
+        log.core.start.store(self.start.raw(), Ordering::Release);
+        log.core.end.store(self.end.raw(), Ordering::Release);
+        log.core.flushed.store(self.end.raw(), Ordering::Release);
+        {
+            let mut writer = log.writer.lock();
+            writer.epochs = self.epochs;
+            writer.changes += 1;
+        }
+        log
+    }
+}

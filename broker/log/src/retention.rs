@@ -1,0 +1,114 @@
+//! Retention: the log start moves, by the topic's limits or on request, and the segments before it are deleted. The new start
+//! is in the journal before a file is touched (rule 1 of docs/decisions/0006). Called by `partition`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use loggos_protocol::ids::{Offset, Timestamp};
+
+use crate::entry::{self, Change};
+use crate::segment::Segment;
+use crate::{Log, LogError, policy};
+
+impl Log {
+    /// Gives up everything before `offset`. Waits for the disk.
+    ///
+    /// # Errors
+    /// `OutOfRange` behind the log end, and errors that take the directory offline.
+    pub fn delete_records_before(&self, offset: Offset) -> Result<Offset, LogError> {
+        let mut writer = self.writer.lock();
+        self.core.check()?;
+        let (start, end) = (self.log_start(), self.log_end());
+        if offset > end {
+            return Err(LogError::OutOfRange { offset, start, end });
+        }
+        if offset <= start {
+            return Ok(start);
+        }
+        if offset > self.flushed_end() {
+            self.journal_held(&mut writer.unflushed);
+        }
+        self.commit.change(entry::change(&self.core.id, &Change::LogStart(offset)))?;
+        // The log start never overtakes the flushed end.
+        self.core.advance(offset);
+        self.core.start.store(offset.raw(), Ordering::Release);
+        writer.epochs.start_from(offset);
+        self.commit.erasure.request();
+        writer.changes += 1;
+        drop(writer);
+        self.drop_before(offset)?;
+        Ok(offset)
+    }
+
+    /// Removes the segments that lie before `offset` as a whole.
+    pub(super) fn drop_before(&self, offset: Offset) -> Result<(), LogError> {
+        let _files = self.lock_segment_files()?;
+        let gone: Vec<Arc<Segment>> = {
+            let mut segments = self.segments.write();
+            let keep = segments.windows(2).take_while(|pair| pair[1].base <= offset).count();
+            segments.drain(..keep).collect()
+        };
+        for segment in gone {
+            segment.remove().map_err(|error| LogError::io("remove", segment.path(), error))?;
+        }
+        Ok(())
+    }
+
+    /// Deletes expired segments before `upto`, the end visible to consumers; returns the bytes freed.
+    ///
+    /// # Errors
+    /// An error that takes the directory offline.
+    pub fn expire(&self, upto: Offset, now: Timestamp) -> Result<u64, LogError> {
+        let config = self.config();
+        let before = self.size();
+        let segments: Vec<Arc<Segment>> = self.segments.read().clone();
+        let facts: Vec<_> = segments.iter().map(|segment| segment.facts()).collect();
+        let upto = upto.min(self.flushed_end());
+        let count = policy::expired(&facts, upto, &config, now);
+        {
+            let mut writer = self.writer.lock();
+            let oldest = Timestamp::new(now.raw().saturating_sub(config.producer_expiration_ms));
+            writer.changes += u64::from(self.producers.lock().expire(oldest));
+        }
+        if count == 0 {
+            return Ok(0);
+        }
+        let next = facts.get(count).map(|segment| segment.base);
+        let start = match next {
+            Some(base) => base,
+            // The active one goes too, if nothing was added to it: an empty one takes its place.
+            None => self.close_active(upto)?.unwrap_or(facts[count - 1].base),
+        };
+        self.delete_records_before(start)?;
+        Ok(before.saturating_sub(self.size()))
+    }
+
+    /// The timestamp that keeps the oldest closed segment, and all behind it, from expiring, if it lies after `horizon`.
+    pub fn retention_blocked_by(&self, horizon: Timestamp) -> Option<Timestamp> {
+        let config = self.config();
+        let segments = self.segments.read();
+        let [oldest, _, ..] = segments.as_slice() else { return None };
+        oldest
+            .facts()
+            .max_timestamp
+            .filter(|time| *time > horizon && config.expires && config.retention_ms.is_some())
+    }
+
+    /// Puts an empty segment behind the active one; gives its base. Does nothing if the log has grown beyond `upto`, which
+    /// only the writer's lock can tell for certain.
+    pub(super) fn close_active(&self, upto: Offset) -> Result<Option<Offset>, LogError> {
+        let _writer = self.writer.lock();
+        let end = self.log_end();
+        if end > upto {
+            return Ok(None);
+        }
+        let active = self.segments.read().last().cloned();
+        if let Some(active) = active.filter(|active| active.len() > 0) {
+            active.seal().map_err(|error| LogError::io("close", active.path(), error))?;
+            let made = Segment::create(&self.files, &self.dir, end);
+            let segment = made.map_err(|error| LogError::io("make a segment in", &self.dir, error))?;
+            self.segments.write().push(Arc::new(segment));
+        }
+        Ok(Some(end))
+    }
+}

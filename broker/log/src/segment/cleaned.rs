@@ -1,0 +1,79 @@
+//! What compaction needs of a segment: being replaced under its readers, and knowing where batches without records
+//! follow each other. Called by `compaction` and `reader`.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+use loggos_protocol::ids::Timestamp;
+
+use super::{Placed, Segment};
+
+/// Where two empty batches follow each other, among the bytes that were written or checked since the start.
+/// kafka-go can't parse such a pair, so a slice for its versions of Fetch ends before it.
+#[derive(Debug, Default)]
+pub(crate) struct EmptyPairs {
+    /// The bytes of the last empty batch that was noted.
+    last: Option<Range<u64>>,
+    /// The position of each pair's first batch.
+    positions: BTreeSet<u64>,
+}
+
+impl EmptyPairs {
+    /// Notes a batch; batches must be noted in order.
+    pub(crate) fn note(&mut self, placed: &Placed) {
+        if placed.header.record_count == 0 {
+            let previous = self.last.replace(placed.position..placed.end());
+            self.positions
+                .extend(previous.filter(|bytes| bytes.end == placed.position).map(|bytes| bytes.start));
+        }
+    }
+
+    /// Adds those of a checked range. An empty batch at its edge may have an empty neighbour, and counts too.
+    pub(crate) fn merge(&mut self, checked: Self, end: u64) {
+        self.positions.extend(checked.positions);
+        self.positions.extend(checked.last.filter(|bytes| bytes.end == end).map(|bytes| bytes.start));
+    }
+
+    pub(crate) fn first_after(&self, position: u64) -> Option<u64> {
+        self.positions.range(position + 1..).next().copied()
+    }
+
+    pub(super) fn truncate(&mut self, len: u64) {
+        self.positions.retain(|position| *position < len);
+        self.last.take_if(|bytes| bytes.end > len);
+    }
+}
+
+impl Segment {
+    /// Notes a batch that is being written.
+    pub(crate) fn note_if_empty(&self, placed: &Placed) {
+        if placed.header.record_count == 0 {
+            self.empty_pairs.lock().note(placed);
+        }
+    }
+
+    /// Notes that the cleaner has written and synced the file, under another name.
+    pub(crate) fn set_written(&self, len: u64, changed: Timestamp) {
+        self.file.set_synced(len);
+        self.name_changes.store(0, Ordering::Release);
+        let mut known = self.index.lock();
+        (known.begun, known.changed) = (changed, changed);
+    }
+
+    /// Makes it independent of its paths, which another segment is about to take: the file stays open, and the index
+    /// moves into memory.
+    pub(crate) fn retire(&self) -> io::Result<()> {
+        let file = self.file()?;
+        let mut known = self.index.lock();
+        known.index.detach(self.disk(), self.len());
+        known.retired = Some(file);
+        Ok(())
+    }
+
+    /// Undoes [`Segment::retire`] after a swap that didn't happen.
+    pub(crate) fn reinstate(&self) {
+        self.index.lock().retired = None;
+    }
+}

@@ -1,0 +1,160 @@
+//! Holes: the parts of a segment whose batches are corrupt or missing, and the scan that finds the intact ones around them.
+//!
+//! Offsets are contiguous in every log, also in a compacted one, so any other base offset is corruption. Called by
+//! `integrity`, `repair` and `restore`.
+
+use std::io;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
+use loggos_protocol::ids::Offset;
+use loggos_storage::disk::read_past_damage;
+
+use super::Segment;
+
+/// Bytes that are read at once.
+const READ_BYTES: usize = 256 << 10;
+
+/// Offsets without an intact batch, and the bytes in their position. Either range can be empty.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Hole {
+    pub offsets: Range<Offset>,
+    pub bytes: Range<u64>,
+}
+
+impl Segment {
+    /// Its known holes, in order.
+    pub(crate) fn holes(&self) -> Vec<Hole> {
+        self.holes.lock().clone()
+    }
+
+    /// Notes the log start. Earlier versions left gaps before it when they truncated.
+    pub(crate) fn allow_gaps_before(&self, start: Offset) {
+        self.gaps_before.fetch_max(start.raw(), Ordering::Relaxed);
+    }
+
+    /// Whether a batch may begin at `found` where the one before it ends at `expected`.
+    pub(crate) fn follows(&self, expected: Offset, found: Offset) -> bool {
+        found == expected || (expected < found && found.raw() <= self.gaps_before.load(Ordering::Relaxed))
+    }
+
+    /// Reads the first `len` bytes, which must hold the offsets up to `end`, and returns their holes.
+    pub(crate) fn find_holes(
+        &self,
+        len: u64,
+        end: Offset,
+        has_right_epoch: impl Fn(&BatchHeader) -> bool,
+    ) -> io::Result<Vec<Hole>> {
+        let mut holes: Vec<Hole> = Vec::new();
+        let mut add = |offsets: Range<Offset>, bytes: Range<u64>| match holes.last_mut() {
+            _ if bytes.is_empty() && self.follows(offsets.start, offsets.end) => {}
+            Some(last) if last.bytes.end == bytes.start => {
+                (last.offsets.end, last.bytes.end) = (offsets.end, bytes.end);
+            }
+            _ => holes.push(Hole { offsets, bytes }),
+        };
+        let (mut scanner, mut position, mut expected) = (Scanner::new(self, len), 0, self.base);
+        while expected < end
+            && let Some((at, batch)) = scanner.next_intact(position, expected..end)?
+        {
+            let header = &batch.header;
+            add(expected..header.base_offset, position..at);
+            (position, expected) = (at + batch.len() as u64, header.next_offset());
+            if !has_right_epoch(header) {
+                add(header.base_offset..expected, at..position);
+            }
+        }
+        add(expected..end.max(expected), position..len);
+        Ok(holes)
+    }
+}
+
+/// Reads a segment's batches with their checksums. What the disk can't read, or the file lacks, reads as zeros.
+pub(crate) struct Scanner<'a> {
+    segment: &'a Segment,
+    len: u64,
+    buffer: Bytes,
+    buffer_position: u64,
+}
+
+impl<'a> Scanner<'a> {
+    /// Of the first `len` bytes.
+    pub(crate) const fn new(segment: &'a Segment, len: u64) -> Self {
+        Self { segment, len, buffer: Bytes::new(), buffer_position: 0 }
+    }
+
+    /// Brings `count` bytes into the buffer and returns their range in it; `None` beyond the end.
+    fn load(&mut self, position: u64, count: usize) -> io::Result<Option<Range<usize>>> {
+        let end = position + count as u64;
+        if end > self.len {
+            return Ok(None);
+        }
+        if position < self.buffer_position || end > self.buffer_position + self.buffer.len() as u64 {
+            let mut bytes = vec![0; count.max(READ_BYTES).min((self.len - position) as usize)];
+            let file = self.segment.file()?;
+            if let Err(error) = read_past_damage(file.as_ref(), &mut bytes, position) {
+                if error.kind() != io::ErrorKind::UnexpectedEof {
+                    return Err(error);
+                }
+                let held = (file.len()?.saturating_sub(position) as usize).min(bytes.len());
+                read_past_damage(file.as_ref(), &mut bytes[..held], position)?;
+            }
+            (self.buffer, self.buffer_position) = (bytes.into(), position);
+        }
+        let at = (position - self.buffer_position) as usize;
+        Ok(Some(at..at + count))
+    }
+
+    /// These bytes, if they are within the segment.
+    pub(crate) fn bytes(&mut self, position: u64, count: usize) -> io::Result<Option<Bytes>> {
+        Ok(self.load(position, count)?.map(|range| self.buffer.slice(range)))
+    }
+
+    /// The header at `position`, if there can be one.
+    pub(crate) fn header_at(&mut self, position: u64) -> io::Result<Option<BatchHeader>> {
+        let range = self.load(position, HEADER_LEN)?;
+        Ok(range.and_then(|range| BatchHeader::decode(&self.buffer[range]).ok()))
+    }
+
+    /// The batch at `position`, if all of it is there and its checksum fits.
+    pub(crate) fn batch_at(&mut self, position: u64) -> io::Result<Option<Batch>> {
+        let Some(header) = self.header_at(position)? else { return Ok(None) };
+        let bytes = self.bytes(position, header.total_len())?;
+        let batch = bytes.map(|bytes| Batch { header, payload: bytes.slice(HEADER_LEN..) });
+        Ok(batch.filter(|batch| batch.check_crc().is_ok()))
+    }
+
+    /// The first intact batch from `position` on, and its position. It begins with `offsets`, or lies within them behind a
+    /// hole.
+    pub(crate) fn next_intact(
+        &mut self,
+        position: u64,
+        offsets: Range<Offset>,
+    ) -> io::Result<Option<(u64, Batch)>> {
+        let (segment, here) = (self.segment, self.batch_at(position)?);
+        if let Some(batch) = here.filter(|batch| segment.follows(offsets.start, batch.header.base_offset)) {
+            return Ok(Some((position, batch)));
+        }
+        // The corrupt batch's own length is tried before any search, which could find a batch inside a record's value.
+        let behind = self.header_at(position)?.map(|header| position + header.total_len() as u64);
+        for at in [position].into_iter().chain(behind).chain(position + 1..self.len) {
+            let Some(header) = self.header_at(at)? else { continue };
+            let (next, end) = (header.next_offset(), at + header.total_len() as u64);
+            if !(offsets.contains(&header.base_offset) && header.base_offset < next && next <= offsets.end) {
+                continue;
+            }
+            // The checksum leaves the base offset out, so the following batch has to confirm it.
+            let is_confirmed = match self.header_at(end)? {
+                Some(following) => following.base_offset == next,
+                None if end == self.len => at > position || next == offsets.end,
+                None => Some(at) == behind,
+            };
+            if is_confirmed && let Some(batch) = self.batch_at(at)? {
+                return Ok(Some((at, batch)));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,417 @@
+//! One segment: the file of the batches from one base offset on, and its index. Positions are Kafka's 2011
+//! rule at work: a batch's position plus its length is the next batch's position.
+//!
+//! Written by the log's writer alone; read by anybody, up to the length that is announced. Finding batches in it is
+//! `lookup`'s. Called by `log`, `reader` and `recovery`.
+
+mod cleaned;
+mod holes;
+mod lookup;
+
+use std::fmt;
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
+
+use bytes::Bytes;
+use loggos_protocol::batch::Batch;
+use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_storage::disk::{DirEntry, Disk, DiskFile, is_full, is_out_of_descriptors};
+use parking_lot::Mutex;
+
+use crate::index::Index;
+use crate::open_files::{OpenFiles, SegmentFile};
+use crate::policy::SegmentFacts;
+pub(super) use cleaned::EmptyPairs;
+pub(super) use holes::{Hole, Scanner};
+use lookup::Indexed;
+pub(super) use lookup::{Placed, is_damage};
+
+/// The end of a segment file's name.
+pub(super) const LOG_SUFFIX: &str = ".log";
+/// The end of its index file's name.
+pub(super) const INDEX_SUFFIX: &str = ".index";
+/// Space is reserved ahead in steps of a segment's own size, between these bounds, so that a full disk shows at the
+/// append and a small log stays small.
+const RESERVE_MIN: u64 = 4 << 10;
+const RESERVE_MAX: u64 = 4 << 20;
+/// Bytes of log per entry of an index that is made anew when its segment is closed.
+const INDEX_EVERY: u64 = 4096;
+
+/// A segment.
+pub(super) struct Segment {
+    pub base: Offset,
+    file: Arc<SegmentFile>,
+    pub(super) index_path: PathBuf,
+    reserved: AtomicU64,
+    /// Counts its creation and the removals of segments behind it; and how many of these are durable.
+    name_changes: AtomicU32,
+    name_changes_synced: AtomicU32,
+    pub(super) index: Mutex<Indexed>,
+    /// Bytes before this were there at the start, and are checked at their first read; then up to where they were.
+    pub unchecked: Mutex<Unchecked>,
+    pub empty_pairs: Mutex<EmptyPairs>,
+    /// What a survey has found corrupt or missing, in order. Lookups and reads pass over it.
+    pub holes: Mutex<Vec<Hole>>,
+    gaps_before: AtomicI64,
+    /// It is known to have no records before this offset.
+    pub erased_before: AtomicI64,
+}
+
+/// Which of the bytes from before this start were checked.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Unchecked {
+    /// Bytes from here on were written by this process.
+    pub end: u64,
+    /// Ranges before `end` that were checked, apart from one another, rising.
+    pub checked: Vec<(u64, u64)>,
+}
+
+impl Unchecked {
+    /// Whether all of `from..to` may be sent.
+    pub(super) fn covers(&self, from: u64, to: u64) -> bool {
+        let to = to.min(self.end);
+        from >= to || self.checked.iter().any(|(start, end)| *start <= from && to <= *end)
+    }
+
+    /// Forgets that `from..to` was checked, or written since the start.
+    pub(super) fn doubt(&mut self, from: u64, to: u64) {
+        if self.end < to {
+            // The bytes in between were written by this process.
+            self.note(self.end, to);
+            self.end = to;
+        }
+        let apart = |(start, end): (u64, u64)| [(start, end.min(from)), (start.max(to), end)];
+        self.checked = self.checked.drain(..).flat_map(apart).filter(|(start, end)| start < end).collect();
+    }
+
+    /// Notes that `from..to` was checked.
+    pub(super) fn note(&mut self, from: u64, to: u64) {
+        let mut merged = (from, to);
+        self.checked.retain(|(start, end)| {
+            let apart = *end < merged.0 || *start > merged.1;
+            if !apart {
+                merged = (merged.0.min(*start), merged.1.max(*end));
+            }
+            apart
+        });
+        self.checked.push(merged);
+        self.checked.sort_unstable();
+    }
+}
+
+/// A batch to append, and how.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Piece<'a> {
+    pub batch: &'a Batch,
+    /// Whether it waits in memory for the next sync, which writes it by direct I/O.
+    pub is_direct: bool,
+    /// The greatest time of its records, or `NONE`.
+    pub time: Timestamp,
+}
+
+/// The name of the file of the segment with this base offset.
+pub(super) fn file_name(base: Offset, suffix: &str) -> String {
+    format!("{:020}{suffix}", base.raw())
+}
+
+impl Segment {
+    /// A new, empty segment; its file is made now.
+    pub(super) fn create(files: &Arc<OpenFiles>, dir: &Path, base: Offset) -> io::Result<Self> {
+        let segment = Self::bare(files, dir, base, 0);
+        segment.file.make()?;
+        Ok(segment)
+    }
+
+    /// A segment that is there, as its folder lists it. Its index is looked at when it is used; that of the active one
+    /// is opened again, or made anew.
+    pub(super) fn open(files: &Arc<OpenFiles>, dir: &Path, base: Offset, found: &DirEntry) -> Self {
+        let mut segment = Self::bare(files, dir, base, found.len);
+        segment.name_changes = AtomicU32::new(0);
+        segment.unchecked.get_mut().end = found.len;
+        let known = segment.index.get_mut();
+        known.index = Index::trust_sealed(segment.index_path.clone());
+        let modified = Timestamp::new(found.modified);
+        (known.begun, known.changed) = (modified, modified);
+        segment
+    }
+
+    /// A segment whose files aren't touched yet.
+    pub(super) fn bare(files: &Arc<OpenFiles>, dir: &Path, base: Offset, len: u64) -> Self {
+        let index_path = dir.join(file_name(base, INDEX_SUFFIX));
+        let path = dir.join(file_name(base, LOG_SUFFIX));
+        Self {
+            base,
+            file: SegmentFile::new(Arc::clone(files), path, len),
+            reserved: AtomicU64::new(0),
+            name_changes: AtomicU32::new(1),
+            name_changes_synced: AtomicU32::new(0),
+            index: Mutex::new(Indexed::new(index_path.clone())),
+            index_path,
+            unchecked: Mutex::new(Unchecked::default()),
+            empty_pairs: Mutex::default(),
+            holes: Mutex::default(),
+            gaps_before: AtomicI64::new(0),
+            erased_before: AtomicI64::new(0),
+        }
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        self.file.path()
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.file.len()
+    }
+
+    pub(super) fn disk(&self) -> &dyn Disk {
+        self.file.disk().as_ref()
+    }
+
+    pub(super) fn file(&self) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(self.file.open()?)
+    }
+
+    /// Replaces a file that somebody has removed by an empty one.
+    pub(super) fn create_if_removed(&self) -> io::Result<()> {
+        match self.file.open() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.file.make(),
+            opened => opened.map(drop),
+        }
+    }
+
+    /// Appends one batch, header and payload side by side, at the end. On an error the file is as it was.
+    pub(super) fn append(&self, piece: Piece<'_>, now: Timestamp, every: u64) -> io::Result<u64> {
+        self.file.check()?;
+        let file = self.file.open()?;
+        let (position, len) = (self.len(), piece.batch.len() as u64);
+        let (header, payload) = (piece.batch.header.encode(), &piece.batch.payload);
+        if position + len > self.reserved.load(Ordering::Relaxed) {
+            self.file.behind_writes(&file, || self.reserve(file.as_ref(), position + len))?;
+        }
+        if piece.is_direct {
+            file.enqueue([Bytes::copy_from_slice(&header), payload.clone()], position);
+        } else if let Err(error) = self.file.behind_writes(&file, || {
+            file.write_all_at(&[IoSlice::new(&header), IoSlice::new(payload)], position)
+        }) {
+            if self.file.is_unsynced() {
+                // Some file systems tell with a write that an earlier one came to nothing, and tell it once.
+                self.file.doubt(&error);
+            }
+            // A partial write must not be taken for a batch later.
+            file.set_len(position)?;
+            return Err(error);
+        }
+        let placed = Placed { position, header: piece.batch.header };
+        self.note_if_empty(&placed);
+        let mut known = self.index.lock();
+        known.note(self.base, &placed, piece.time, every);
+        known.changed = now;
+        if position == 0 {
+            known.begun = now;
+        }
+        // Under the lock, so that an index rebuild sees a batch in both file and index, or in neither.
+        self.file.appended(position + len);
+        Ok(position)
+    }
+
+    /// Reserves space for `bytes` more, if there is any. An append that has to reserve waits for a direct write in flight.
+    pub(super) fn reserve_ahead(&self, bytes: u64) {
+        let _ = self.file().and_then(|file| self.reserve(file.as_ref(), self.len() + bytes));
+    }
+
+    /// Moves the appends that wait for a direct write into the page cache.
+    pub(super) fn drain(&self) -> io::Result<()> {
+        self.file.drain()
+    }
+
+    fn reserve(&self, file: &dyn DiskFile, needed: u64) -> io::Result<()> {
+        let reserved = self.reserved.load(Ordering::Relaxed);
+        if needed <= reserved {
+            return Ok(());
+        }
+        let from = reserved.max(self.len());
+        let step = from.clamp(RESERVE_MIN, RESERVE_MAX).max(needed - from);
+        if file.reserve(from, step).is_err() {
+            // There may still be room for this one alone.
+            file.reserve(from, needed - from)?;
+            self.reserved.store(needed, Ordering::Relaxed);
+        } else {
+            self.reserved.store(from + step, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    pub(super) fn facts(&self) -> SegmentFacts {
+        let known = self.index.lock();
+        SegmentFacts {
+            base: self.base,
+            len: self.len(),
+            first_timestamp: known.first_timestamp,
+            max_timestamp: known.is_timed.then_some(known.max_timestamp),
+            begun: known.begun,
+            changed: known.changed,
+        }
+    }
+
+    /// Sets what a checkpoint remembers of the times; `is_timed` is whether they are the records'.
+    pub(super) fn set_times(&self, first: Option<Timestamp>, max: Timestamp, is_timed: bool) {
+        let mut known = self.index.lock();
+        known.first_timestamp = first.filter(|first| first.raw() >= 0);
+        (known.max_timestamp, known.is_timed) = (max, is_timed);
+    }
+
+    /// Makes it final: nothing is appended any more.
+    pub(super) fn seal(&self) -> io::Result<()> {
+        let file = self.file()?;
+        self.file.check()?;
+        self.drain()?;
+        if self.reserved.swap(0, Ordering::Relaxed) > 0 {
+            // Gives back what was reserved beyond the end.
+            file.set_len(self.len())?;
+        }
+        let sealed = self.index.lock().index.seal(self.disk(), self.len());
+        match sealed {
+            Err(error) if !is_full(&error) && !is_out_of_descriptors(&error) => {
+                let path = self.index_path.display();
+                tracing::warn!(%error, %path, "can't seal an index; rebuilding it from its segment");
+                self.rebuild_index(INDEX_EVERY)?;
+                self.index.lock().index.seal(self.disk(), self.len())
+            }
+            sealed => sealed,
+        }
+    }
+
+    /// Writes the index entries that only memory has, and all else that isn't on the disk, and waits for it: everything
+    /// but the sync.
+    pub(super) fn write_out(&self) -> io::Result<()> {
+        match self.index.lock().index.store(self.disk()) {
+            // The index stays in memory until there is room for it.
+            Err(error) if !is_full(&error) => return Err(error),
+            _ => {}
+        }
+        self.file.write_out()
+    }
+
+    fn is_named(&self) -> bool {
+        self.name_changes_synced.load(Ordering::Acquire) == self.name_changes.load(Ordering::Acquire)
+    }
+
+    /// Whether the byte at `position` is synced, so that the page cache may drop it.
+    pub(super) fn is_synced_at(&self, position: u64) -> bool {
+        position < self.file.synced_len()
+    }
+
+    pub(super) fn is_dirty(&self) -> bool {
+        !self.is_named() || self.file.is_unsynced()
+    }
+
+    /// Has the system begin to write what has come since the last time.
+    pub(super) fn write_back(&self) {
+        self.file.write_back();
+    }
+
+    /// Notes that the names in its folder changed.
+    pub(super) fn neighbours_changed(&self) {
+        self.name_changes.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Makes all that is in it now durable; its name too. Whether that took a sync of its folder.
+    pub(super) fn sync(&self) -> io::Result<bool> {
+        self.file.sync()?;
+        let (name_changes, is_named) = (self.name_changes.load(Ordering::Acquire), self.is_named());
+        if !is_named {
+            if let Some(dir) = self.path().parent() {
+                self.disk().sync_dir(dir)?;
+            }
+            self.name_changes_synced.fetch_max(name_changes, Ordering::AcqRel);
+        }
+        Ok(!is_named)
+    }
+
+    /// Writes a replayed batch. Also where it seems to stand already: the page cache may hold what never reached the disk,
+    /// and the next sync would say that all is well.
+    pub(super) fn restore(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
+        // It stays open until it counts as unsynced.
+        let file = self.file()?;
+        file.write_all_at(&[IoSlice::new(bytes)], position)?;
+        self.file.written_again(position, position + bytes.len() as u64);
+        Ok(())
+    }
+
+    /// From where on bytes may be lost that a full disk didn't take, if some are.
+    pub(super) fn lost_from(&self) -> Option<u64> {
+        self.file.lost_from()
+    }
+
+    /// Writes what may be lost and wasn't `restored` again, as far as the page cache has it; gives where it hasn't.
+    pub(super) fn refill(&self, restored: &Unchecked) -> io::Result<Option<u64>> {
+        let Some(from) = self.lost_from() else { return Ok(None) };
+        let (mut at, mut failed) = (from, Ok(()));
+        let walked = self.walk(from, self.len(), &mut |placed| {
+            let rewritten = match self.batch_at(&placed) {
+                Ok(_) if restored.covers(placed.position, placed.end()) => Ok(()),
+                Ok(batch) => self.restore(placed.position, &batch.to_bytes()),
+                Err(error) => Err(error),
+            };
+            match rewritten {
+                Ok(()) => at = placed.end(),
+                Err(error) => failed = Err(error),
+            }
+            failed.is_ok()
+        });
+        match walked.and(failed) {
+            Err(error) if !is_damage(&error) => return Err(error),
+            _ => {}
+        }
+        self.unchecked.lock().doubt(from, self.len());
+        self.file.refilled();
+        Ok((at < self.len()).then_some(at))
+    }
+
+    /// Cuts the file at `position`; what is before it is indexed anew.
+    pub(super) fn cut(&self, position: u64, every: u64) -> io::Result<()> {
+        self.shorten(position)?;
+        match self.rebuild_index(every) {
+            // Lookups walk from the start until a survey has found the corruption.
+            Err(error) if is_damage(&error) => {
+                self.index.lock().index = Index::new(self.index_path.clone());
+                Ok(())
+            }
+            rebuilt => rebuilt,
+        }
+    }
+
+    /// Cuts the file at `position`, and leaves the index to be looked at later.
+    pub(super) fn shorten(&self, position: u64) -> io::Result<()> {
+        self.index.lock().cuts += 1;
+        self.file.shorten(position)?;
+        self.empty_pairs.lock().truncate(position);
+        self.holes.lock().retain(|hole| hole.bytes.start < position);
+        self.reserved.store(0, Ordering::Relaxed);
+        let mut unchecked = self.unchecked.lock();
+        unchecked.end = unchecked.end.min(position);
+        Ok(())
+    }
+
+    /// Removes its files. Readers that have them open can continue.
+    pub(super) fn remove(&self) -> io::Result<()> {
+        for path in [self.path(), &self.index_path] {
+            match self.disk().remove_file(path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Segment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Segment")
+            .field("path", &self.path())
+            .field("len", &self.len())
+            .finish_non_exhaustive()
+    }
+}

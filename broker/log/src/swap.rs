@@ -1,0 +1,66 @@
+//! Replaces consecutive segment files by a cleaned one, so that a crash leaves either the old ones or the new one.
+//!
+//! 1. The cleaner writes and syncs `<base>.cleaned`. A start removes such a file.
+//! 2. Renaming it to `<base>-<end>.swap` commits the swap. A start completes it from there.
+//! 3. The segments and indexes of `base..end` are removed, and the file is renamed to `<base>.log`.
+//!
+//! Called by `compaction` and `restore`.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use loggos_protocol::ids::Offset;
+use loggos_storage::disk::{DirEntry, Disk};
+
+use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, file_name};
+
+pub(super) const CLEANED_SUFFIX: &str = ".cleaned";
+const SWAP_SUFFIX: &str = ".swap";
+
+/// The name that commits a swap of these offsets.
+pub(super) fn path(dir: &Path, offsets: &Range<Offset>) -> PathBuf {
+    dir.join(file_name(offsets.start, "-") + &file_name(offsets.end, SWAP_SUFFIX))
+}
+
+fn offsets_of(name: &str) -> Option<Range<Offset>> {
+    let (base, end) = name.split_once('-')?;
+    Some(base_of(base, "")?..base_of(end, SWAP_SUFFIX)?)
+}
+
+fn base_of(name: &str, suffix: &str) -> Option<Offset> {
+    let base = Offset::new(name.strip_suffix(suffix)?.parse().ok()?);
+    (file_name(base, suffix) == name).then_some(base)
+}
+
+/// Completes a committed swap. It can be repeated after any failure.
+pub(super) fn complete(disk: &dyn Disk, dir: &Path, offsets: &Range<Offset>) -> io::Result<()> {
+    let swap = path(dir, offsets);
+    if disk.exists(&swap)? {
+        disk.sync_dir(dir)?;
+        for entry in disk.list(dir)? {
+            let base = base_of(&entry.name, LOG_SUFFIX).or_else(|| base_of(&entry.name, INDEX_SUFFIX));
+            if base.is_some_and(|base| offsets.contains(&base)) {
+                disk.remove_file(&dir.join(entry.name))?;
+            }
+        }
+        disk.sync_dir(dir)?;
+        disk.rename(&swap, &dir.join(file_name(offsets.start, LOG_SUFFIX)))?;
+    }
+    disk.sync_dir(dir)
+}
+
+/// Lists a replica's folder, after completing or discarding an interrupted swap.
+pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<DirEntry>> {
+    let entries = disk.list(dir)?;
+    let mut has_swapped = false;
+    for entry in entries.iter().filter(|entry| !entry.is_dir) {
+        if base_of(&entry.name, CLEANED_SUFFIX).is_some() {
+            disk.remove_file(&dir.join(&entry.name))?;
+        } else if let Some(offsets) = offsets_of(&entry.name) {
+            complete(disk, dir, &offsets)?;
+            has_swapped = true;
+        }
+    }
+    if has_swapped { disk.list(dir) } else { Ok(entries) }
+}

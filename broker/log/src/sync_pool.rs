@@ -1,0 +1,143 @@
+//! The threads that sync the segments of logs which bypass the journal, and the bound on the bytes that wait for them.
+//! Called by `flush` through `commit`.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::thread::JoinHandle;
+
+use futures::channel::oneshot;
+use parking_lot::{Condvar, Mutex};
+
+use crate::{Log, LogError};
+
+/// Syncs in flight. Each takes 2 MiB for its direct writes, and more were no faster (docs/decisions/0026).
+pub(super) const THREADS: usize = 3;
+/// Producers wait while more bytes than this wait for a sync.
+const BACKLOG_BYTES_MAX: usize = 16 << 20;
+
+/// A queue of logs, each in it at most once.
+#[derive(Default)]
+pub(super) struct SyncPool {
+    state: Mutex<State>,
+    requested: Condvar,
+    backlog: AtomicUsize,
+}
+
+#[derive(Default)]
+struct State {
+    queue: VecDeque<Arc<Log>>,
+    threads: Vec<JoinHandle<()>>,
+    /// How many syncs the threads have begun, and the numbers of those that have not returned.
+    begun: u64,
+    running: BTreeSet<u64>,
+    /// Without threads: the sync whose second half is the next step.
+    unfinished: Option<(Arc<Log>, Result<(), LogError>)>,
+    /// Woken by being dropped.
+    room_waiters: Vec<oneshot::Sender<()>>,
+    is_closed: bool,
+}
+
+impl SyncPool {
+    /// A pool without threads is driven by [`SyncPool::step`].
+    pub(super) fn start(threads: usize) -> io::Result<Arc<Self>> {
+        let pool = Arc::new(Self::default());
+        for _ in 0..threads {
+            let theirs = Arc::clone(&pool);
+            let spawned = std::thread::Builder::new().name("log-sync".to_owned()).spawn(move || theirs.run());
+            let thread = spawned.inspect_err(|_| pool.close())?;
+            pool.state.lock().threads.push(thread);
+        }
+        Ok(pool)
+    }
+
+    /// Queues a sync; false when the pool is closed.
+    pub(super) fn request(&self, log: &Weak<Log>) -> bool {
+        let mut state = self.state.lock();
+        let Some(log) = log.upgrade().filter(|_| !state.is_closed) else { return false };
+        state.queue.push_back(log);
+        drop(state);
+        self.requested.notify_one();
+        true
+    }
+
+    fn run(&self) {
+        let times = metrics::histogram!("loggos_segment_sync_seconds");
+        loop {
+            let mut state = self.state.lock();
+            self.requested.wait_while(&mut state, |state| state.queue.is_empty() && !state.is_closed);
+            let Some(log) = state.queue.pop_front() else { return };
+            state.begun += 1;
+            let number = state.begun;
+            state.running.insert(number);
+            drop(state);
+            let began = std::time::Instant::now();
+            log.finish_sync(log.sync_held());
+            times.record(began.elapsed());
+            self.state.lock().running.remove(&number);
+        }
+    }
+
+    /// The number of the oldest sync that is running. It stays the same for as long as the disk stalls.
+    pub(super) fn waits_at(&self) -> Option<u64> {
+        self.state.lock().running.first().copied()
+    }
+
+    /// Does half of a sync, so that a simulation can put anything in between; false when there is nothing to do.
+    pub(super) fn step(&self) -> bool {
+        let mut state = self.state.lock();
+        if let Some((log, synced)) = state.unfinished.take() {
+            drop(state);
+            log.finish_sync(synced);
+            return true;
+        }
+        let Some(log) = state.queue.pop_front() else { return false };
+        drop(state);
+        let synced = log.sync_held();
+        self.state.lock().unfinished = Some((log, synced));
+        true
+    }
+
+    /// Notes that one log's waiting bytes have changed.
+    pub(super) fn change_backlog(&self, before: usize, after: usize) {
+        if after > before {
+            self.backlog.fetch_add(after - before, Ordering::AcqRel);
+        } else if after < before
+            && self.backlog.fetch_sub(before - after, Ordering::AcqRel) > BACKLOG_BYTES_MAX
+            && self.has_room()
+        {
+            self.state.lock().room_waiters.clear();
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        self.backlog.load(Ordering::Acquire) <= BACKLOG_BYTES_MAX
+    }
+
+    /// Returns when the backlog has been below its bound.
+    pub(super) async fn room(&self) {
+        if self.has_room() {
+            return;
+        }
+        let (wake, woken) = oneshot::channel();
+        self.state.lock().room_waiters.push(wake);
+        if !self.has_room() {
+            let _ = woken.await;
+        }
+    }
+
+    /// Finishes the queued syncs and ends the threads.
+    pub(super) fn close(&self) {
+        let threads = {
+            let mut state = self.state.lock();
+            state.is_closed = true;
+            std::mem::take(&mut state.threads)
+        };
+        self.requested.notify_all();
+        for thread in threads {
+            let _ = thread.join();
+        }
+        while self.step() {}
+    }
+}
