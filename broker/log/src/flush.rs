@@ -96,6 +96,7 @@ impl Unflushed {
 
 impl Log {
     /// Notes that a consumer or follower reads this log, so that appends are worth their place in the page cache.
+    #[inline]
     pub fn note_fetch(&self) {
         self.cache_credit.store(CACHED_AFTER_FETCH, Ordering::Relaxed);
     }

@@ -69,11 +69,13 @@ impl Log {
     }
 
     /// Whether it may have lost its end.
+    #[inline]
     pub fn is_suspect(&self) -> bool {
         self.integrity.lock().certain_end.is_some()
     }
 
     /// Whether a segment waits for [`Log::survey`].
+    #[inline]
     pub fn needs_survey(&self) -> bool {
         !self.integrity.lock().reported.is_empty()
     }

@@ -224,21 +224,25 @@ impl Log {
     }
 
     /// Which log this is.
+    #[inline]
     pub fn id(&self) -> &LogId {
         &self.core.id
     }
 
     /// The first offset that can be read.
+    #[inline]
     pub fn log_start(&self) -> Offset {
         Offset::new(self.core.start.load(Ordering::Acquire))
     }
 
     /// The offset that the next record gets.
+    #[inline]
     pub fn log_end(&self) -> Offset {
         self.core.end()
     }
 
     /// Everything before it survives a crash of the machine.
+    #[inline]
     pub fn flushed_end(&self) -> Offset {
         Offset::new(self.core.flushed.load(Ordering::Acquire))
     }
@@ -259,6 +263,7 @@ impl Log {
     }
 
     /// The configs in force.
+    #[inline]
     pub fn config(&self) -> Arc<LogConfig> {
         Arc::clone(&self.config.read())
     }
@@ -284,6 +289,7 @@ impl Log {
     }
 
     /// Whether it takes no appends any more.
+    #[inline]
     pub fn is_closed(&self) -> bool {
         self.core.closed.load(Ordering::Acquire)
     }
@@ -309,6 +315,7 @@ impl Log {
     ///
     /// # Errors
     /// `Sequence`, `NotNext`, `Full`, `Closed`, and errors that take the directory offline.
+    #[inline]
     pub fn append_as_leader(
         &self,
         batch: Batch,

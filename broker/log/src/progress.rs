@@ -35,6 +35,7 @@ impl Core {
         }
     }
 
+    #[inline]
     pub(super) fn end(&self) -> Offset {
         Offset::new(self.end.load(Ordering::Acquire))
     }

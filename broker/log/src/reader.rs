@@ -108,26 +108,31 @@ impl Records for LogSlice {
 
 impl LogSlice {
     /// The file.
+    #[inline]
     pub fn file(&self) -> &Arc<dyn DiskFile> {
         &self.file
     }
 
     /// Where the range begins in it, in bytes.
+    #[inline]
     pub const fn position(&self) -> u64 {
         self.position
     }
 
     /// Its bytes.
+    #[inline]
     pub const fn len(&self) -> usize {
         self.len
     }
 
     /// Whether it has no bytes.
+    #[inline]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// Whether it ends at a limit of bytes or at the end of a segment, with readable records behind it.
+    #[inline]
     pub const fn has_more(&self) -> bool {
         self.has_more
     }

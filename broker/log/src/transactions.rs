@@ -39,6 +39,7 @@ impl Log {
     }
 
     /// The producer state. Appends and reads wait while it is held.
+    #[inline]
     pub fn producers(&self) -> impl Deref<Target = Producers> + '_ {
         self.producers.lock()
     }
@@ -49,11 +50,13 @@ impl Log {
     }
 
     /// See [`Producers::replicated`].
+    #[inline]
     pub fn replicated(&self, high_watermark: Offset) {
         self.producers.lock().replicated(high_watermark);
     }
 
     /// See [`Producers::last_stable_offset`]; never before the log start.
+    #[inline]
     pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
         self.producers.lock().last_stable_offset(high_watermark).max(self.log_start())
     }

@@ -368,6 +368,7 @@ impl Journal {
     }
 
     /// Whether an appender should go on; if not, it waits for [`Journal::when_room`].
+    #[inline]
     pub fn has_room(&self) -> bool {
         !self.shared.crowded.load(Ordering::Relaxed)
     }

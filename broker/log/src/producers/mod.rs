@@ -70,17 +70,20 @@ impl Producers {
     }
 
     /// One producer's state.
+    #[inline]
     pub fn state(&self, id: ProducerId) -> Option<&ProducerState> {
         self.states.get(&id)
     }
 
     /// Whether the log has the record of this sequence, of the producer and epoch of `header`.
+    #[inline]
     pub fn has(&self, header: &BatchHeader, sequence: Sequence) -> bool {
         let state = self.state(header.producer_id);
         state.is_some_and(|state| precedes(sequence, state.expected(header.producer_epoch)))
     }
 
     /// Whether the log lacks records that the batch's producer has numbered before it.
+    #[inline]
     pub fn has_gap_before(&self, header: &BatchHeader) -> bool {
         let state = self.state(header.producer_id);
         let expected = state.map_or(Sequence::new(0), |state| state.expected(header.producer_epoch));
@@ -97,6 +100,7 @@ impl Producers {
     }
 
     /// Whether appending the batch would open a transaction, which the transaction coordinator has to allow.
+    #[inline]
     pub fn needs_verification(&self, header: &BatchHeader) -> bool {
         header.is_transactional()
             && match self.check(header) {

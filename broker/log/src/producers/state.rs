@@ -137,6 +137,7 @@ pub enum SequenceError {
 }
 
 /// Whether `later` comes behind `first`; sequences begin at 0 again behind the largest.
+#[inline]
 pub fn precedes(first: Sequence, later: Sequence) -> bool {
     let ahead = later.raw().wrapping_sub(first.raw()) & i32::MAX;
     ahead != 0 && ahead < i32::MAX / 2
