@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use loggos_broker::disk_health::Backoff;
+use loggos_broker::disk_health::DISK_FAULT;
 use loggos_broker::{Broker, BrokerHandle, BrokerOptions};
 use loggos_coordinator::{CoordinatorHandle, DriverError, LedgerError};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
@@ -310,6 +311,5 @@ impl Parts {
 }
 
 fn show_coordinator_failure(has_failed: bool) {
-    metrics::gauge!("loggos_disk_fault", "role" => "coordinator", "cause" => DiskState::Failed.name())
-        .set(u8::from(has_failed));
+    DISK_FAULT.with([("role", "coordinator"), ("cause", DiskState::Failed.name())]).set(u8::from(has_failed));
 }

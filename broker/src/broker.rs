@@ -44,6 +44,18 @@ use crate::security::{Security, SecurityConfig};
 use crate::server::{Descriptors, Listeners, OpenConnections};
 use crate::transaction::{Peers, Transactions};
 
+loggos_metrics::declare! {
+    PARTITIONS: Gauge(Count) = "loggos_broker_partitions", "Partitions of which this broker keeps a replica";
+    PARTITIONS_LED: Gauge(Count) = "loggos_broker_partitions_led", "Partitions that this broker leads";
+    LOG_BYTES: Gauge(Bytes) = "loggos_broker_log_bytes", "Bytes of all logs that this broker keeps";
+    REPLICA_LAG_RECORDS: Gauge(Count) = "loggos_replica_lag_records",
+        "Records that the slowest follower lacks, summed over the partitions led here";
+    JOURNAL_USED_RATIO: Gauge(Number) = "loggos_journal_used_ratio",
+        "The share of the commit journal that awaits a checkpoint; at 1, appends wait";
+    DIRECT_WRITE_FALLBACKS_TOTAL: Counter(Count) = "loggos_direct_write_fallbacks_total",
+        "Direct writes that had to go through the page cache";
+}
+
 /// How long a start waits for its partitions to have their leaders.
 const SETTLE_DEADLINE: Duration = Duration::from_secs(10);
 /// Pause before something that the disk or the registry refused is tried again.
@@ -479,12 +491,12 @@ fn set_gauges(table: &Table) {
     let partitions = table.all();
     let bytes: u64 = partitions.iter().map(|partition| partition.log().size()).sum();
     let leading = partitions.iter().filter(|partition| partition.leads()).count();
-    metrics::gauge!("loggos_broker_partitions").set(partitions.len() as f64);
-    metrics::gauge!("loggos_broker_partitions_led").set(leading as f64);
-    metrics::gauge!("loggos_broker_log_bytes").set(bytes as f64);
+    PARTITIONS.set(partitions.len() as f64);
+    PARTITIONS_LED.set(leading as f64);
+    LOG_BYTES.set(bytes as f64);
     cleaner::set_gauges(&partitions);
     let lag: i64 = partitions.iter().map(|partition| partition.replica_lag()).sum();
-    metrics::gauge!("loggos_replica_lag_records").set(lag as f64);
-    metrics::gauge!("loggos_journal_used_ratio").set(table.dir().journal_used());
-    metrics::counter!("loggos_direct_write_fallbacks_total").absolute(direct_write_fallbacks());
+    REPLICA_LAG_RECORDS.set(lag as f64);
+    JOURNAL_USED_RATIO.set(table.dir().journal_used());
+    DIRECT_WRITE_FALLBACKS_TOTAL.set(direct_write_fallbacks());
 }

@@ -18,6 +18,17 @@ use crate::log::{CleanerResources, LogError};
 use crate::metadata::{Metadata, View};
 use crate::partition::{Partition, Table};
 
+loggos_metrics::declare! {
+    COMPACTION_READ_BYTES_TOTAL: Counter(Bytes) = "loggos_compaction_read_bytes_total",
+        "Bytes that the cleaner has read";
+    COMPACTION_DIRTY_BYTES: Gauge(Bytes) = "loggos_compaction_dirty_bytes",
+        "Bytes of compacted topics that are not compacted yet";
+    COMPACTION_FAILED_PARTITIONS: Gauge(Count) = "loggos_compaction_failed_partitions",
+        "Replicas whose last compaction failed";
+    COMPACTION_OLDEST_DIRTY_SECONDS: Gauge(Seconds) = "loggos_compaction_oldest_dirty_seconds",
+        "Age of the oldest record that is not compacted yet";
+}
+
 /// How long a round waits for the checkpoint that its passes need.
 const CHECKPOINT_DEADLINE: Duration = Duration::from_secs(10);
 const CHECKPOINT_POLL: Duration = Duration::from_millis(20);
@@ -134,7 +145,7 @@ fn erase(table: &Table, mut partitions: Vec<Arc<Partition>>) {
 fn throttle(table: &Table) -> impl FnMut(usize) {
     let mut last_read = Instant::now();
     move |bytes| {
-        metrics::counter!("loggos_compaction_read_bytes_total").increment(bytes as u64);
+        COMPACTION_READ_BYTES_TOTAL.increment(bytes as u64);
         thread::sleep(read_time(&table.configs(), bytes).saturating_sub(last_read.elapsed()));
         last_read = Instant::now();
     }
@@ -153,7 +164,7 @@ pub fn set_gauges(partitions: &[Arc<Partition>]) {
     let failed = statuses.iter().filter(|status| status.failure.is_some()).count();
     let oldest = statuses.iter().filter_map(|status| status.dirty_since).min();
     let age_ms = oldest.map_or(0, |oldest| clock::now().raw().saturating_sub(oldest.raw()));
-    metrics::gauge!("loggos_compaction_dirty_bytes").set(dirty_bytes as f64);
-    metrics::gauge!("loggos_compaction_failed_partitions").set(failed as f64);
-    metrics::gauge!("loggos_compaction_oldest_dirty_seconds").set(age_ms as f64 / 1000.0);
+    COMPACTION_DIRTY_BYTES.set(dirty_bytes as f64);
+    COMPACTION_FAILED_PARTITIONS.set(failed as f64);
+    COMPACTION_OLDEST_DIRTY_SECONDS.set(age_ms as f64 / 1000.0);
 }

@@ -13,6 +13,12 @@ use crate::config::topic_key;
 use crate::metadata::{Metadata, PartitionView, TopicView, View};
 use crate::partition::Table;
 
+loggos_metrics::declare! {
+    PARTITIONS: Gauge(Count) = "loggos_partitions",
+        "Partitions by state: those that this broker leads, to be summed; no_leader are the cluster's, of \
+         which each broker tells";
+}
+
 /// How often the numbers are set when nothing changes.
 const EVERY: Duration = Duration::from_secs(5);
 /// After a change others follow: elections, above all.
@@ -166,7 +172,7 @@ fn show_states(states: &States) {
         ("not_preferred", states.not_preferred),
         ("no_leader", states.no_leader.len()),
     ] {
-        metrics::gauge!("loggos_partitions", "state" => state).set(count as f64);
+        PARTITIONS.with([("state", state)]).set(count as f64);
     }
 }
 

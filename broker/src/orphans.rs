@@ -11,6 +11,13 @@ use crate::log::ProducerState;
 use crate::partition::{Partition, Table};
 use crate::transaction::{OpenTransaction, Outcome, Participant, Producer, Transactions};
 
+loggos_metrics::declare! {
+    TRANSACTIONS_OVERDUE: Gauge(Count) = "loggos_transactions_overdue",
+        "Transactions open for longer than transaction.max.timeout.ms in partitions led here";
+    TRANSACTIONS_ORPHANED_TOTAL: Counter(Count) = "loggos_transactions_orphaned_total",
+        "Transactions that a partition leader ended because no coordinator would";
+}
+
 /// The bounds of the pause between checks, which is otherwise `transaction.max.timeout.ms`.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
@@ -28,7 +35,7 @@ pub(crate) async fn run(table: Arc<Table>, transactions: Arc<Transactions>) {
         let limit = table.configs().duration("transaction.max.timeout.ms");
         tokio::time::sleep(limit.clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
         let overdue = opened_before(&table, Timestamp::new(clock::now().raw() - limit.as_millis() as i64));
-        metrics::gauge!("loggos_transactions_overdue").set(overdue.len() as f64);
+        TRANSACTIONS_OVERDUE.set(overdue.len() as f64);
         if overdue.is_empty() {
             continue;
         }
@@ -74,7 +81,7 @@ impl Overdue {
         let (topic, partition, producer) = (self.partition.topic(), self.partition.id(), self.producer_id);
         match self.partition.end_orphan(producer, &self.state, outcome == Outcome::Commit) {
             Ok(()) => {
-                metrics::counter!("loggos_transactions_orphaned_total").increment(1);
+                TRANSACTIONS_ORPHANED_TOTAL.increment(1);
                 let (epoch, first_offset) = (self.state.epoch, self.state.first_offset().map(Offset::raw));
                 tracing::warn!(%topic, %partition, %producer, %epoch, first_offset, ?outcome, "ended an orphaned transaction; read_committed consumers can go on");
             }

@@ -8,6 +8,13 @@ use std::time::{Duration, Instant};
 use loggos_protocol::kafka::ErrorCode;
 use parking_lot::Mutex;
 
+loggos_metrics::declare! {
+    REQUESTS_REFUSED_TOTAL: Counter(Count) = "loggos_requests_refused_total",
+        "Requests that a limit or a setting refused, by error code; the log names the clients";
+    CONNECTIONS_REFUSED_TOTAL: Counter(Count) = "loggos_connections_refused_total",
+        "Kafka clients that were refused, by reason; the log names them";
+}
+
 /// One line for each kind and address in so long.
 const QUIET: Duration = Duration::from_secs(60);
 /// Lines of all kinds and addresses in that time.
@@ -157,10 +164,10 @@ static LIMITER: Mutex<RateLimiter> =
 /// Says why a client is refused, unless that was said a moment ago. `name` is what it calls itself.
 pub fn tell(client: SocketAddr, name: Option<&str>, reason: &Reason) {
     let family = match reason.kind {
-        Kind::Answer(_) => "loggos_requests_refused_total",
-        _ => "loggos_connections_refused_total",
+        Kind::Answer(_) => &REQUESTS_REFUSED_TOTAL,
+        _ => &CONNECTIONS_REFUSED_TOTAL,
     };
-    metrics::counter!(family, "reason" => reason.kind.name()).increment(1);
+    family.with([("reason", reason.kind.name())]).increment(1);
     let Some(left_out) = LIMITER.lock().note(Instant::now(), reason.kind, client.ip()) else { return };
     let name = name.map(|name| name.chars().take(NAME_MAX).collect::<String>());
     let client_id = name.as_ref().map(tracing::field::debug);

@@ -24,6 +24,14 @@ use crate::log::{LogError, ScrubPosition, Scrubbed};
 use crate::metadata::Metadata;
 use crate::partition::{Partition, Supplied, Table};
 
+loggos_metrics::declare! {
+    SCRUBBED_BYTES: Counter(Bytes) = "loggos_broker_scrubbed_bytes",
+        "Bytes of logs that were read again to find damage";
+    CORRUPT_PARTITIONS: Gauge(Count) = "loggos_broker_corrupt_partitions",
+        "Partitions whose replica on this broker has corrupt or missing offsets";
+    MENDED: Counter(Count) = "loggos_broker_mended", "Repairs of corrupt logs";
+}
+
 /// Bytes read or fetched at once.
 const PIECE_BYTES: usize = 1 << 20;
 /// A smaller read counts as so many bytes against the rate: it costs the disk and the broker as much.
@@ -95,7 +103,7 @@ impl Scrubber {
             match scrubbed.await {
                 Ok(Ok(Scrubbed::Whole { next, bytes })) => {
                     at = next;
-                    metrics::counter!("loggos_broker_scrubbed_bytes").increment(bytes as u64);
+                    SCRUBBED_BYTES.increment(bytes as u64);
                     let cost = bytes.max(READ_COST_BYTES) as f64;
                     tokio::time::sleep(Duration::from_secs_f64(cost / rate as f64)).await;
                 }
@@ -163,7 +171,7 @@ impl Repairer {
                 self.table.look_again_at(&partitions);
             }
             partitions.retain(|partition| !partition.log().holes().is_empty());
-            metrics::gauge!("loggos_broker_corrupt_partitions").set(partitions.len() as f64);
+            CORRUPT_PARTITIONS.set(partitions.len() as f64);
             if !partitions.is_empty() && Instant::now() >= report_at {
                 partitions.iter().for_each(|partition| report(partition));
                 report_at = Instant::now() + REPORT_EVERY;
@@ -202,7 +210,7 @@ impl Repairer {
         let (topic, partition) = (partition.topic(), partition.id());
         match repaired.await {
             Ok(Ok(true)) => {
-                metrics::counter!("loggos_broker_mended").increment(1);
+                MENDED.increment(1);
                 tracing::warn!(%topic, %partition, "repaired a corrupt log");
             }
             Ok(Ok(false) | Err(LogError::Closed)) | Err(_) => {}

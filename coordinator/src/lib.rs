@@ -56,4 +56,3 @@ pub fn fuzz_peer_handshake(frame: bytes::Bytes) {
     let _ = (Hello::decode(frame.clone()), Welcome::decode(frame.clone()));
     let _ = (Question::decode(frame.clone()), Answer::decode(frame));
 }
-pub use crate::metrics::METRICS;

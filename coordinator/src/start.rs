@@ -21,7 +21,6 @@ use crate::driver::{
 };
 use crate::error::{CoordinatorError, DriverError, LedgerError};
 use crate::ledger::{Identity, IdentityFile, Ledger, Memory, refuse_old_layout, refuse_superseded};
-use crate::metrics;
 use crate::operator::Operator;
 use crate::paxos::ballot::{Ballot, ServerId};
 use crate::paxos::engine::Engine;
@@ -119,7 +118,6 @@ impl Coordinator {
             client: clients.as_ref().map(|_| options.client_listen),
             zone: options.zone.clone(),
         };
-        metrics::describe();
         let info = listening.info(&options, file.get());
         let exchange = Arc::new(prepare_exchange(trust, &options, file.get(), clients.is_none()).await?);
         let state = RwLock::new(ListenerState::Joining(Box::new(info.clone())));

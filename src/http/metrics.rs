@@ -2,10 +2,21 @@
 
 use std::path::Path;
 
-use metrics::gauge;
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use loggos_metrics::{Descriptor, Kind, Unit};
+use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
-use super::metrics_help;
+loggos_metrics::declare! {
+    BUILD_INFO: Gauge(Number) = "loggos_build_info", "Always 1; the label is the version that runs";
+    CPU_SECONDS_TOTAL: Counter(Seconds) = "process_cpu_seconds_total", "CPU time of this process";
+    RESIDENT_MEMORY_BYTES: Gauge(Bytes) = "process_resident_memory_bytes",
+        "Memory of this process that is in RAM";
+    OPEN_FDS: Gauge(Count) = "process_open_fds", "Files and connections that this process has open";
+    MAX_FDS: Gauge(Count) = "process_max_fds", "Files and connections that this process may have open";
+    START_TIME_SECONDS: Gauge(Seconds) = "process_start_time_seconds",
+        "When this process began, in seconds since 1970";
+    DISK_BYTES: Gauge(Bytes) = "loggos_disk_bytes",
+        "The file system of the data directory: its size (total), and what is free of it";
+}
 
 /// Upper bounds of the latency histograms, in seconds: from a write in cache to a stalled disk.
 const LATENCY_BUCKETS_SECONDS: [f64; 13] =
@@ -14,16 +25,29 @@ const LATENCY_BUCKETS_SECONDS: [f64; 13] =
 const COUNT_BUCKETS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 1024.0, 4096.0];
 
 /// Installs the recorder behind `/metrics`. Before anything is counted: what comes earlier is lost.
-pub fn install() -> Result<PrometheusHandle, String> {
-    let recorder = PrometheusBuilder::new()
-        .set_buckets(&COUNT_BUCKETS)
-        .and_then(|builder| {
-            builder.set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &LATENCY_BUCKETS_SECONDS)
-        })
-        .and_then(PrometheusBuilder::install_recorder)
-        .map_err(|error| format!("can't record metrics: {error}"))?;
-    metrics_help::describe();
+pub fn install() -> Result<PrometheusHandle, BuildError> {
+    let declared = loggos_metrics::declared();
+    let latencies =
+        declared.iter().filter(|metric| (metric.kind, metric.unit) == (Kind::Histogram, Unit::Seconds));
+    let mut builder = PrometheusBuilder::new().set_buckets(&COUNT_BUCKETS)?;
+    for metric in latencies {
+        builder = builder
+            .set_buckets_for_metric(Matcher::Full(metric.name.to_owned()), &LATENCY_BUCKETS_SECONDS)?;
+    }
+    let recorder = builder.install_recorder()?;
+    for metric in declared {
+        // The recorder keeps one text for a name, whatever its kind.
+        metrics::describe_gauge!(metric.name, metric.help);
+    }
     Ok(recorder)
+}
+
+/// The name and HELP text of each metric, for `loggos metrics`. Those of `/metrics/kafka` are kafka_exporter's.
+pub fn list() -> String {
+    let mut all = loggos_metrics::declared();
+    all.retain(|metric| !metric.name.starts_with("kafka_"));
+    let width = all.iter().map(|metric| metric.name.len()).max().unwrap_or(0);
+    all.into_iter().map(|Descriptor { name, help, .. }| format!("{name:width$}  {help}\n")).collect()
 }
 
 /// All metrics in Prometheus' text format.
@@ -33,27 +57,42 @@ pub fn render(recorder: &PrometheusHandle, data_dir: Option<&Path>) -> String {
         record_disk(dir);
     }
     recorder.run_upkeep();
-    metrics_help::complete(&(metrics_help::suffix_counters(&recorder.render()) + &processor_time()))
+    suffix_counters(&recorder.render()) + &processor_time()
+}
+
+/// Gives counters the suffix `_total`. A released name without it stays too, as an untyped metric.
+fn suffix_counters(exposition: &str) -> String {
+    let family = |text: &str| {
+        let counter = text.lines().find_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"));
+        match counter.filter(|name| !name.ends_with("_total")) {
+            Some(name) => {
+                text.replace(&format!("{name} counter"), &format!("{name} untyped"))
+                    + &text.replace(name, &format!("{name}_total"))
+            }
+            None => text.to_owned(),
+        }
+    };
+    exposition.split_inclusive("\n\n").map(family).collect()
 }
 
 /// Memory and descriptors, as the kernel counts them.
 fn record_process() {
-    gauge!("loggos_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
+    BUILD_INFO.with([("version", env!("CARGO_PKG_VERSION"))]).set(1.0);
     let page_bytes = rustix::param::page_size() as u64;
     let resident_pages = std::fs::read_to_string("/proc/self/statm")
         .ok()
         .and_then(|text| text.split_ascii_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok()));
     if let Some(pages) = resident_pages {
-        gauge!("process_resident_memory_bytes").set((pages * page_bytes) as f64);
+        RESIDENT_MEMORY_BYTES.set((pages * page_bytes) as f64);
     }
     if let Ok(descriptors) = std::fs::read_dir("/proc/self/fd") {
-        gauge!("process_open_fds").set(descriptors.count() as f64);
+        OPEN_FDS.set(descriptors.count() as f64);
     }
     if let Some(most) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
-        gauge!("process_max_fds").set(most as f64);
+        MAX_FDS.set(most as f64);
     }
     if let Some((_, began)) = times() {
-        gauge!("process_start_time_seconds").set(began);
+        START_TIME_SECONDS.set(began);
     }
 }
 
@@ -62,15 +101,17 @@ fn record_disk(dir: &Path) {
     let Ok(disk) = rustix::fs::statvfs(dir) else { return };
     let dir = dir.display().to_string();
     for (kind, blocks) in [("total", disk.f_blocks), ("free", disk.f_bavail)] {
-        gauge!("loggos_disk_bytes", "dir" => dir.clone(), "kind" => kind)
+        DISK_BYTES
+            .with([("dir", dir.clone()), ("kind", kind.to_owned())])
             .set((blocks * disk.f_frsize) as f64);
     }
 }
 
 /// A counter with fractions, which the recorder has none of.
 fn processor_time() -> String {
+    let Descriptor { name, help, .. } = CPU_SECONDS_TOTAL.descriptor;
     times().map_or_else(String::new, |(used, _)| {
-        format!("# HELP process_cpu_seconds_total CPU time of this process\n# TYPE process_cpu_seconds_total counter\nprocess_cpu_seconds_total {used:.2}\n\n")
+        format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {used:.2}\n\n")
     })
 }
 
@@ -84,4 +125,19 @@ fn times() -> Option<(f64, f64)> {
     let boot: f64 = boot.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
     let second = rustix::param::clock_ticks_per_second() as f64;
     Some(((ticks(11)? + ticks(12)?) / second, boot + ticks(19)? / second))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_counter_without_the_suffix_gets_both_names() {
+        let suffixed = "# TYPE ab_total counter\nab_total 2\n\n";
+        assert_eq!(
+            suffix_counters("# TYPE ab counter\nab 2\n\n"),
+            format!("# TYPE ab untyped\nab 2\n\n{suffixed}")
+        );
+        assert_eq!(suffix_counters(suffixed), suffixed);
+    }
 }

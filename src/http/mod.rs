@@ -5,13 +5,12 @@
 //! | `routes` | the server; `/`, `/metrics`, `/healthz` (the process answers), `/readyz` (it serves clients), `/status` |
 //! | `coordinator_routes`, `origin_check` | `/commands/*`, and its protection from foreign web pages |
 //! | `listener`, `login` | TLS; who calls, and whether they may |
-//! | `metrics`, `metrics_help` | the body of `/metrics`, and its HELP texts |
+//! | `metrics` | the body of `/metrics` |
 
 pub mod coordinator_routes;
 mod listener;
 mod login;
-mod metrics;
-pub mod metrics_help;
+pub mod metrics;
 mod origin_check;
 mod routes;
 

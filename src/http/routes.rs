@@ -146,7 +146,7 @@ struct Shared {
 impl Shared {
     fn new(data_dir: Option<PathBuf>) -> Result<Self, String> {
         Ok(Self {
-            metrics: metrics::install()?,
+            metrics: metrics::install().map_err(|error| format!("can't record metrics: {error}"))?,
             ready: Readiness::default(),
             guard: Arc::default(),
             role: Slot::default(),

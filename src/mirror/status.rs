@@ -5,8 +5,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use loggos_protocol::ids::{Offset, TopicPartition};
-use metrics::{counter, gauge};
 use serde::Serialize;
+
+loggos_metrics::declare! {
+    RECORDS_TOTAL: Counter(Count) = "loggos_mirror_records_total", "Records that the target has acknowledged";
+    PAUSED_PARTITIONS: Gauge(Count) = "loggos_mirror_paused_partitions",
+        "Partitions that are not being mirrored; /status says why";
+    LAG_RECORDS: Gauge(Count) = "loggos_mirror_lag_records",
+        "Records of a partition that aren't mirrored yet";
+}
 
 /// How often the progress bar is updated.
 const DRAW_INTERVAL: Duration = Duration::from_millis(250);
@@ -31,7 +38,7 @@ pub struct Status {
 impl Status {
     /// Records that the target has acknowledged.
     pub fn count(records: u64) {
-        counter!("loggos_mirror_records_total").increment(records);
+        RECORDS_TOTAL.increment(records);
     }
 
     /// Where a source's partitions are: mirrored up to here, the source's end, and why one is paused. Those that aren't
@@ -54,7 +61,7 @@ impl Status {
             shown.insert(place.to_string(), progress);
         }
         let paused = shown.values().filter(|progress| progress.paused.is_some()).count();
-        gauge!("loggos_mirror_paused_partitions", "source" => source.to_owned()).set(paused as f64);
+        PAUSED_PARTITIONS.with([("source", source.to_owned())]).set(paused as f64);
         let mut sources = self.sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let before = sources.insert(source.to_owned(), shown).unwrap_or_default();
         let shown = &sources[source];
@@ -93,6 +100,5 @@ impl Status {
 }
 
 fn lag_of(source: &str, place: &str, lag: i64) {
-    let labels = [("source", source.to_owned()), ("partition", place.to_owned())];
-    gauge!("loggos_mirror_lag_records", &labels).set(lag as f64);
+    LAG_RECORDS.with([("source", source.to_owned()), ("partition", place.to_owned())]).set(lag as f64);
 }

@@ -3,29 +3,31 @@
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 
+use loggos_metrics::{Descriptor, Kind, Metric};
+
 /// The names and values of a series' labels.
 pub type Labels<'a> = [(&'a str, &'a str)];
 
 /// The lines of each family.
 #[derive(Default)]
-pub struct Exposition(BTreeMap<&'static str, String>);
+pub struct Exposition(BTreeMap<&'static str, (Descriptor, String)>);
 
 impl Exposition {
-    /// Adds a sample. A family is a counter if its name ends in `_total`, and a gauge otherwise.
-    pub fn add(&mut self, family: &'static str, labels: &Labels<'_>, value: impl Display) {
-        let _ = writeln!(self.begin(family, labels), " {value}");
+    /// Adds a sample of a counter or a gauge.
+    pub fn add<H>(&mut self, family: &Metric<H>, labels: &Labels<'_>, value: impl Display) {
+        let _ = writeln!(self.begin(family.descriptor, labels), " {value}");
     }
 
     /// Adds a sample if its value is known.
-    pub fn add_known(&mut self, family: &'static str, labels: &Labels<'_>, value: Option<impl Display>) {
+    pub fn add_known<H>(&mut self, family: &Metric<H>, labels: &Labels<'_>, value: Option<impl Display>) {
         if let Some(value) = value {
             self.add(family, labels, value);
         }
     }
 
-    fn begin(&mut self, family: &'static str, labels: &Labels<'_>) -> &mut String {
-        let lines = self.0.entry(family).or_default();
-        lines.push_str(family);
+    fn begin(&mut self, family: Descriptor, labels: &Labels<'_>) -> &mut String {
+        let (_, lines) = self.0.entry(family.name).or_insert((family, String::new()));
+        lines.push_str(family.name);
         for (index, (name, value)) in labels.iter().enumerate() {
             lines.extend([if index == 0 { "{" } else { "," }, name, "=\""]);
             for character in value.chars() {
@@ -39,15 +41,12 @@ impl Exposition {
         lines
     }
 
-    /// The text, with each family's HELP from `meanings`.
-    pub fn finish(self, meanings: &[(&str, &str)]) -> String {
+    /// The text of all families.
+    pub fn finish(self) -> String {
         let mut text = String::new();
-        for (family, lines) in self.0 {
-            if let Some((_, meaning)) = meanings.iter().find(|(name, _)| *name == family) {
-                let _ = writeln!(text, "# HELP {family} {meaning}");
-            }
-            let kind = if family.ends_with("_total") { "counter" } else { "gauge" };
-            let _ = writeln!(text, "# TYPE {family} {kind}\n{lines}");
+        for (Descriptor { name, kind, help, .. }, lines) in self.0.into_values() {
+            let kind = if kind == Kind::Counter { "counter" } else { "gauge" };
+            let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{lines}");
         }
         text
     }

@@ -11,6 +11,32 @@ use super::exposition::Exposition;
 use crate::inspect::model::group::Group;
 use crate::inspect::model::stuck;
 
+loggos_metrics::declare! {
+    RECORDS_IN_TOTAL: Counter(Count) = "loggos_records_in_total",
+        "Records that were appended to partitions led here";
+    BYTES_IN_TOTAL: Counter(Bytes) = "loggos_bytes_in_total",
+        "Bytes of the batches that producers wrote to a topic";
+    BYTES_OUT_TOTAL: Counter(Bytes) = "loggos_bytes_out_total",
+        "Bytes of the batches that consumers fetched from a topic";
+    LOG_BYTES: Gauge(Bytes) = "loggos_log_bytes", "Bytes of a topic's logs that this broker keeps";
+    REPLICATION_BYTES_OUT_TOTAL: Counter(Bytes) = "loggos_replication_bytes_out_total",
+        "Bytes of the batches that followers fetched";
+    CLIENTS: Gauge(Count) = "loggos_clients", "Connections by the client library that they name";
+    CLIENT_METRIC: Gauge(Number) = "loggos_client_metric",
+        "The latest value that clients of this id have pushed (KIP-714)";
+    GROUP_MEMBERS: Gauge(Count) = "loggos_group_members", "Members of a group";
+    GROUP_REBALANCES_TOTAL: Counter(Count) = "loggos_group_rebalances_total",
+        "Rebalances of a group since this broker became its coordinator";
+    GROUP_STUCK: Gauge(Number) = "loggos_group_stuck",
+        "1 while a group is stuck for this reason; `loggos group describe` explains it";
+    GROUP_LAG_RECORDS: Gauge(Count) = "loggos_group_lag_records",
+        "Offsets between a group's commits and the ends of a topic's partitions";
+    GROUP_LAG_RECORDS_MAX: Gauge(Count) = "loggos_group_lag_records_max",
+        "The lag of the partition in which a group lags most";
+    GROUP_LAG_SECONDS: Gauge(Seconds) = "loggos_group_lag_seconds",
+        "The age of the oldest record at which a group stands in a topic";
+}
+
 /// Topics with series of their own.
 const TOPICS_MAX: usize = 1000;
 /// Groups, and pairs of a group and a topic, with series. Those that are stuck or lag most have them.
@@ -31,12 +57,12 @@ pub fn add_traffic(out: &mut Exposition, totals: &Totals) {
     }
     for (name, TopicTotals { traffic, log_bytes }) in labelled {
         let labels = [("topic", name)];
-        out.add("loggos_records_in_total", &labels, traffic.records_in);
-        out.add("loggos_bytes_in_total", &labels, traffic.bytes_in);
-        out.add("loggos_bytes_out_total", &labels, traffic.bytes_out);
-        out.add("loggos_log_bytes", &labels, log_bytes);
+        out.add(&RECORDS_IN_TOTAL, &labels, traffic.records_in);
+        out.add(&BYTES_IN_TOTAL, &labels, traffic.bytes_in);
+        out.add(&BYTES_OUT_TOTAL, &labels, traffic.bytes_out);
+        out.add(&LOG_BYTES, &labels, log_bytes);
     }
-    out.add("loggos_replication_bytes_out_total", &[], totals.traffic.replication_bytes_out);
+    out.add(&REPLICATION_BYTES_OUT_TOTAL, &[], totals.traffic.replication_bytes_out);
 }
 
 pub fn add_clients(out: &mut Exposition, clients: &[ClientFacts]) {
@@ -48,14 +74,14 @@ pub fn add_clients(out: &mut Exposition, clients: &[ClientFacts]) {
         *connections.entry(if has_room { library } else { [OTHERS; 2] }).or_default() += client.connections;
     }
     for ([software, version], count) in connections {
-        out.add("loggos_clients", &[("software", software), ("version", version)], count);
+        out.add(&CLIENTS, &[("software", software), ("version", version)], count);
     }
 }
 
 pub fn add_pushed(out: &mut Exposition, clients: &BTreeMap<String, Values>) {
     let values = clients.iter().flat_map(|(id, values)| values.iter().map(move |value| (id, value)));
     for (id, (metric, value)) in values.take(PUSHED_MAX) {
-        out.add("loggos_client_metric", &[("client_id", id), ("metric", metric)], value);
+        out.add(&CLIENT_METRIC, &[("client_id", id), ("metric", metric)], value);
     }
 }
 
@@ -65,18 +91,18 @@ pub fn add_groups(out: &mut Exposition, groups: &mut [Group]) {
     });
     for group in groups.iter().take(GROUPS_MAX) {
         let label = ("group", group.summary.group.as_str());
-        out.add("loggos_group_members", &[label], group.members.len());
-        out.add_known("loggos_group_rebalances_total", &[label], group.rebalances);
+        out.add(&GROUP_MEMBERS, &[label], group.members.len());
+        out.add_known(&GROUP_REBALANCES_TOTAL, &[label], group.rebalances);
         for reason in stuck::reasons(group) {
-            out.add("loggos_group_stuck", &[label, ("reason", reason)], 1);
+            out.add(&GROUP_STUCK, &[label, ("reason", reason)], 1);
         }
     }
     let lags =
         groups.iter().flat_map(|group| group.lag_by_topic().map(move |(topic, lag)| (group, topic, lag)));
     for (group, topic, lag) in lags.take(GROUPS_MAX) {
         let labels = [("group", group.summary.group.as_str()), ("topic", topic.as_str())];
-        out.add("loggos_group_lag_records", &labels, lag.records);
-        out.add("loggos_group_lag_records_max", &labels, lag.records_max);
-        out.add_known("loggos_group_lag_seconds", &labels, lag.seconds);
+        out.add(&GROUP_LAG_RECORDS, &labels, lag.records);
+        out.add(&GROUP_LAG_RECORDS_MAX, &labels, lag.records_max);
+        out.add_known(&GROUP_LAG_SECONDS, &labels, lag.seconds);
     }
 }

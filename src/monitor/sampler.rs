@@ -12,7 +12,6 @@ use tokio::time::sleep;
 
 use super::exposition::Exposition;
 use super::families;
-use crate::http::metrics_help::MEANINGS;
 use crate::inspect::model::group::Group;
 use crate::inspect::{Inspector, Scope, SeenCommits};
 
@@ -39,7 +38,7 @@ impl Sampler {
         families::add_traffic(&mut out, &self.facts.totals());
         families::add_clients(&mut out, &self.facts.clients());
         families::add_pushed(&mut out, &self.facts.pushed.by_client_id());
-        out.finish(MEANINGS) + &self.group_metrics.lock()
+        out.finish() + &self.group_metrics.lock()
     }
 
     /// Samples at each multiple of the interval, as all brokers do. `connect` makes a client with a broker's rights.
@@ -69,7 +68,7 @@ impl Sampler {
     fn publish(&self, mut groups: Vec<Group>) -> Vec<Lag> {
         let mut out = Exposition::default();
         families::add_groups(&mut out, &mut groups);
-        *self.group_metrics.lock() = out.finish(MEANINGS);
+        *self.group_metrics.lock() = out.finish();
         // A chart with the lag of the available partitions is better than one that drops to zero.
         let lag = |group: Group| {
             let rows = group.partitions.iter().filter(|row| row.committed.is_some());

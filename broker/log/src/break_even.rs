@@ -12,6 +12,11 @@ use loggos_storage::disk::Disk;
 use loggos_storage::probe::AppendCost;
 use parking_lot::Mutex;
 
+loggos_metrics::declare! {
+    JOURNAL_BYPASS_THRESHOLD_BYTES: Gauge(Bytes) = "loggos_journal_bypass_threshold_bytes",
+        "The backlog from which a log bypasses the journal, as measured";
+}
+
 /// Bounds on the result, against a measurement in a bad moment.
 const BYTES_MIN: usize = 128 << 10;
 const BYTES_MAX: usize = 4 << 20;
@@ -76,8 +81,7 @@ impl BreakEven {
         if let Some(bytes) = cost.break_even_bytes() {
             self.bytes.store(bytes.clamp(BYTES_MIN, BYTES_MAX), Ordering::Relaxed);
         }
-        metrics::gauge!("loggos_journal_bypass_threshold_bytes")
-            .set(self.bytes.load(Ordering::Relaxed) as f64);
+        JOURNAL_BYPASS_THRESHOLD_BYTES.set(self.bytes.load(Ordering::Relaxed) as f64);
         (*last, *pause) = (Some(Instant::now()), (*pause * 2).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }

@@ -15,6 +15,11 @@ use crate::journal_erasure::JournalErasure;
 use crate::sync_pool::{self, SyncPool};
 use crate::{Core, Log, LogDirOptions, LogError};
 
+loggos_metrics::declare! {
+    FLUSHED_BYTES_TOTAL: Counter(Bytes) = "loggos_flushed_bytes_total",
+        "Bytes flushed through the journal, and by syncs that bypass it";
+}
+
 /// Batches go to the journal in pieces of about this size, well below its smallest file.
 const PIECE_BYTES: usize = 256 << 10;
 
@@ -38,8 +43,8 @@ pub(super) struct Commit {
     fence: Mutex<Lsn>,
     /// Bytes that have bypassed the journal since the last checkpoint.
     bypassed: AtomicUsize,
-    journalled_total: metrics::Counter,
-    bypassed_total: metrics::Counter,
+    journalled_total: loggos_metrics::Counter,
+    bypassed_total: loggos_metrics::Counter,
     /// Logs that hold something back for a time.
     watched: Mutex<Vec<Weak<Log>>>,
     /// Logs that wait for a writeback. Both lists have a log at most once.
@@ -81,8 +86,8 @@ impl Commit {
             erasure: JournalErasure::default(),
             fence: Mutex::new(fence),
             bypassed: AtomicUsize::new(0),
-            journalled_total: metrics::counter!("loggos_flushed_bytes_total", "route" => "journal"),
-            bypassed_total: metrics::counter!("loggos_flushed_bytes_total", "route" => "bypass"),
+            journalled_total: FLUSHED_BYTES_TOTAL.with([("route", "journal")]),
+            bypassed_total: FLUSHED_BYTES_TOTAL.with([("route", "bypass")]),
             watched: Mutex::default(),
             dirty: Mutex::default(),
             failed: Mutex::default(),

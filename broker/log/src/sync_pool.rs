@@ -12,6 +12,11 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::{Log, LogError};
 
+loggos_metrics::declare! {
+    SEGMENT_SYNC_SECONDS: Histogram(Seconds) = "loggos_segment_sync_seconds",
+        "The duration of one write and sync that bypasses the journal";
+}
+
 /// Syncs in flight. Each takes 2 MiB for its direct writes, and more were no faster (docs/decisions/0026).
 pub(super) const THREADS: usize = 3;
 /// Producers wait while more bytes than this wait for a sync.
@@ -63,7 +68,7 @@ impl SyncPool {
     }
 
     fn run(&self) {
-        let times = metrics::histogram!("loggos_segment_sync_seconds");
+        let times = SEGMENT_SYNC_SECONDS.handle();
         loop {
             let mut state = self.state.lock();
             self.requested.wait_while(&mut state, |state| state.queue.is_empty() && !state.is_closed);

@@ -20,6 +20,11 @@ use crate::config::Configs;
 use crate::config::files::Reloadable;
 use crate::config::scope::Scope;
 
+loggos_metrics::declare! {
+    CERTIFICATE_EXPIRES_SECONDS: Gauge(Seconds) = "loggos_certificate_expires_seconds",
+        "Seconds until the certificate in a listener's keystore expires";
+}
+
 /// A warning is logged when a certificate has no more than so many days left.
 const WARNING_DAYS: [u64; 4] = [0, 1, 7, 30];
 const DAY_SECONDS: u64 = 24 * 3600;
@@ -191,8 +196,7 @@ impl Tls {
     fn report_expiry(&self) {
         let Loaded { pair: Some(pair), warned_days, .. } = &mut *self.current.lock() else { return };
         let left = pair.not_after.duration_since(SystemTime::now()).unwrap_or(Duration::ZERO).as_secs();
-        metrics::gauge!("loggos_certificate_expires_seconds", "listener" => self.listener.clone())
-            .set(left as f64);
+        CERTIFICATE_EXPIRES_SECONDS.with([("listener", self.listener.clone())]).set(left as f64);
         let days = WARNING_DAYS.into_iter().find(|days| left <= days * DAY_SECONDS);
         if std::mem::replace(warned_days, days) != days && days.is_some() {
             let when =

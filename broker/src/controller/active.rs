@@ -18,6 +18,11 @@ use super::{balance, reassignment};
 use crate::config::{BrokerConfigs, Configs};
 use crate::metadata::{Metadata, TopicView, View};
 
+loggos_metrics::declare! {
+    ELECTIONS_TOTAL: Counter(Count) = "loggos_elections_total",
+        "Elections of partition leaders by this controller: clean, unclean, or with none_left to lead";
+}
+
 /// Pause after the registry has refused.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How often a view without news is looked through: a change that failed is tried again.
@@ -130,7 +135,7 @@ impl Controller {
             for (outcome, count) in
                 [("clean", partitions - unclean), ("unclean", unclean), ("none_left", without)]
             {
-                metrics::counter!("loggos_elections_total", "outcome" => outcome).increment(count as u64);
+                ELECTIONS_TOTAL.with([("outcome", outcome)]).increment(count as u64);
             }
             tracing::info!(partitions, without, "leaders elected");
         }

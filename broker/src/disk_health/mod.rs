@@ -26,6 +26,7 @@ use crate::metadata::{PartitionView, View};
 pub(crate) use log_starts::follow_log_starts;
 pub use monitor::{Backoff, Diagnosis, Monitor};
 pub(crate) use stepping_aside::SteppingAside;
+pub use watchdog::DISK_FAULT;
 pub(crate) use watchdog::Watchdog;
 
 /// The config that says after how long a write counts as hung.

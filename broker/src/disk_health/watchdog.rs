@@ -15,6 +15,13 @@ use tokio::sync::watch;
 use super::{Monitor, TIMEOUT_CONFIG};
 use crate::partition::Table;
 
+loggos_metrics::declare! {
+    pub DISK_FAULT: Gauge(Number) = "loggos_disk_fault",
+        "1 while the disk of this role is slow, hung, full or failed";
+    LOG_DIR_OFFLINE: Gauge(Number) = "loggos_broker_log_dir_offline",
+        "1 when the disk has failed and nothing is written until it works again";
+}
+
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 /// The network threads are blocked when no task has run for so many samples.
 const BLOCKED_SAMPLES: u32 = 15;
@@ -122,8 +129,7 @@ impl Sampler {
 
 fn set_gauges(now: DiskState) {
     for state in [DiskState::Slow, DiskState::Hung, DiskState::Full, DiskState::Failed] {
-        metrics::gauge!("loggos_disk_fault", "role" => "broker", "cause" => state.name())
-            .set(u8::from(state == now));
+        DISK_FAULT.with([("role", "broker"), ("cause", state.name())]).set(u8::from(state == now));
     }
-    metrics::gauge!("loggos_broker_log_dir_offline").set(u8::from(now == DiskState::Failed));
+    LOG_DIR_OFFLINE.set(f64::from(now == DiskState::Failed));
 }

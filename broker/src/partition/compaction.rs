@@ -13,6 +13,12 @@ use super::Partition;
 use super::replication::Fetched;
 use crate::log::{CleanerResources, CleaningBounds, LogError};
 
+loggos_metrics::declare! {
+    COMPACTION_PASSES_TOTAL: Counter(Count) = "loggos_compaction_passes_total", "Completed compaction passes";
+    COMPACTION_RECLAIMED_BYTES_TOTAL: Counter(Bytes) = "loggos_compaction_reclaimed_bytes_total",
+        "Bytes that compaction has freed";
+}
+
 /// The pause after a failed pass doubles between these bounds.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(600);
@@ -116,9 +122,8 @@ impl Partition {
         let (bytes_before, bytes_after) = (cleaned.bytes_before, cleaned.bytes_after);
         let (elapsed_ms, offset_map_full) = (began.elapsed().as_millis() as u64, cleaned.has_backlog());
         tracing::info!(topic = %self.topic, partition = %self.id, bytes_before, bytes_after, elapsed_ms, offset_map_full, "compacted a log");
-        metrics::counter!("loggos_compaction_passes_total").increment(1);
-        metrics::counter!("loggos_compaction_reclaimed_bytes_total")
-            .increment(bytes_before.saturating_sub(bytes_after));
+        COMPACTION_PASSES_TOTAL.increment(1);
+        COMPACTION_RECLAIMED_BYTES_TOTAL.increment(bytes_before.saturating_sub(bytes_after));
         Ok(Some(offset_map_full))
     }
 

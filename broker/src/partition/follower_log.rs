@@ -16,6 +16,11 @@ use super::waiters::Answer;
 use super::{Acks, Partition};
 use crate::log::LogError;
 
+loggos_metrics::declare! {
+    REPLICATION_BYTES_IN_TOTAL: Counter(Bytes) = "loggos_replication_bytes_in_total",
+        "Bytes that this broker has copied from leaders";
+}
+
 /// How often it is said that a replica can't go on.
 const LOG_EVERY_MS: i64 = 10_000;
 
@@ -28,7 +33,7 @@ impl Partition {
         let _turn = self.follows(epoch)?;
         let copied = self.log.append_as_follower(batches, now);
         let bytes: usize = batches.iter().map(Batch::len).sum();
-        metrics::counter!("loggos_replication_bytes_in_total").increment(bytes as u64);
+        REPLICATION_BYTES_IN_TOTAL.increment(bytes as u64);
         // With the disk full some of it may have gone in.
         let end = self.log.log_end();
         self.progress.change(|replication| replication.appended(end, clock::moment()));

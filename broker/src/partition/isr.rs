@@ -20,6 +20,11 @@ use super::{Partition, Table};
 use crate::features;
 use crate::metadata::{Metadata, View};
 
+loggos_metrics::declare! {
+    ISR_CHANGES_TOTAL: Counter(Count) = "loggos_isr_changes_total",
+        "Replicas that this leader removed from an ISR (shrink) or added to one (expand)";
+}
+
 /// How often the partitions are checked that wait for a follower to catch up, or for the outcome of a change.
 const LOOK: Duration = Duration::from_millis(100);
 /// All partitions are checked so many times per `replica.lag.time.max.ms`, and when a broker comes or goes.
@@ -160,7 +165,7 @@ async fn write(registry: &Registry, table: &Table, due: Vec<Due>) {
         let (before, after) = (&one.unchanged.state.isr, &one.state.state.isr);
         for (change, has, lacks) in [("shrink", before, after), ("expand", after, before)] {
             let replicas = has.iter().filter(|replica| !lacks.contains(replica)).count();
-            metrics::counter!("loggos_isr_changes_total", "change" => change).increment(replicas as u64);
+            ISR_CHANGES_TOTAL.with([("change", change)]).increment(replicas as u64);
         }
     }
     for one in &taken {

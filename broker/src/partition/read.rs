@@ -13,6 +13,11 @@ use super::replication::Fetched;
 use super::{Partition, check_epoch, code_of};
 use crate::log::{AbortedTransaction, Log, LogSlice};
 
+loggos_metrics::declare! {
+    NEAR_FETCHES: Counter(Count) = "loggos_broker_near_fetches",
+        "Consumers that were sent to a replica in their own rack";
+}
+
 /// The result of a read.
 #[derive(Debug)]
 pub struct Read {
@@ -141,7 +146,7 @@ impl Partition {
         };
         let (slice, aborted) = found.map_err(|error| self.read_error(&error))?;
         if !leads && slice.is_some() {
-            metrics::counter!("loggos_broker_near_fetches").increment(1);
+            NEAR_FETCHES.increment(1);
         }
         Ok(Read { slice, aborted, ..read })
     }

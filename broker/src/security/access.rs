@@ -15,6 +15,11 @@ use super::authorizer::{Action, Authorizer, Decision, allow_command};
 use super::identity::{Identity, Principal};
 use crate::refusal_log::{self, Kind, Reason};
 
+loggos_metrics::declare! {
+    AUTHORIZATION_DENIALS_TOTAL: Counter(Count) = "loggos_authorization_denials_total",
+        "Operations that were denied";
+}
+
 /// What becomes of the decisions about a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Enforcement {
@@ -217,7 +222,7 @@ impl Access {
             // The listener has logged that.
             Enforcement::On if self.lacks_login() => {}
             Enforcement::On => {
-                metrics::counter!("loggos_authorization_denials_total").increment(1);
+                AUTHORIZATION_DENIALS_TOTAL.increment(1);
                 let what =
                     format!("{} may not {action} ({reason})", printable(&self.principal().to_string()));
                 refusal_log::tell(

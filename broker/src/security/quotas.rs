@@ -16,6 +16,11 @@ use super::identity::Principal;
 use super::store::Store;
 use super::token_bucket::TokenBucket;
 
+loggos_metrics::declare! {
+    QUOTA_THROTTLES_TOTAL: Counter(Count) = "loggos_quota_throttles_total",
+        "Requests after which a client was over its quota";
+}
+
 /// The longest throttle time: below the 30 s after which clients give a request up.
 const THROTTLE_MAX: Duration = Duration::from_secs(25);
 /// The longest for `request_percentage`, which also delays heartbeats.
@@ -218,7 +223,7 @@ impl Throttle {
         if until > now {
             meter.throttled += until.saturating_duration_since(before.max(now));
             meter.last_throttled_ms = clock::now().raw();
-            metrics::counter!("loggos_quota_throttles_total", "quota" => quota.key()).increment(1);
+            QUOTA_THROTTLES_TOTAL.with([("quota", quota.key())]).increment(1);
         }
     }
 

@@ -11,6 +11,11 @@ use loggos_protocol::registry::record::Record;
 use loggos_registry::{Registry, clock};
 use parking_lot::Mutex;
 
+loggos_metrics::declare! {
+    AUTHORIZATION_UNENFORCED_DENIALS_TOTAL: Counter(Count) = "loggos_authorization_unenforced_denials_total",
+        "Requests that open mode served and required mode would deny";
+}
+
 /// How soon a new client is reported.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How soon new counts of known clients are.
@@ -52,8 +57,7 @@ impl Refusals {
     fn sweep(&self) -> ClientReport {
         let since = clock::now().raw() - ClientReport::REFUSALS_KEPT_MS;
         let mut tally = self.0.lock();
-        metrics::counter!("loggos_authorization_unenforced_denials_total")
-            .increment(std::mem::take(&mut tally.uncounted));
+        AUTHORIZATION_UNENFORCED_DENIALS_TOTAL.increment(std::mem::take(&mut tally.uncounted));
         tally.refusals.retain(|_, refusal| refusal.last_seen_ms > since);
         let refusals = tally.refusals.values().cloned().collect();
         ClientReport { refusals, is_truncated: tally.overflow_ms > since }

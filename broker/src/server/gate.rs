@@ -25,6 +25,11 @@ use crate::listeners::Protocol;
 use crate::refusal_log::{self, Kind, Reason};
 use crate::security::{Identity, Principal};
 
+loggos_metrics::declare! {
+    LOGINS_TOTAL: Counter(Count) = "loggos_logins_total",
+        "Kafka clients that authenticated, by listener and mechanism";
+}
+
 /// Before a login, only a SASL message may be larger, and it waits for a turn.
 const SMALL_FRAME: usize = 16 << 10;
 /// The least time between two logins on a connection.
@@ -97,7 +102,7 @@ impl<'a> Gate<'a> {
         let listener = listener.settings.name.clone();
         if grant.is_some() && mechanism != "none" {
             tracing::debug!(client = %self.client.address, %principal, mechanism, "client authenticated");
-            metrics::counter!("loggos_logins_total", "listener" => listener.clone(), "mechanism" => mechanism).increment(1);
+            LOGINS_TOTAL.with([("listener", listener.clone()), ("mechanism", mechanism.into())]).increment(1);
         }
         sessions.set_identity(Identity { principal, listener, mechanism, is_encrypted });
         (self.is_accepted, self.turn) = (grant.is_some(), None);

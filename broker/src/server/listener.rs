@@ -25,6 +25,10 @@ use crate::error::BrokerError;
 use crate::listeners::ListenerSpec;
 use crate::refusal_log;
 
+loggos_metrics::declare! {
+    CONNECTIONS: Gauge(Count) = "loggos_connections", "Connected Kafka clients";
+}
+
 /// Connections that the system may hold for us before we accept them, within `net.core.somaxconn`. A client beyond
 /// that waits a second for its next try.
 const BACKLOG: i32 = 16 << 10;
@@ -139,7 +143,7 @@ struct Acceptor {
 
 impl Acceptor {
     async fn run(mut self, socket: TcpListener) {
-        let (port, open) = (Arc::clone(&self.port), metrics::gauge!("loggos_connections"));
+        let (port, open) = (Arc::clone(&self.port), CONNECTIONS.handle());
         let mut complained: Option<Instant> = None;
         loop {
             tokio::select! {

@@ -4,8 +4,19 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use loggos_metrics::{Counter, Histogram};
 use loggos_protocol::kafka::{ApiKey, api};
-use metrics::{Counter, Histogram};
+
+loggos_metrics::declare! {
+    REQUESTS_TOTAL: Counter(Count) = "loggos_requests_total",
+        "Requests of Kafka clients and other brokers that were answered";
+    REQUEST_BYTES_TOTAL: Counter(Bytes) = "loggos_request_bytes_total",
+        "Bytes of requests of Kafka clients and other brokers";
+    RESPONSE_BYTES_TOTAL: Counter(Bytes) = "loggos_response_bytes_total",
+        "Bytes of answers to Kafka clients and other brokers";
+    REQUEST_SECONDS: Histogram(Seconds) = "loggos_request_seconds",
+        "From a request's arrival to its answer; fetches, which wait for records, aren't in it";
+}
 
 /// More than Kafka has keys.
 const KEYS_MAX: usize = 128;
@@ -25,10 +36,10 @@ fn numbers(key: ApiKey) -> Option<&'static KeyMetrics> {
     Some(place.get_or_init(|| {
         let name = api::of(key).map_or("other", |api| api.name);
         KeyMetrics {
-            requests: metrics::counter!("loggos_requests_total", "api" => name),
-            bytes_in: metrics::counter!("loggos_request_bytes_total", "api" => name),
-            bytes_out: metrics::counter!("loggos_response_bytes_total", "api" => name),
-            seconds: metrics::histogram!("loggos_request_seconds", "api" => name),
+            requests: REQUESTS_TOTAL.with([("api", name)]),
+            bytes_in: REQUEST_BYTES_TOTAL.with([("api", name)]),
+            bytes_out: RESPONSE_BYTES_TOTAL.with([("api", name)]),
+            seconds: REQUEST_SECONDS.with([("api", name)]),
         }
     }))
 }

@@ -20,6 +20,25 @@ use super::routing;
 use super::service::{Command, QUEUE, Transactions, unavailable};
 use crate::refusal_log::LineBudget;
 
+loggos_metrics::declare! {
+    TRANSACTIONS_COMMITTED_TOTAL: Counter(Count) = "loggos_transactions_committed_total",
+        "Transactions committed";
+    TRANSACTIONS_ABORTED_TOTAL: Counter(Count) = "loggos_transactions_aborted_total",
+        "Transactions aborted by their producer or its successor";
+    TRANSACTIONS_TIMED_OUT_TOTAL: Counter(Count) = "loggos_transactions_timed_out_total",
+        "Transactions aborted at their timeout";
+    TRANSACTIONAL_IDS: Gauge(Count) = "loggos_transactional_ids",
+        "Transactional ids that this broker coordinates";
+    TRANSACTIONS_UNFINISHED: Gauge(Count) = "loggos_transactions_unfinished",
+        "Transactions at this coordinator that are ongoing or await markers";
+    TRANSACTIONS_UNFINISHED_OLDEST_SECONDS: Gauge(Seconds) = "loggos_transactions_unfinished_oldest_seconds",
+        "Age of the oldest unfinished transaction at this coordinator";
+    TRANSACTION_WRITE_ROUNDS_TOTAL: Counter(Count) = "loggos_transaction_write_rounds_total",
+        "Batches of transaction state sent to the registry";
+    TRANSACTION_WRITES_TOTAL: Counter(Count) = "loggos_transaction_writes_total",
+        "Changes of transaction state sent to the registry";
+}
+
 /// How often the gauges are set.
 const GAUGES_EVERY: Duration = Duration::from_secs(5);
 
@@ -132,13 +151,9 @@ impl Driver {
     fn report(&mut self, id: &TransactionalId, report: Report) {
         match &report {
             Report::Created => drop(self.shared.ids.fetch_add(1, Ordering::Relaxed)),
-            Report::Decided(Outcome::Commit) => {
-                metrics::counter!("loggos_transactions_committed_total").increment(1)
-            }
-            Report::Decided(Outcome::Abort) => {
-                metrics::counter!("loggos_transactions_aborted_total").increment(1)
-            }
-            Report::TimedOut(_) => metrics::counter!("loggos_transactions_timed_out_total").increment(1),
+            Report::Decided(Outcome::Commit) => TRANSACTIONS_COMMITTED_TOTAL.increment(1),
+            Report::Decided(Outcome::Abort) => TRANSACTIONS_ABORTED_TOTAL.increment(1),
+            Report::TimedOut(_) => TRANSACTIONS_TIMED_OUT_TOTAL.increment(1),
             Report::Stuck(_) => {}
         }
         let transactional_id = id.as_str();
@@ -165,9 +180,9 @@ impl Driver {
         let unfinished = || self.machine.records().filter(|record| record.state.is_unfinished());
         let oldest =
             unfinished().map(|record| now.wall.raw().saturating_sub(record.started.raw())).fold(0, i64::max);
-        metrics::gauge!("loggos_transactional_ids").set(self.shared.ids.load(Ordering::Relaxed) as f64);
-        metrics::gauge!("loggos_transactions_unfinished").set(unfinished().count() as f64);
-        metrics::gauge!("loggos_transactions_unfinished_oldest_seconds").set(oldest as f64 / 1000.0);
+        TRANSACTIONAL_IDS.set(self.shared.ids.load(Ordering::Relaxed) as f64);
+        TRANSACTIONS_UNFINISHED.set(unfinished().count() as f64);
+        TRANSACTIONS_UNFINISHED_OLDEST_SECONDS.set(oldest as f64 / 1000.0);
     }
 }
 
@@ -188,8 +203,8 @@ async fn read(shared: Arc<Transactions>, ids: Vec<TransactionalId>) -> Event {
 }
 
 async fn write(shared: Arc<Transactions>, writes: Vec<TransactionWrite>) -> Event {
-    metrics::counter!("loggos_transaction_write_rounds_total").increment(1);
-    metrics::counter!("loggos_transaction_writes_total").increment(writes.len() as u64);
+    TRANSACTION_WRITE_ROUNDS_TOTAL.increment(1);
+    TRANSACTION_WRITES_TOTAL.increment(writes.len() as u64);
     let result = match shared.registry.write_transactions(&writes).await.as_ref().map_err(RegistryError::root)
     {
         Ok(()) => WriteResult::Durable,

@@ -17,6 +17,11 @@ use super::routing;
 use super::service::{Command, Transactions, unavailable};
 use crate::metadata::View;
 
+loggos_metrics::declare! {
+    TRANSACTIONAL_IDS_EVICTED_TOTAL: Counter(Count) = "loggos_transactional_ids_evicted_total",
+        "Idle transactional ids that were deleted to make room";
+}
+
 /// Buckets that are read at the same time.
 const BUCKETS_AT_ONCE: usize = 8;
 /// Ids that one write deletes.
@@ -130,7 +135,7 @@ impl Transactions {
         for chunk in ids.chunks(DELETES_AT_ONCE) {
             self.registry.delete_transactions(chunk).await.map_err(|error| unavailable(&error))?;
             self.ids.fetch_sub(chunk.len(), Ordering::Relaxed);
-            metrics::counter!("loggos_transactional_ids_evicted_total").increment(chunk.len() as u64);
+            TRANSACTIONAL_IDS_EVICTED_TOTAL.increment(chunk.len() as u64);
         }
         if !ids.is_empty() {
             tracing::info!(

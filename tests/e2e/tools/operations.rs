@@ -24,9 +24,17 @@ fn health_readiness_and_metrics_are_served() {
     let text = metrics();
     assert!(text.contains("loggos_partitions{state=\"no_leader\"} 0"), "{text}");
     assert!(text.contains("process_resident_memory_bytes"), "{text}");
+    let listed = loggos_ok(&["metrics"]);
+    let declared: Vec<_> = listed.lines().filter_map(|line| line.split_once(' ')).collect();
+    assert!(declared.is_sorted_by(|one, other| one.0 < other.0), "each metric is declared once: {listed}");
     for family in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let (name, kind) = family.split_once(' ').expect("a name and a type");
         assert!(text.contains(&format!("# HELP {name} ")), "{name} has no HELP line");
+        let (_, help) = declared
+            .iter()
+            .find(|(listed, _)| *listed == name || Some(*listed) == name.strip_suffix("_total"))
+            .unwrap_or_else(|| panic!("{name} is not declared"));
+        assert!(text.contains(&format!("# HELP {name} {}\n", help.trim())), "{name} has another HELP text");
         assert_ne!(kind, "summary", "{name}");
         assert!(!name.ends_with("_total") || kind == "counter", "{name} is a {kind}");
     }

@@ -40,6 +40,13 @@ use crate::{Log, LogConfig, LogError, LogId, Recorded, replay_fence};
 pub use probing::DiskSigns;
 pub use suspicion::ScrubPosition;
 
+loggos_metrics::declare! {
+    JOURNAL_ENTRIES: Histogram(Count) = "loggos_journal_entries",
+        "Entries in one write of the commit journal";
+    JOURNAL_WRITE_SECONDS: Histogram(Seconds) = "loggos_journal_write_seconds",
+        "The duration of one flushed write of the commit journal";
+}
+
 /// The journal's folder.
 const JOURNAL: &str = "journal";
 /// A journal is written in so many files at least, so that a small ring has small ones.
@@ -351,8 +358,7 @@ fn open_journal(
         ..JournalOptions::default()
     };
     let journal = Journal::open(Arc::clone(disk), &path.join(JOURNAL), journal_options, from, visit)?;
-    let (sizes, times) =
-        (metrics::histogram!("loggos_journal_entries"), metrics::histogram!("loggos_journal_write_seconds"));
+    let (sizes, times) = (JOURNAL_ENTRIES.handle(), JOURNAL_WRITE_SECONDS.handle());
     journal.observe(Box::new(move |entries, took| {
         sizes.record(entries as f64);
         times.record(took);

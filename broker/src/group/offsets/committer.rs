@@ -19,6 +19,13 @@ use super::committed::{Committed, Expecting};
 use super::round::{Commits, Part, Ticket};
 use loggos_registry::Place;
 
+loggos_metrics::declare! {
+    GROUP_COMMIT_ROUNDS_TOTAL: Counter(Count) = "loggos_group_commit_rounds_total",
+        "Writes that kept committed offsets";
+    GROUP_OFFSETS_WRITTEN_TOTAL: Counter(Count) = "loggos_group_offsets_written_total",
+        "Committed offsets that were written";
+}
+
 /// The committer.
 pub(crate) struct Committer {
     store: GroupStore,
@@ -91,8 +98,8 @@ impl Committer {
                     break;
                 }
                 let parts = round.len() as u64;
-                metrics::counter!("loggos_group_commit_rounds_total").increment(1);
-                metrics::counter!("loggos_group_offsets_written_total").increment(parts);
+                GROUP_COMMIT_ROUNDS_TOTAL.increment(1);
+                GROUP_OFFSETS_WRITTEN_TOTAL.increment(parts);
                 self.write(round).await;
                 self.finished.send_modify(|finished| *finished += parts);
             }

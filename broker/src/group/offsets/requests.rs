@@ -22,6 +22,11 @@ use crate::group::ownership::table::{Entered, Groups, code_of};
 use crate::group::record::Change;
 use crate::metadata::View;
 
+loggos_metrics::declare! {
+    GROUP_COMMITS_REFUSED_TOTAL: Counter(Count) = "loggos_group_commits_refused_total",
+        "Commits of offsets that were refused";
+}
+
 /// A commit that says nothing new is written only when the one that stands is older than this.
 const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
 /// How long a fetch of offsets waits for commits that are on their way.
@@ -138,7 +143,7 @@ impl Groups {
         if held + added <= share {
             return Ok(());
         }
-        metrics::counter!("loggos_group_commits_refused_total").increment(1);
+        GROUP_COMMITS_REFUSED_TOTAL.increment(1);
         Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE)
     }
 

@@ -20,6 +20,14 @@ use crate::group::offsets::requests::{is_current, strange};
 use crate::metadata::View;
 use crate::refusal_log::LineBudget;
 
+loggos_metrics::declare! {
+    GROUP_OFFSETS: Gauge(Count) = "loggos_group_offsets",
+        "Committed offsets of the groups that this broker runs";
+    GROUPS: Gauge(Count) = "loggos_groups", "Consumer groups that this broker runs";
+    GROUP_OFFSETS_EXPIRED_TOTAL: Counter(Count) = "loggos_group_offsets_expired_total",
+        "Offsets that were forgotten because nobody used their group";
+}
+
 /// How often groups are looked at, at least, for members that are silent and rebalances that are over. An
 /// earlier deadline is handled on time: a lost member's successor often sends its heartbeat just then, and
 /// one that comes a moment too soon leaves it waiting for the next.
@@ -80,8 +88,8 @@ impl Groups {
                     self.drop_unused(&id, cell);
                 }
             }
-            metrics::gauge!("loggos_group_offsets").set(self.held.load(Ordering::Relaxed) as f64);
-            metrics::gauge!("loggos_groups").set(self.cells.lock().len() as f64);
+            GROUP_OFFSETS.set(self.held.load(Ordering::Relaxed) as f64);
+            GROUPS.set(self.cells.lock().len() as f64);
         }
     }
 
@@ -181,7 +189,7 @@ impl Groups {
                 drop(group);
                 if !doomed.is_empty() {
                     tracing::info!(group = %id, offsets = doomed.len(), "removing expired committed offsets");
-                    metrics::counter!("loggos_group_offsets_expired_total").increment(doomed.len() as u64);
+                    GROUP_OFFSETS_EXPIRED_TOTAL.increment(doomed.len() as u64);
                     if self.forget(&id, &committed, doomed).await.is_err() {
                         continue;
                     }

@@ -27,6 +27,11 @@ pub(crate) use event::{Event, EventKind, Transition, printable};
 pub(crate) use topic::TopicWriter;
 pub use transition::Transitions;
 
+loggos_metrics::declare! {
+    AUDIT_DROPPED_TOTAL: Counter(Count) = "loggos_audit_dropped_total",
+        "Audit events that the audit topic will not get";
+}
+
 /// The topic of audit entries. It has one partition.
 pub const TOPIC: &str = "__loggos_audit";
 /// What [`protects`] enforces.
@@ -266,5 +271,5 @@ fn failed_login(peer: SocketAddr, listener: &str, mechanism: &str, user: Option<
 }
 
 fn count_dropped(reason: &'static str) {
-    metrics::counter!("loggos_audit_dropped_total", "reason" => reason).increment(1);
+    AUDIT_DROPPED_TOTAL.with([("reason", reason)]).increment(1);
 }
