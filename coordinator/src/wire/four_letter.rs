@@ -480,22 +480,8 @@ fn dump(report: &Report) -> String {
 
 /// A time as Java shows it, such as `Thu Jan 01 00:00:00 UTC 1970`.
 fn date(at_ms: i64) -> String {
-    const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-    const MONTHS: [&str; 12] =
-        ["Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec", "Jan", "Feb"];
-    let seconds = at_ms.clamp(0, i64::from(u32::MAX) * 1000).unsigned_abs() / 1000;
-    let (days, second) = (seconds / 86_400, seconds % 86_400);
-    // Years that begin in March, so that a leap day is the last one, in eras of 400 (Hinnant's `civil_from_days`).
-    let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
-    let year = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year + year / 4 - year / 100);
-    let month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month + 2) / 5 + 1;
-    let year = era * 400 + year + u64::from(month >= 10);
-    let (weekday, month) = (DAYS[(days % 7) as usize], MONTHS[(month % 12) as usize]);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-    format!("{weekday} {month} {day:02} {hour:02}:{minute:02}:{second:02} UTC {year}")
+    let time = chrono::DateTime::from_timestamp_millis(at_ms.clamp(0, i64::from(u32::MAX) * 1000));
+    time.unwrap_or_default().format("%a %b %d %H:%M:%S UTC %Y").to_string()
 }
 
 fn by_session(report: &Report) -> String {

@@ -11,9 +11,10 @@
 
 use std::fmt;
 
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
-use super::path::decoded;
+use super::path::{ESCAPED, decoded};
 use super::record::Record;
 use crate::acl::{AclEntry, PatternType, ResourcePattern, ResourceType};
 use crate::quota::{ClientEntity, DEFAULT, EntityName};
@@ -105,10 +106,7 @@ fn is_relative(name: &str) -> bool {
 
 /// Percent-encodes a name as Kafka's `Sanitizer` does.
 pub fn sanitize(name: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte) && !is_relative(name);
-    name.bytes()
-        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-        .collect()
+    utf8_percent_encode(name, if is_relative(name) { NON_ALPHANUMERIC } else { ESCAPED }).to_string()
 }
 
 /// A pattern's ACLs.

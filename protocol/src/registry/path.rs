@@ -19,6 +19,8 @@
 //! /transactions/<bucket>/<transactional id>                   a producer and its latest transaction (ours)
 //! ```
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
 use crate::ids::{BrokerId, GroupId, MemberId, PartitionId, TopicId, TopicName, TransactionalId};
 
 /// Live brokers.
@@ -148,33 +150,20 @@ pub fn group_of(name: &str) -> Option<GroupId> {
     decoded(name).map(GroupId::new)
 }
 
+/// The bytes that are percent-encoded in the name of a node.
+pub(super) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+
 fn encoded(text: &str) -> String {
-    let mut name = String::new();
-    for byte in text.bytes() {
-        let plain =
-            byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-') || (byte == b'.' && !name.is_empty());
-        if plain {
-            name.push(char::from(byte));
-        } else {
-            name.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    name
+    let (dot, rest) = text.strip_prefix('.').map_or(("", text), |rest| ("%2E", rest));
+    format!("{dot}{}", utf8_percent_encode(rest, ESCAPED))
 }
 
+/// `None` if an escape is incomplete, or the result is not UTF-8.
 pub(super) fn decoded(name: &str) -> Option<String> {
-    let (mut bytes, mut rest) = (Vec::new(), name.as_bytes());
-    while let Some((first, tail)) = rest.split_first() {
-        if *first == b'%' {
-            let hex = std::str::from_utf8(tail.get(..2)?).ok()?;
-            bytes.push(u8::from_str_radix(hex, 16).ok()?);
-            rest = &tail[2..];
-        } else {
-            bytes.push(*first);
-            rest = tail;
-        }
-    }
-    String::from_utf8(bytes).ok()
+    let is_escape =
+        |rest: &str| rest.get(..2).is_some_and(|hex| hex.bytes().all(|digit| digit.is_ascii_hexdigit()));
+    let text = percent_decode_str(name).decode_utf8().ok()?;
+    name.split('%').skip(1).all(is_escape).then(|| text.into_owned())
 }
 
 /// A group's members.
