@@ -156,11 +156,7 @@ impl Applicant<'_> {
             let infos = self.ask_all(servers).await;
             let own = infos.iter().position(|info| info.as_ref().is_some_and(|c| c.boot == self.info.boot));
             if own.is_none() && infos.iter().all(Option::is_some) {
-                return Err(CoordinatorError::Cell(format!(
-                    "--servers: none of {} is this server; name it as the others reach it, and let --peer-listen \
-                     listen there",
-                    servers.join(",")
-                )));
+                return Err(CoordinatorError::NotListed { servers: servers.to_vec() });
             }
             if let Some((at, formed)) = formed(servers, &infos) {
                 if let Some(identity) = adopted(formed, now.token) {
@@ -182,7 +178,7 @@ impl Applicant<'_> {
                         tracing::info!(cell = %identity.cell, servers = servers.len(), "forms a cell");
                         return Ok(identity);
                     }
-                    Err(why) => self.complain(&why),
+                    Err(error) => self.complain(&error.to_string()),
                 }
             } else {
                 self.complain("waiting for the first server of the list to form the cell");
@@ -286,16 +282,29 @@ fn adopted(info: &ServerInfo, token: u64) -> Option<Identity> {
     })
 }
 
+/// Why the listed servers can't form an ensemble yet.
+#[derive(Debug, thiserror::Error)]
+enum FoundingError {
+    #[error("waiting for {server}")]
+    Unavailable { server: String },
+    #[error("{server} was started with another list: {}", list.join(","))]
+    OtherList { server: String, list: Vec<String> },
+    #[error("{server} doesn't say clearly what it is")]
+    AmbiguousRole { server: String },
+    #[error("{witnesses} of {servers} servers are witnesses: most must be full servers")]
+    TooManyWitnesses { witnesses: usize, servers: usize },
+}
+
 /// The members of a new cell, or what is missing for it.
-fn founding(servers: &[String], infos: &[Option<ServerInfo>]) -> Result<Vec<Member>, String> {
+fn founding(servers: &[String], infos: &[Option<ServerInfo>]) -> Result<Vec<Member>, FoundingError> {
     let mut members = Vec::new();
     for (at, (server, info)) in servers.iter().zip(infos).enumerate() {
-        let Some(info) = info else { return Err(format!("waiting for {server}")) };
+        let Some(info) = info else { return Err(FoundingError::Unavailable { server: server.clone() }) };
         if info.servers != servers {
-            return Err(format!("{server} was started with another list: {}", info.servers.join(",")));
+            return Err(FoundingError::OtherList { server: server.clone(), list: info.servers.clone() });
         }
         if info.witness != info.client.is_empty() {
-            return Err(format!("{server} doesn't say clearly what it is"));
+            return Err(FoundingError::AmbiguousRole { server: server.clone() });
         }
         let host = host_and_port(server).map_or("", |(host, _)| host);
         let client =
@@ -312,10 +321,7 @@ fn founding(servers: &[String], infos: &[Option<ServerInfo>]) -> Result<Vec<Memb
     }
     let witnesses = members.iter().filter(|member| member.role == Role::Witness).count();
     if witnesses * 2 >= members.len() {
-        return Err(format!(
-            "{witnesses} of {} servers are witnesses: most must be full servers",
-            members.len()
-        ));
+        return Err(FoundingError::TooManyWitnesses { witnesses, servers: members.len() });
     }
     Ok(members)
 }
@@ -353,9 +359,9 @@ mod tests {
         assert_eq!(adopted(&formed, 3).map(|identity| identity.server), Some(ServerId::new(3)));
         assert_eq!(adopted(&formed, 4), None, "another directory at the same address is another server");
         infos[1] = None;
-        assert!(founding(&servers, &infos).is_err_and(|why| why.contains("b:2888")));
+        assert!(founding(&servers, &infos).is_err_and(|error| error.to_string().contains("b:2888")));
         infos[1] = info(&servers[..2], 2);
-        assert!(founding(&servers, &infos).is_err_and(|why| why.contains("another list")));
+        assert!(founding(&servers, &infos).is_err_and(|error| error.to_string().contains("another list")));
     }
 
     #[test]
@@ -386,6 +392,6 @@ mod tests {
         assert_eq!((members[0].role, members[0].client.as_str()), (Role::Witness, ""));
         assert_eq!(members[1].role, Role::Voter);
         make_witness(&mut infos[1]);
-        assert!(founding(&servers, &infos).is_err_and(|why| why.contains("full servers")));
+        assert!(founding(&servers, &infos).is_err_and(|error| error.to_string().contains("full servers")));
     }
 }

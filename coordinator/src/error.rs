@@ -40,9 +40,15 @@ pub enum CoordinatorError {
     /// The ledger can't be read or written.
     #[error("--data-dir: {0}")]
     Ledger(#[from] LedgerError),
-    /// The cell can't be formed, or doesn't let this server in.
-    #[error("{0}")]
-    Cell(String),
+    /// All of `--servers` have responded, and none of them is this server.
+    #[error(
+        "--servers: none of {} is this server; name it as the others reach it, and let --peer-listen listen there",
+        servers.join(",")
+    )]
+    NotListed {
+        /// The listed peer addresses.
+        servers: Vec<String>,
+    },
 }
 
 /// Why a server that was running had to stop.
@@ -131,4 +137,52 @@ impl LedgerError {
             other => matches!(other, Self::OutOfDescriptors { .. }),
         }
     }
+}
+
+/// Why an operator's membership change or leadership transfer has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum OperatorError {
+    /// This server is shutting down.
+    #[error("the server stops")]
+    Stopping,
+    /// The leader has rejected the request, with this message in its response.
+    #[error("{0}")]
+    Rejected(String),
+    /// The response is of the wrong kind for the request.
+    #[error("that is no answer")]
+    UnexpectedResponse,
+    /// No leader is elected.
+    #[error("no leader is known; try again")]
+    NoLeader,
+    /// The request could not be forwarded to the leader.
+    #[error("the leader at {leader} can't be asked: {source}")]
+    LeaderUnreachable {
+        /// The leader's peer address.
+        leader: String,
+        /// The connection's error.
+        source: io::Error,
+    },
+    /// The request was redirected too often.
+    #[error("the leader changes too often; try again")]
+    TooManyRedirects,
+}
+
+/// Why a server can't follow a change of the security policy. The text follows the server's name.
+#[derive(Debug, thiserror::Error)]
+pub enum NotReady {
+    /// It has no cluster secret.
+    #[error("has no cluster secret yet")]
+    NoSecret,
+    /// It trusts none of the caller's secrets.
+    #[error("has another cluster secret")]
+    OtherSecret,
+    /// It does not require TLS of its peers yet.
+    #[error("waits for the other servers before it changes to TLS")]
+    PeerTlsPending,
+    /// It does not know the secret exchange.
+    #[error("runs an older version; update it")]
+    OldVersion,
+    /// It can't be reached.
+    #[error("is unavailable: {0}")]
+    Unavailable(#[source] io::Error),
 }

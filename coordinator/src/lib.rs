@@ -44,7 +44,7 @@ mod wire;
 
 pub use config::CoordinatorOptions;
 pub use driver::{CellStatus, MemberStatus};
-pub use error::{CoordinatorError, DriverError, LedgerError};
+pub use error::{CoordinatorError, DriverError, LedgerError, NotReady, OperatorError};
 pub use operator::Operator;
 pub use security_status::{SecurityStatus, security_status};
 pub use start::{Coordinator, CoordinatorHandle};

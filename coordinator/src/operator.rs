@@ -4,6 +4,7 @@ use loggos_trust::Trust;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::driver::{CellStatus, Input};
+use crate::error::OperatorError;
 use crate::paxos::ballot::ServerId;
 use crate::paxos::event::Identity;
 use crate::paxos::membership::Change;
@@ -57,7 +58,7 @@ impl Operator {
     ///
     /// # Errors
     /// A sentence that says why not.
-    pub async fn set_voters(&self, ids: impl IntoIterator<Item = u16>) -> Result<(), String> {
+    pub async fn set_voters(&self, ids: impl IntoIterator<Item = u16>) -> Result<(), OperatorError> {
         let ids = ids.into_iter().map(ServerId::new).collect();
         self.through_leader(Question::Change(Change::Voters(ids))).await
     }
@@ -66,7 +67,7 @@ impl Operator {
     ///
     /// # Errors
     /// A sentence that says why not.
-    pub async fn remove(&self, ids: impl IntoIterator<Item = u16>) -> Result<(), String> {
+    pub async fn remove(&self, ids: impl IntoIterator<Item = u16>) -> Result<(), OperatorError> {
         let ids = ids.into_iter().map(ServerId::new).collect();
         self.through_leader(Question::Change(Change::Remove(ids))).await
     }
@@ -75,34 +76,31 @@ impl Operator {
     ///
     /// # Errors
     /// A sentence that says why not.
-    pub async fn transfer(&self, to: Option<u16>) -> Result<(), String> {
+    pub async fn transfer(&self, to: Option<u16>) -> Result<(), OperatorError> {
         self.through_leader(Question::Transfer(to.map(ServerId::new))).await
     }
 
     /// Asks this server, and then the one that it names, until the leader has answered.
-    async fn through_leader(&self, question: Question) -> Result<(), String> {
+    async fn through_leader(&self, question: Question) -> Result<(), OperatorError> {
         let (answer, answered) = oneshot::channel();
         let asked = PendingQuestion { question: question.clone(), answer };
-        let stopped = || "the server stops".to_owned();
-        self.inputs.send(Input::Question(asked)).await.map_err(|_| stopped())?;
-        let mut heard = answered.await.map_err(|_| stopped())?;
+        self.inputs.send(Input::Question(asked)).await.map_err(|_| OperatorError::Stopping)?;
+        let mut response = answered.await.map_err(|_| OperatorError::Stopping)?;
         for _ in 0..FORWARDS_MAX {
-            match heard {
+            match response {
                 Answer::Done | Answer::ServerInfo(_) => return Ok(()),
-                Answer::Refused(why) => return Err(why),
+                Answer::Refused(message) => return Err(OperatorError::Rejected(message)),
                 Answer::Configured(_) | Answer::Failed(_) | Answer::Data(_) => {
-                    return Err("that is no answer".to_owned());
+                    return Err(OperatorError::UnexpectedResponse);
                 }
-                Answer::Redirect(leader) if leader.is_empty() => {
-                    return Err("no leader is known; try again".to_owned());
-                }
+                Answer::Redirect(leader) if leader.is_empty() => return Err(OperatorError::NoLeader),
                 Answer::Redirect(leader) => {
-                    let asking = ask(&self.trust, &leader, Some(self.identity), &question).await;
-                    heard =
-                        asking.map_err(|error| format!("the leader at {leader} can't be asked: {error}"))?.0;
+                    let result = ask(&self.trust, &leader, Some(self.identity), &question).await;
+                    response =
+                        result.map_err(|source| OperatorError::LeaderUnreachable { leader, source })?.0;
                 }
             }
         }
-        Err("the leader changes too often; try again".to_owned())
+        Err(OperatorError::TooManyRedirects)
     }
 }

@@ -4,12 +4,13 @@ use std::io::{self, ErrorKind};
 
 use loggos_trust::{ClusterSecret, Mode, PeerTls, Recipient, Trust};
 
+use crate::error::NotReady;
 use crate::peer::ask;
 use crate::peer::exchange::{Announcement, announcement_of, ask_data};
 use crate::peer::handshake::{Answer, Question};
 
 /// The security state of one coordination server.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 #[non_exhaustive]
 pub struct SecurityStatus {
     /// Its id in the cell.
@@ -17,7 +18,7 @@ pub struct SecurityStatus {
     /// Its peer address.
     pub address: String,
     /// The epoch of its policy, or why it can't follow a change of the policy.
-    pub epoch: Result<u64, String>,
+    pub epoch: Result<u64, NotReady>,
     /// How it receives a replaced secret; `None` if it is unavailable, or too old for that.
     pub recipient: Option<Recipient>,
     /// Whether the operator has supplied its secret, so that it has given it to nobody.
@@ -35,8 +36,11 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
     let mut all = Vec::new();
     for member in &info.config.members {
         let address = if member.id == info.server { first } else { &member.peer };
-        let announced = announcement_of(address, false).await;
-        let epoch = epoch_of(announced.as_ref(), secret);
+        let (epoch, announced) = match announcement_of(address, false).await {
+            Ok(announced) => (epoch_of(&announced, secret), Some(announced)),
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => (Err(NotReady::OldVersion), None),
+            Err(error) => (Err(NotReady::Unavailable(error)), None),
+        };
         let mut unauthenticated = Vec::new();
         if epoch.is_ok() {
             unauthenticated =
@@ -46,9 +50,8 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
             server: member.id.raw(),
             address: member.peer.clone(),
             epoch,
-            is_supplied: announced.as_ref().is_ok_and(|other| other.is_supplied),
+            is_supplied: announced.as_ref().is_some_and(|other| other.is_supplied),
             recipient: announced
-                .ok()
                 .and_then(|other| Some(Recipient { key: other.hpke_key?, is_witness: other.is_witness })),
             unauthenticated,
         });
@@ -56,20 +59,17 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
     Ok(all)
 }
 
-fn epoch_of(announced: Result<&Announcement, &io::Error>, secret: &ClusterSecret) -> Result<u64, String> {
-    let problem = match announced {
-        Ok(other) if !other.has_secret() => "has no cluster secret yet",
-        Ok(other) if !secret.ids().iter().any(|id| other.secret_ids.contains(id)) => {
-            "has another cluster secret"
-        }
-        Ok(other) if other.peer_tls < PeerTls::Required => {
-            "waits for the other servers before it changes to TLS"
-        }
+fn epoch_of(announced: &Announcement, secret: &ClusterSecret) -> Result<u64, NotReady> {
+    if !announced.has_secret() {
+        Err(NotReady::NoSecret)
+    } else if !secret.ids().iter().any(|id| announced.secret_ids.contains(id)) {
+        Err(NotReady::OtherSecret)
+    } else if announced.peer_tls < PeerTls::Required {
+        Err(NotReady::PeerTlsPending)
+    } else if secret.is_replacing() && !announced.secret_ids.contains(&secret.ids()[0]) {
         // A crash between its two files leaves a server with the new epoch and the old secret.
-        Ok(other) if secret.is_replacing() && !other.secret_ids.contains(&secret.ids()[0]) => return Ok(0),
-        Ok(other) => return Ok(other.epoch),
-        Err(error) if error.kind() == ErrorKind::UnexpectedEof => "runs an older version; update it",
-        Err(error) => return Err(format!("is unavailable: {error}")),
-    };
-    Err(problem.to_owned())
+        Ok(0)
+    } else {
+        Ok(announced.epoch)
+    }
 }

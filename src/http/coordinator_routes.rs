@@ -9,7 +9,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::Json;
 use axum::routing::{get, post};
-use loggos_coordinator::{CellStatus, Operator};
+use loggos_coordinator::{CellStatus, Operator, OperatorError};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -315,10 +315,10 @@ fn numbers(text: &str) -> Result<Vec<u16>, String> {
     parts.map(|part| part.parse().map_err(|_| format!("'{part}' is no server's number"))).collect()
 }
 
-fn outcome(name: &str, outcome: Result<(), String>) -> Answer {
+fn outcome(name: &str, outcome: Result<(), OperatorError>) -> Answer {
     match outcome {
         Ok(()) => (StatusCode::OK, Json(answered(name, json!({})))),
-        Err(why) => (StatusCode::CONFLICT, Json(failed(name, &why))),
+        Err(error) => (StatusCode::CONFLICT, Json(failed(name, &error.to_string()))),
     }
 }
 

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use crate::error::LedgerError;
 use crate::paxos::ballot::Slot;
-use crate::paxos::codec::{decode_record, encode_record};
+use crate::paxos::codec::{CodecError, decode_record, encode_record};
 use crate::paxos::event::Record;
 
 /// Bytes of each journal file.
@@ -206,6 +206,17 @@ fn remember(marks: &mut VecDeque<Mark>, next: Mark) {
     }
 }
 
+/// Why a journal entry with a valid checksum can't be decoded.
+#[derive(Debug, thiserror::Error)]
+enum EntryError {
+    #[error("a hint is cut short")]
+    TruncatedHint,
+    #[error(transparent)]
+    Record(#[from] CodecError),
+    #[error("an entry is of no known kind")]
+    UnknownKind,
+}
+
 struct Replay {
     floor: Slot,
     found: Found,
@@ -221,9 +232,9 @@ impl Replay {
                 for entry in entries {
                     match self.entry(entry) {
                         Ok(slot) => highest = highest.max(slot),
-                        Err(why) => {
-                            let damaged = LedgerError::Damaged { path: dir.to_owned(), why };
-                            self.failure.get_or_insert(damaged);
+                        Err(error) => {
+                            let (path, why) = (dir.to_owned(), error.to_string());
+                            self.failure.get_or_insert(LedgerError::Damaged { path, why });
                         }
                     }
                 }
@@ -238,22 +249,22 @@ impl Replay {
         }
     }
 
-    fn entry(&mut self, mut entry: Bytes) -> Result<Slot, String> {
+    fn entry(&mut self, mut entry: Bytes) -> Result<Slot, EntryError> {
         match entry.try_get_u8() {
             Ok(HINT) => {
-                let hint = entry.try_get_u64().map_err(|_| "a hint is cut short".to_owned())?;
+                let hint = entry.try_get_u64().map_err(|_| EntryError::TruncatedHint)?;
                 self.found.chosen_upto = self.found.chosen_upto.max(Slot::new(hint));
                 Ok(Slot::new(hint))
             }
             Ok(RECORD) => {
-                let record = decode_record(entry).map_err(|error| error.to_string())?;
+                let record = decode_record(entry)?;
                 let slot = record.slot();
                 if slot > self.floor {
                     self.found.records.push(record);
                 }
                 Ok(slot)
             }
-            _ => Err("an entry is of no known kind".to_owned()),
+            _ => Err(EntryError::UnknownKind),
         }
     }
 }

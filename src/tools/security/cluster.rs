@@ -127,7 +127,11 @@ impl SecuredCluster {
                 servers.push(Server {
                     shares_secret: one.epoch.is_ok() && !one.is_supplied,
                     unauthenticated: one.unauthenticated,
-                    ..server(format!("server {} at {}", one.server, one.address), one.epoch, one.recipient)
+                    ..server(
+                        format!("server {} at {}", one.server, one.address),
+                        one.epoch.map_err(|error| error.to_string()),
+                        one.recipient,
+                    )
                 });
             }
         }
