@@ -1,10 +1,10 @@
 //! How a server comes to belong to a cell: a cell of its own, one formed with others, or one that lets it in.
 //!
-//! A number in a cell stands for one memory. A directory that has one keeps it; an empty one never takes up a number
-//! that was given out before: each empty directory draws a token, and a number is given to a token. So a server
-//! whose disk was lost, and which finds its cell formed, is let in as a new one. With a list of servers the first
-//! in it forms the cell, once all the others have been heard and have said that they are empty, with one list; a
-//! server that hears of an existing cell never forms another. Called by `start`.
+//! A number in a cell stands for one memory. A directory that has one keeps it; an empty one never takes up a
+//! number that was given out before: each empty directory draws a token, and a number is given to a token. So
+//! a server whose disk was lost, and which finds its cell formed, is let in as a new one. With a list of
+//! servers the first in it forms the cell, once all the others have been heard and have said that they are
+//! empty, with one list; a server that hears of an existing cell never forms another. Called by `start`.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use loggos_trust::{Mode, Trust};
 use crate::config::{CoordinatorOptions, host_and_port};
 use crate::error::{CoordinatorError, LedgerError};
 use crate::ledger::{Identity, IdentityFile};
-use crate::paxos::ballot::{CellId, ServerId};
+use crate::paxos::ballot::{EnsembleId, ServerId};
 use crate::paxos::membership::{Change, Config, Member, Role};
 use crate::peer::ask;
 use crate::peer::handshake::{Answer, Question, ServerInfo};
@@ -64,7 +64,7 @@ impl Listening {
             boot: rand::random(),
             token: identity.token,
             // A member that is still reading its ledger must not pass for a founder of a second cell.
-            cell: identity.cell,
+            ensemble: identity.ensemble,
             servers: options.servers.clone(),
             bulk_port: self.bulk.port(),
             client: self.client.map(|client| advertised("", client)).unwrap_or_default(),
@@ -111,8 +111,8 @@ pub(crate) async fn ensure_member(
 }
 
 fn founder(now: &Identity, server: ServerId, config: Config) -> Identity {
-    let cell = CellId::new(rand::random::<u128>() | 1);
-    Identity { cell, server, founding: config.clone(), entry: config, ..now.clone() }
+    let ensemble = EnsembleId::new(rand::random::<u128>() | 1);
+    Identity { ensemble, server, founding: config.clone(), entry: config, ..now.clone() }
 }
 
 /// Makes the directory the server's, on a thread that may wait for the disk.
@@ -160,7 +160,7 @@ impl Applicant<'_> {
             }
             if let Some((at, formed)) = formed(servers, &infos) {
                 if let Some(identity) = adopted(formed, now.token) {
-                    tracing::info!(cell = %identity.cell, server = %identity.server, "belongs to the cell");
+                    tracing::info!(cell = %identity.ensemble, server = %identity.server, "belongs to the cell");
                     return Ok(identity);
                 }
                 if let Some(own) = own {
@@ -175,7 +175,7 @@ impl Applicant<'_> {
                     Ok(members) => {
                         let config = Config::founding(members);
                         let identity = founder(now, ServerId::FIRST, config);
-                        tracing::info!(cell = %identity.cell, servers = servers.len(), "forms a cell");
+                        tracing::info!(cell = %identity.ensemble, servers = servers.len(), "forms a cell");
                         return Ok(identity);
                     }
                     Err(error) => self.complain(&error.to_string()),
@@ -192,12 +192,12 @@ impl Applicant<'_> {
         tracing::info!(target, "asking to be let into a cell");
         loop {
             match ask(self.trust, target, None, &Question::Info).await {
-                Ok((Answer::ServerInfo(info), _)) if info.cell == CellId::NONE => {
+                Ok((Answer::ServerInfo(info), _)) if info.ensemble == EnsembleId::NONE => {
                     self.complain("the server named by --join belongs to no cell yet");
                 }
                 Ok((Answer::ServerInfo(info), local)) => {
                     if let Some(identity) = adopted(&info, token) {
-                        tracing::info!(cell = %identity.cell, server = %identity.server, "let in");
+                        tracing::info!(cell = %identity.ensemble, server = %identity.server, "let in");
                         return identity;
                     }
                     let host = match local.ip() {
@@ -207,7 +207,7 @@ impl Applicant<'_> {
                     let member = self.listening.member(advertised(&host, self.listening.peer), token);
                     self.apply(target, member).await;
                 }
-                Ok((Answer::Refused(why), _)) => self.complain(&why),
+                Ok((Answer::Rejected(why), _)) => self.complain(&why),
                 Ok((_, _)) => self.complain("the server named by --join gave an unexpected answer"),
                 Err(error) => self.complain(&format!("the server named by --join is unreachable: {error}")),
             }
@@ -223,7 +223,7 @@ impl Applicant<'_> {
         for _ in 0..3 {
             match ask(self.trust, &at, None, &question).await {
                 Ok((Answer::Redirect(leader), _)) if !leader.is_empty() => at = leader,
-                Ok((Answer::Refused(why), _)) => {
+                Ok((Answer::Rejected(why), _)) => {
                     return self.complain(&format!("the join was refused: {why}"));
                 }
                 Ok((_, _)) => return,
@@ -251,7 +251,7 @@ impl Applicant<'_> {
         for asked in asking {
             infos.push(match asked.await {
                 Ok(Ok((Answer::ServerInfo(info), _))) => Some(*info),
-                Ok(Ok((Answer::Refused(why), _))) => {
+                Ok(Ok((Answer::Rejected(why), _))) => {
                     self.complain(&why);
                     None
                 }
@@ -262,19 +262,21 @@ impl Applicant<'_> {
     }
 }
 
-/// A server that belongs to a cell, with its address. One that knows a leader comes first: another may be left over
-/// from before a recovery.
+/// A server that belongs to a cell, with its address. One that knows a leader comes first: another may be
+/// left over from before a recovery.
 fn formed<'a>(servers: &'a [String], infos: &'a [Option<ServerInfo>]) -> Option<(&'a str, &'a ServerInfo)> {
     let answered =
         servers.iter().zip(infos).filter_map(|(server, info)| Some((server.as_str(), info.as_ref()?)));
-    answered.filter(|(_, info)| info.cell != CellId::NONE).min_by_key(|(_, info)| info.leader.is_none())
+    answered
+        .filter(|(_, info)| info.ensemble != EnsembleId::NONE)
+        .min_by_key(|(_, info)| info.leader.is_none())
 }
 
 /// This directory's identity in the cell of `info`, if that cell has assigned an id to its token.
 fn adopted(info: &ServerInfo, token: u64) -> Option<Identity> {
     let member = info.config.members.iter().find(|member| member.token == token)?;
     Some(Identity {
-        cell: info.cell,
+        ensemble: info.ensemble,
         server: member.id,
         founding: info.founding.clone(),
         entry: info.config.clone(),
@@ -351,7 +353,7 @@ mod tests {
         assert_eq!(clients, ["a:2181", "10.0.0.9:2181", "10.0.0.9:2181"]);
         let identity = founder(&Identity::default(), ServerId::FIRST, Config::founding(members));
         let formed = ServerInfo {
-            cell: identity.cell,
+            ensemble: identity.ensemble,
             founding: identity.founding.clone(),
             config: identity.entry.clone(),
             ..ServerInfo::default()
@@ -368,13 +370,15 @@ mod tests {
     fn a_member_that_is_still_starting_is_no_founder() {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let listening = Listening { peer: any, bulk: any, client: Some(any), zone: String::new() };
-        let info = |cell| {
-            Some(listening.info(&CoordinatorOptions::default(), &Identity { cell, ..Identity::default() }))
+        let info = |ensemble| {
+            Some(
+                listening.info(&CoordinatorOptions::default(), &Identity { ensemble, ..Identity::default() }),
+            )
         };
         let servers = ["a:2888", "b:2888"].map(str::to_owned);
-        assert!(formed(&servers, &[info(CellId::NONE), info(CellId::NONE)]).is_none());
+        assert!(formed(&servers, &[info(EnsembleId::NONE), info(EnsembleId::NONE)]).is_none());
         assert_eq!(
-            formed(&servers, &[info(CellId::NONE), info(CellId::new(1))]).map(|(at, _)| at),
+            formed(&servers, &[info(EnsembleId::NONE), info(EnsembleId::new(1))]).map(|(at, _)| at),
             Some("b:2888")
         );
     }

@@ -1,9 +1,9 @@
 //! Log lines about clients that are disconnected, refused or over a quota: address, reason and remedy.
 //!
-//! Such a client sees only a closed connection, so the log must explain it. But the log must not fill up when a health
-//! check sends HTTP to this port every second, or a thousand clients return with expired sessions. Each address and
-//! kind of reason is logged once, again after a minute, then after two, and so on; the lines per minute are limited
-//! too. A client that connects and leaves without sending anything isn't logged.
+//! Such a client sees only a closed connection, so the log must explain it. But the log must not fill up when
+//! a health check sends HTTP to this port every second, or a thousand clients return with expired sessions.
+//! Each address and kind of reason is logged once, again after a minute, then after two, and so on; the lines
+//! per minute are limited too. A client that connects and leaves without sending anything isn't logged.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -18,7 +18,8 @@ use parking_lot::Mutex;
 const WINDOW: Duration = Duration::from_secs(60);
 /// and how many of them at most.
 const LINES_MAX: usize = 20;
-/// The first pause between two lines about one address and one kind of reason; each is twice as long as the last.
+/// The first pause between two lines about one address and one kind of reason; each is twice as long as the
+/// last.
 const PAUSE: Duration = Duration::from_secs(60);
 /// The longest of these pauses, after which an address is new again.
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -65,7 +66,7 @@ pub(crate) enum Reason {
     /// It has seen more than has arrived here.
     Ahead { seen: i64, here: i64 },
     /// It has seen a zxid that this cell never issued.
-    OtherCell { seen: i64 },
+    OtherEnsemble { seen: i64 },
     /// It can't prove who it is.
     Credentials { scheme: String },
     /// Its password or certificate is not a registry user's.
@@ -168,7 +169,7 @@ impl fmt::Display for Reason {
                 f,
                 "it has seen zxid {seen:#x}, and this server is at {here:#x}: it should try another server"
             ),
-            Self::OtherCell { seen } => write!(
+            Self::OtherEnsemble { seen } => write!(
                 f,
                 "it has seen zxid {seen:#x}, which this cell never issued, and is told that its session has expired: its \
                  cell was wiped or restored, or its connection string mixes two cells"

@@ -114,7 +114,7 @@ pub enum LedgerError {
     },
     /// Acknowledged entries can't be read any more.
     #[error("{}: {why}; restore this directory from a copy", path.display())]
-    Damaged {
+    Corrupt {
         /// The file or folder.
         path: PathBuf,
         /// A description of the damage.

@@ -43,7 +43,7 @@ pub mod watches;
 mod wire;
 
 pub use config::CoordinatorOptions;
-pub use driver::{CellStatus, MemberStatus};
+pub use driver::{EnsembleStatus, MemberStatus};
 pub use error::{CoordinatorError, DriverError, LedgerError, NotReady, OperatorError};
 pub use operator::Operator;
 pub use security_status::{SecurityStatus, security_status};

@@ -1,9 +1,10 @@
-//! Operators' requests to a running server: status, four-letter words, membership changes, leadership transfer.
+//! Operators' requests to a running server: status, four-letter words, membership changes, leadership
+//! transfer.
 
 use loggos_trust::Trust;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::driver::{CellStatus, Input};
+use crate::driver::{EnsembleStatus, Input};
 use crate::error::OperatorError;
 use crate::paxos::ballot::ServerId;
 use crate::paxos::event::Identity;
@@ -26,7 +27,7 @@ pub struct Operator {
 
 impl Operator {
     /// How the server and its cell are; `None` when it has stopped.
-    pub async fn status(&self) -> Option<CellStatus> {
+    pub async fn status(&self) -> Option<EnsembleStatus> {
         let (answer, answered) = oneshot::channel();
         self.inputs.send(Input::Status(answer)).await.ok()?;
         answered.await.ok()
@@ -37,8 +38,8 @@ impl Operator {
         self.word(*b"mntr").await
     }
 
-    /// The output of a four-letter word, even if the server can't serve clients; `None` for an unknown word or a
-    /// stopped server.
+    /// The output of a four-letter word, even if the server can't serve clients; `None` for an unknown word
+    /// or a stopped server.
     pub async fn word(&self, word: [u8; 4]) -> Option<String> {
         self.ask(Word::of_bytes(&word)?).await
     }
@@ -89,7 +90,7 @@ impl Operator {
         for _ in 0..FORWARDS_MAX {
             match response {
                 Answer::Done | Answer::ServerInfo(_) => return Ok(()),
-                Answer::Refused(message) => return Err(OperatorError::Rejected(message)),
+                Answer::Rejected(message) => return Err(OperatorError::Rejected(message)),
                 Answer::Configured(_) | Answer::Failed(_) | Answer::Data(_) => {
                     return Err(OperatorError::UnexpectedResponse);
                 }

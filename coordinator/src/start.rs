@@ -1,5 +1,5 @@
-//! Starting and stopping a coordination server: the listeners, its cell, the ledger's memory, the driver, in this
-//! order. Called by the binary and by tests.
+//! Starting and stopping a coordination server: the listeners, its cell, the ledger's memory, the driver, in
+//! this order. Called by the binary and by tests.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use crate::driver::{
     self, INPUTS_MAX, Inbox, PEER_EVENTS_MAX, PolicyFeed, QUESTIONS_MAX, Replica, Restored, Start,
 };
 use crate::error::{CoordinatorError, DriverError, LedgerError};
-use crate::ledger::{Identity, IdentityFile, Ledger, Memory, refuse_old_layout, refuse_superseded};
+use crate::ledger::{Identity, IdentityFile, Ledger, Memory, check_layout, check_not_superseded};
 use crate::operator::Operator;
 use crate::paxos::ballot::{Ballot, ServerId};
 use crate::paxos::engine::Engine;
@@ -42,8 +42,8 @@ use crate::wire::outbox::Unsent;
 #[derive(Debug)]
 pub struct Coordinator;
 
-/// A running coordination server. Dropped without [`CoordinatorHandle::shutdown`] it stops as well, and nobody waits
-/// for it.
+/// A running coordination server. Dropped without [`CoordinatorHandle::shutdown`] it stops as well, and
+/// nobody waits for it.
 #[derive(Debug)]
 pub struct CoordinatorHandle {
     client_addr: SocketAddr,
@@ -75,8 +75,8 @@ impl Drop for PeerListeners {
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 impl Coordinator {
-    /// Starts a server and returns when clients can connect. With `servers` or `join` and an empty directory, that
-    /// is when the cell is formed or has let this server in.
+    /// Starts a server and returns when clients can connect. With `servers` or `join` and an empty directory,
+    /// that is when the cell is formed or has let this server in.
     ///
     /// # Errors
     /// One sentence that names the option: an address in use, a directory that can't be read.
@@ -84,7 +84,8 @@ impl Coordinator {
         Self::start_with(options, Trust::default())
     }
 
-    /// As [`Coordinator::start`], with the server's security mode and secret, which it keeps in step with its cell.
+    /// As [`Coordinator::start`], with the server's security mode and secret, which it keeps in step with its
+    /// cell.
     ///
     /// # Errors
     /// As [`Coordinator::start`].
@@ -164,7 +165,7 @@ impl Coordinator {
         let takes_clients = clients.is_some();
         tracing::info!(
             clients = %if takes_clients { client_addr.to_string() } else { "none: a witness".to_owned() },
-            cell = %own.cell,
+            cell = %own.ensemble,
             server = %own.server,
             zxid = tree.zxid().raw(),
             "the coordinator serves"
@@ -190,7 +191,8 @@ impl Coordinator {
             frames: frames.clone(),
             questions,
         };
-        let info = ServerInfo { cell: own.cell, server: own.server, founding: identity.founding, ..info };
+        let info =
+            ServerInfo { ensemble: own.ensemble, server: own.server, founding: identity.founding, ..info };
         let links = Links::new(trust.clone(), own, frames);
         let stateless = (!takes_clients).then_some(file);
         let start =
@@ -247,7 +249,8 @@ impl CoordinatorHandle {
         self.operator.clone()
     }
 
-    /// Returns when the server has ended by itself, and why: its disk failed, the servers disagree, or it panicked.
+    /// Returns when the server has ended by itself, and why: its disk failed, the servers disagree, or it
+    /// panicked.
     pub async fn failed(&mut self) -> DriverError {
         match (&mut self.driver).await {
             Ok(Err(error)) => error,
@@ -284,11 +287,12 @@ fn bound(
     listener.local_addr().map_err(|source| CoordinatorError::Listen { option, address, source })
 }
 
-/// From the peer port to the bulk port when nothing is told: 2888 and 3888 are the pair that ZooKeeper's users know.
+/// From the peer port to the bulk port when nothing is told: 2888 and 3888 are the pair that ZooKeeper's
+/// users know.
 const BULK_PORT_FROM_PEER_PORT: u16 = 1000;
 
-/// The bulk channel's listener: where it was told, or a thousand above the peer port; any free port if that one is
-/// taken, as the others learn it from the handshake.
+/// The bulk channel's listener: where it was told, or a thousand above the peer port; any free port if that
+/// one is taken, as the others learn it from the handshake.
 fn bind_bulk(options: &CoordinatorOptions) -> Result<TcpListener, CoordinatorError> {
     if let Some(address) = options.bulk_listen {
         return listener::bind("--bulk-listen", address);
@@ -305,7 +309,7 @@ async fn on_disk<T: Send + 'static>(
 ) -> Result<T, CoordinatorError> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => Ok(result?),
-        Err(error) => Err(LedgerError::Damaged { path: path.to_owned(), why: error.to_string() }.into()),
+        Err(error) => Err(LedgerError::Corrupt { path: path.to_owned(), why: error.to_string() }.into()),
     }
 }
 
@@ -329,15 +333,16 @@ async fn open_identity(dir: &Path) -> Result<IdentityFile, CoordinatorError> {
     let path: PathBuf = dir.to_owned();
     on_disk(dir, move || {
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
-        refuse_old_layout(&disk, &path)?;
+        check_layout(&disk, &path)?;
         disk.create_dir_all(&path).map_err(|e| LedgerError::io("make", &path, &e))?;
-        refuse_superseded(&disk, &path)?;
+        check_not_superseded(&disk, &path)?;
         IdentityFile::open(&disk, &path, rand::random_range(1..=u64::MAX))
     })
     .await
 }
 
-/// A promise is durable before any vote, and an acceptor that forgets it can undo a chosen value, unless it is alone.
+/// A promise is durable before any vote, and an acceptor that forgets it can undo a chosen value, unless it
+/// is alone.
 fn has_lost_promise(memory: &Memory, at_snapshot: &Config, server: ServerId) -> bool {
     let latest = memory.records.iter().rev().find_map(|record| record.value().config());
     let has_voted = memory.records.iter().any(|record| matches!(record, Record::Accepted { .. }))
@@ -357,7 +362,7 @@ fn restore(
 ) -> Result<(Ledger, Replica), LedgerError> {
     let (dir, settings) = (&options.data_dir, options.engine());
     let (ledger, memory) = Ledger::open(Arc::new(FsDisk), dir, 0, false)?;
-    let damaged = |why: &str| LedgerError::Damaged { path: dir.to_owned(), why: why.to_owned() };
+    let damaged = |why: &str| LedgerError::Corrupt { path: dir.to_owned(), why: why.to_owned() };
     let restored = Restored::from_snapshot(memory.snapshot.as_ref(), identity, dir, settings.alpha)?;
     let Restored { tree, applied, configs } = restored;
     let configs = with_current_addresses(configs, identity, listening, &options);

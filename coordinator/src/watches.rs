@@ -82,8 +82,6 @@ const BYTES: usize = 1 << 30;
 /// There are too many watches: this one is not set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooManyWatches;
-#[doc(hidden)]
-pub use TooManyWatches as Flood;
 
 /// The watches of one connection.
 #[derive(Clone, Debug, Default)]

@@ -1,8 +1,8 @@
 //! Dialogues: what the servers of a cell say to one another in well-known situations, as golden text.
 //!
-//! A file of `dialogues/` holds commands (lines that begin with `>`) and, below each, the messages that were delivered
-//! while it ran. `LOGGOS_DIALOGUES=write` writes the files anew after a wanted change; read the difference before it is
-//! committed.
+//! A file of `dialogues/` holds commands (lines that begin with `>`) and, below each, the messages that were
+//! delivered while it ran. `LOGGOS_DIALOGUES=write` writes the files anew after a wanted change; read the
+//! difference before it is committed.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -53,7 +53,7 @@ fn catch_up() {
 fn play(name: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/dialogues/{name}.txt"));
     let text = fs::read_to_string(&path).unwrap();
-    let mut stage = Stage { cell: Cell::of(1), reads: 0, shown: Vec::new() };
+    let mut stage = Stage { ensemble: Cell::of(1), reads: 0, shown: Vec::new() };
     let mut told = String::new();
     for line in text.lines() {
         if line.starts_with('#') {
@@ -70,7 +70,7 @@ fn play(name: &str) {
 }
 
 struct Stage {
-    cell: Cell,
+    ensemble: Cell,
     reads: u64,
     /// Messages of each kind that are told though they are mostly noise.
     shown: Vec<String>,
@@ -81,35 +81,35 @@ impl Stage {
         let words: Vec<&str> = command.split(' ').collect();
         let server = |at: usize| id(words[at].parse().unwrap());
         let span = |at: usize| Duration::from_millis(words[at].strip_suffix("ms").unwrap().parse().unwrap());
-        self.cell.trace.clear();
+        self.ensemble.trace.clear();
         match words[0] {
-            "cell" => self.cell = Cell::of(words[1].parse().unwrap()),
-            "delay" => self.cell.delay = span(1),
-            "run" => self.cell.run(span(1)),
+            "cell" => self.ensemble = Cell::of(words[1].parse().unwrap()),
+            "delay" => self.ensemble.delay = span(1),
+            "run" => self.ensemble.run(span(1)),
             // How that goes is told by `election` alone.
             "elect" => {
-                self.cell.elect_this(server(1));
-                self.cell.trace.clear();
+                self.ensemble.elect_this(server(1));
+                self.ensemble.trace.clear();
             }
-            "propose" => self.cell.propose(server(1), words[2]),
-            "cut" => drop(self.cell.cut.insert((server(1), server(2)))),
-            "mend" => drop(self.cell.cut.remove(&(server(1), server(2)))),
-            "isolate" => self.cell.cut_off(server(1)),
-            "heal" => self.cell.heal(),
-            "stall" => self.cell.nodes.get_mut(&server(1)).unwrap().stalled = true,
-            "crash" => self.cell.crash(server(1)),
-            "start" => self.cell.start(server(1)),
-            "transfer" => self.cell.feed(server(1), Event::Transfer(Some(server(2)))),
-            "unreachable" => self.cell.feed(server(1), Event::Unreachable(server(2))),
+            "propose" => self.ensemble.propose(server(1), words[2]),
+            "cut" => drop(self.ensemble.cut.insert((server(1), server(2)))),
+            "mend" => drop(self.ensemble.cut.remove(&(server(1), server(2)))),
+            "isolate" => self.ensemble.cut_off(server(1)),
+            "heal" => self.ensemble.heal(),
+            "stall" => self.ensemble.nodes.get_mut(&server(1)).unwrap().stalled = true,
+            "crash" => self.ensemble.crash(server(1)),
+            "start" => self.ensemble.start(server(1)),
+            "transfer" => self.ensemble.feed(server(1), Event::Transfer(Some(server(2)))),
+            "unreachable" => self.ensemble.feed(server(1), Event::Unreachable(server(2))),
             "read" => {
                 self.reads += 1;
-                self.cell.feed(server(1), Event::Read(ReadId(self.reads)));
+                self.ensemble.feed(server(1), Event::Read(ReadId(self.reads)));
             }
             "show" => self.shown = words[1..].iter().map(|word| (*word).to_owned()).collect(),
             "state" => self.tell_state(told),
             other => panic!("no such command: {other}"),
         }
-        for (_, envelope) in &self.cell.trace {
+        for (_, envelope) in &self.ensemble.trace {
             let kind = envelope.message.name();
             let noise = ["Heartbeat", "HeartbeatAck"].contains(&kind);
             if !noise || self.shown.iter().any(|shown| shown == kind) {
@@ -120,7 +120,7 @@ impl Stage {
     }
 
     fn tell_state(&self, told: &mut String) {
-        for (server, node) in &self.cell.nodes {
+        for (server, node) in &self.ensemble.nodes {
             let Some(engine) = &node.engine else {
                 writeln!(told, "{server} is down").unwrap();
                 continue;

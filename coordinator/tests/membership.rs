@@ -15,8 +15,8 @@ use loggos_coordinator::paxos::mutation::Mutations;
 
 const LONG: Duration = Duration::from_secs(2);
 
-fn voters(cell: &Cell, server: ServerId) -> Vec<u16> {
-    cell.status(server).config.voters().iter().map(|voter| voter.raw()).collect()
+fn voters(ensemble: &Cell, server: ServerId) -> Vec<u16> {
+    ensemble.status(server).config.voters().iter().map(|voter| voter.raw()).collect()
 }
 
 fn outcome(node: &Node, request: u64) -> Option<Result<(), ChangeError>> {
@@ -27,23 +27,23 @@ fn outcome(node: &Node, request: u64) -> Option<Result<(), ChangeError>> {
 }
 
 /// Asks the leader for a change and waits for the outcome.
-fn change(cell: &mut Cell, request: u64, change: Change) -> Result<(), ChangeError> {
-    let leader = cell.elect();
-    cell.feed(leader, Event::Reconfigure { id: RequestId(request), change });
-    cell.until("an outcome", |cell| outcome(&cell.nodes[&leader], request).is_some());
-    outcome(&cell.nodes[&leader], request).unwrap()
+fn change(ensemble: &mut Cell, request: u64, change: Change) -> Result<(), ChangeError> {
+    let leader = ensemble.elect();
+    ensemble.feed(leader, Event::Reconfigure { id: RequestId(request), change });
+    ensemble.until("an outcome", |ensemble| outcome(&ensemble.nodes[&leader], request).is_some());
+    outcome(&ensemble.nodes[&leader], request).unwrap()
 }
 
 /// A new server joins as a learner and is started under the identity that it was given.
-fn join(cell: &mut Cell, request: u64, place: u16) -> ServerId {
+fn join(ensemble: &mut Cell, request: u64, place: u16) -> ServerId {
     let mut new = member(place, Role::Learner);
     new.token = request + 1000;
-    change(cell, request, Change::Join { member: new.clone() }).unwrap();
-    let leader = cell.elect();
-    let config = cell.status(leader).config;
+    change(ensemble, request, Change::Join { member: new.clone() }).unwrap();
+    let leader = ensemble.elect();
+    let config = ensemble.status(leader).config;
     let given = config.members.iter().find(|known| known.token == new.token).unwrap().id;
-    cell.add(given, ConfigHistory::founding(config, cell.options.alpha));
-    cell.start(given);
+    ensemble.add(given, ConfigHistory::founding(config, ensemble.options.alpha));
+    ensemble.start(given);
     given
 }
 
@@ -57,267 +57,272 @@ fn full(n: u16) -> Vec<loggos_coordinator::paxos::membership::Member> {
 
 #[test]
 fn one_grows_to_three_and_to_five_by_itself_and_shrinks_on_request() {
-    let mut cell = Cell::of(1);
-    cell.elect();
-    cell.propose(id(1), "a");
+    let mut ensemble = Cell::of(1);
+    ensemble.elect();
+    ensemble.propose(id(1), "a");
     let mut all = vec![id(1)];
     for step in 0..4 {
-        all.push(join(&mut cell, step, step as u16 + 2));
-        cell.run(LONG);
+        all.push(join(&mut ensemble, step, step as u16 + 2));
+        ensemble.run(LONG);
         let expected = [1, 3, 3, 5][step as usize];
-        let leader = cell.elect();
-        assert_eq!(voters(&cell, leader).len(), expected);
+        let leader = ensemble.elect();
+        assert_eq!(voters(&ensemble, leader).len(), expected);
     }
-    cell.propose(id(1), "b");
-    cell.run(LONG);
+    ensemble.propose(id(1), "b");
+    ensemble.run(LONG);
     for server in &all {
-        assert_eq!(cell.entries(*server), ["a", "b"]);
-        assert_eq!(voters(&cell, *server), [1, 2, 3, 4, 5]);
+        assert_eq!(ensemble.entries(*server), ["a", "b"]);
+        assert_eq!(voters(&ensemble, *server), [1, 2, 3, 4, 5]);
     }
-    cell.options.auto_promote = false;
+    ensemble.options.auto_promote = false;
     let three = Change::Voters([id(2), id(3), id(4)].into());
-    change(&mut cell, 10, three).unwrap();
-    cell.until("a leader that remains", |cell| {
-        cell.leader().is_some_and(|leader| leader != id(1) && leader != id(5))
+    change(&mut ensemble, 10, three).unwrap();
+    ensemble.until("a leader that remains", |ensemble| {
+        ensemble.leader().is_some_and(|leader| leader != id(1) && leader != id(5))
     });
-    let leader = cell.leader().unwrap();
-    cell.crash(id(1));
-    cell.crash(id(5));
-    cell.propose(leader, "c");
-    cell.run(LONG);
+    let leader = ensemble.leader().unwrap();
+    ensemble.crash(id(1));
+    ensemble.crash(id(5));
+    ensemble.propose(leader, "c");
+    ensemble.run(LONG);
     for server in 2..=4 {
-        assert_eq!(cell.entries(id(server)), ["a", "b", "c"]);
-        assert_eq!(voters(&cell, id(server)), [2, 3, 4]);
+        assert_eq!(ensemble.entries(id(server)), ["a", "b", "c"]);
+        assert_eq!(voters(&ensemble, id(server)), [2, 3, 4]);
     }
-    cell.check();
+    ensemble.check();
 }
 
 #[test]
 fn one_change_at_a_time_and_only_to_a_live_majority() {
-    let mut cell = Cell::with(full(3), manual(), Mutations::NONE);
-    let leader = cell.elect();
-    cell.run(Duration::from_millis(200));
+    let mut ensemble = Cell::with(full(3), manual(), Mutations::NONE);
+    let leader = ensemble.elect();
+    ensemble.run(Duration::from_millis(200));
     let follower = id(leader.raw() % 3 + 1);
-    cell.feed(follower, Event::Reconfigure { id: RequestId(1), change: Change::Remove([id(9)].into()) });
-    assert_eq!(outcome(&cell.nodes[&follower], 1), Some(Err(ChangeError::NotLeader { leader })));
+    ensemble.feed(follower, Event::Reconfigure { id: RequestId(1), change: Change::Remove([id(9)].into()) });
+    assert_eq!(outcome(&ensemble.nodes[&follower], 1), Some(Err(ChangeError::NotLeader { leader })));
 
     let (mut one, mut two) = (member(4, Role::Learner), member(5, Role::Learner));
     (one.token, two.token) = (40, 50);
-    cell.feed(leader, Event::Reconfigure { id: RequestId(2), change: Change::Join { member: one.clone() } });
-    cell.feed(leader, Event::Reconfigure { id: RequestId(3), change: Change::Join { member: two.clone() } });
-    assert_eq!(outcome(&cell.nodes[&leader], 3), Some(Err(ChangeError::InProgress)));
-    cell.until("the first change", |cell| outcome(&cell.nodes[&leader], 2) == Some(Ok(())));
+    ensemble
+        .feed(leader, Event::Reconfigure { id: RequestId(2), change: Change::Join { member: one.clone() } });
+    ensemble
+        .feed(leader, Event::Reconfigure { id: RequestId(3), change: Change::Join { member: two.clone() } });
+    assert_eq!(outcome(&ensemble.nodes[&leader], 3), Some(Err(ChangeError::InProgress)));
+    ensemble.until("the first change", |ensemble| outcome(&ensemble.nodes[&leader], 2) == Some(Ok(())));
     // Asked again, it is the same server.
-    assert_eq!(change(&mut cell, 4, Change::Join { member: one }), Ok(()));
-    assert_eq!(change(&mut cell, 5, Change::Join { member: two }), Ok(()));
-    assert_eq!(cell.status(leader).config.members.len(), 5);
+    assert_eq!(change(&mut ensemble, 4, Change::Join { member: one }), Ok(()));
+    assert_eq!(change(&mut ensemble, 5, Change::Join { member: two }), Ok(()));
+    assert_eq!(ensemble.status(leader).config.members.len(), 5);
 
     // Neither has ever been started: with them the cell would stand still.
     let five = Change::Voters([leader, id(4), id(5)].into());
-    assert_eq!(change(&mut cell, 6, five), Err(ChangeError::NoQuorum));
+    assert_eq!(change(&mut ensemble, 6, five), Err(ChangeError::NoQuorum));
     let even = Change::Voters([id(1), id(2)].into());
-    assert!(matches!(change(&mut cell, 7, even), Err(ChangeError::Invalid(_))));
-    cell.propose(leader, "a");
-    cell.run(LONG);
-    assert_eq!(cell.entries(leader), ["a"]);
+    assert!(matches!(change(&mut ensemble, 7, even), Err(ChangeError::Invalid(_))));
+    ensemble.propose(leader, "a");
+    ensemble.run(LONG);
+    assert_eq!(ensemble.entries(leader), ["a"]);
 }
 
 #[test]
 fn a_server_that_lost_its_disk_comes_back_under_a_new_name_and_takes_its_own_place() {
-    let mut cell = Cell::of(3);
-    cell.elect_this(id(1));
-    cell.propose(id(1), "a");
-    cell.run(LONG);
-    cell.crash(id(3));
+    let mut ensemble = Cell::of(3);
+    ensemble.elect_this(id(1));
+    ensemble.propose(id(1), "a");
+    ensemble.run(LONG);
+    ensemble.crash(id(3));
     // The same address, an empty disk: a new identity.
-    let new = join(&mut cell, 1, 3);
+    let new = join(&mut ensemble, 1, 3);
     assert_eq!(new, id(4));
-    cell.run(LONG);
-    let leader = cell.elect();
-    assert_eq!(voters(&cell, leader), [1, 2, 4]);
-    cell.crash(id(2));
-    let leader = cell.elect();
-    cell.propose(leader, "b");
-    cell.run(LONG);
-    cell.run(LONG);
-    let leader = cell.elect();
-    assert_eq!(cell.entries(leader).first().unwrap(), "a");
-    cell.check();
+    ensemble.run(LONG);
+    let leader = ensemble.elect();
+    assert_eq!(voters(&ensemble, leader), [1, 2, 4]);
+    ensemble.crash(id(2));
+    let leader = ensemble.elect();
+    ensemble.propose(leader, "b");
+    ensemble.run(LONG);
+    ensemble.run(LONG);
+    let leader = ensemble.elect();
+    assert_eq!(ensemble.entries(leader).first().unwrap(), "a");
+    ensemble.check();
 }
 
 #[test]
 fn a_new_server_catches_up_though_all_servers_of_the_beginning_are_gone() {
-    let mut cell = Cell::of(3);
-    cell.peers_only = true;
-    cell.elect();
+    let mut ensemble = Cell::of(3);
+    ensemble.peers_only = true;
+    ensemble.elect();
     // Each answer to who catches up holds a part of the log: it ends among the old memberships.
     let long = "x".repeat(600 << 10);
     for round in 0..4 {
-        let leader = cell.elect();
-        cell.propose(leader, &long);
-        cell.run(LONG);
-        let lost = *voters(&cell, leader).first().unwrap();
+        let leader = ensemble.elect();
+        ensemble.propose(leader, &long);
+        ensemble.run(LONG);
+        let lost = *voters(&ensemble, leader).first().unwrap();
         let host = (round % 3) as u16 + 1;
-        cell.crash(id(lost));
-        cell.run(LONG);
-        join(&mut cell, round, host);
-        cell.run(LONG);
-        let leader = cell.elect();
-        assert!(!voters(&cell, leader).contains(&lost), "round {round}: a new server has taken its place");
+        ensemble.crash(id(lost));
+        ensemble.run(LONG);
+        join(&mut ensemble, round, host);
+        ensemble.run(LONG);
+        let leader = ensemble.elect();
+        assert!(
+            !voters(&ensemble, leader).contains(&lost),
+            "round {round}: a new server has taken its place"
+        );
     }
-    cell.check();
+    ensemble.check();
 }
 
 #[test]
 fn a_spare_takes_the_place_of_a_voter_that_is_dead_for_good() {
     let options = Options { replace_after: Duration::from_secs(3), ..Options::default() };
-    let mut cell = Cell::with(full(3), options, Mutations::NONE);
-    cell.elect_this(id(1));
-    let spare = join(&mut cell, 1, 4);
-    cell.run(LONG);
-    assert_eq!(voters(&cell, id(1)), [1, 2, 3], "a learner alone makes no even number");
-    cell.crash(id(2));
-    cell.run(Duration::from_secs(2));
-    assert_eq!(voters(&cell, id(1)), [1, 2, 3], "too early");
-    cell.run(Duration::from_secs(4));
-    assert_eq!(voters(&cell, id(1)), [1, 3, spare.raw()]);
+    let mut ensemble = Cell::with(full(3), options, Mutations::NONE);
+    ensemble.elect_this(id(1));
+    let spare = join(&mut ensemble, 1, 4);
+    ensemble.run(LONG);
+    assert_eq!(voters(&ensemble, id(1)), [1, 2, 3], "a learner alone makes no even number");
+    ensemble.crash(id(2));
+    ensemble.run(Duration::from_secs(2));
+    assert_eq!(voters(&ensemble, id(1)), [1, 2, 3], "too early");
+    ensemble.run(Duration::from_secs(4));
+    assert_eq!(voters(&ensemble, id(1)), [1, 3, spare.raw()]);
     // The dead one comes back, hears of its removal, and leaves the others in peace.
-    let leader = cell.elect();
-    let ballot = cell.nodes[&leader].view.ballot;
-    cell.start(id(2));
-    cell.run(Duration::from_secs(5));
-    let leader = cell.elect();
-    assert_eq!(cell.nodes[&leader].view.ballot, ballot);
-    assert_eq!(voters(&cell, id(2)), [1, 3, spare.raw()]);
-    cell.check();
+    let leader = ensemble.elect();
+    let ballot = ensemble.nodes[&leader].view.ballot;
+    ensemble.start(id(2));
+    ensemble.run(Duration::from_secs(5));
+    let leader = ensemble.elect();
+    assert_eq!(ensemble.nodes[&leader].view.ballot, ballot);
+    assert_eq!(voters(&ensemble, id(2)), [1, 3, spare.raw()]);
+    ensemble.check();
 }
 
 #[test]
 fn a_change_begun_by_a_leader_that_dies_is_carried_through_by_the_next() {
-    let mut cell = Cell::with(full(3), manual(), Mutations::NONE);
-    cell.elect_this(id(1));
-    let new = [join(&mut cell, 1, 4), join(&mut cell, 2, 5)];
-    cell.run(LONG);
+    let mut ensemble = Cell::with(full(3), manual(), Mutations::NONE);
+    ensemble.elect_this(id(1));
+    let new = [join(&mut ensemble, 1, 4), join(&mut ensemble, 2, 5)];
+    ensemble.run(LONG);
     let five = Change::Voters([id(1), id(2), id(3), new[0], new[1]].into());
-    cell.feed(id(1), Event::Reconfigure { id: RequestId(3), change: five });
+    ensemble.feed(id(1), Event::Reconfigure { id: RequestId(3), change: five });
     // The membership is chosen, the no-ops behind it are not.
-    cell.run(Duration::from_micros(2500));
-    cell.crash(id(1));
-    cell.until("another leader", |cell| cell.leader().is_some());
-    cell.run(LONG);
-    let leader = cell.elect();
-    assert_eq!(voters(&cell, leader), [1, 2, 3, 4, 5]);
-    cell.crash(leader);
-    cell.until("a third leader", |cell| cell.leader().is_some_and(|third| third != leader));
-    let third = cell.leader().unwrap();
-    cell.propose(third, "three of five live");
-    cell.run(LONG);
-    assert_eq!(cell.entries(third), ["three of five live"]);
-    cell.check();
+    ensemble.run(Duration::from_micros(2500));
+    ensemble.crash(id(1));
+    ensemble.until("another leader", |ensemble| ensemble.leader().is_some());
+    ensemble.run(LONG);
+    let leader = ensemble.elect();
+    assert_eq!(voters(&ensemble, leader), [1, 2, 3, 4, 5]);
+    ensemble.crash(leader);
+    ensemble.until("a third leader", |ensemble| ensemble.leader().is_some_and(|third| third != leader));
+    let third = ensemble.leader().unwrap();
+    ensemble.propose(third, "three of five live");
+    ensemble.run(LONG);
+    assert_eq!(ensemble.entries(third), ["three of five live"]);
+    ensemble.check();
 }
 
 #[test]
 fn leadership_is_handed_over_without_waiting_for_the_lease() {
-    let mut cell = Cell::of(3);
-    let old = cell.elect();
-    cell.propose(old, "a");
-    cell.run(LONG);
+    let mut ensemble = Cell::of(3);
+    let old = ensemble.elect();
+    ensemble.propose(old, "a");
+    ensemble.run(LONG);
     let new = id(old.raw() % 3 + 1);
-    let before = cell.at;
-    cell.feed(old, Event::Transfer(Some(new)));
-    assert_eq!(cell.status(old).lease_until, Some(Default::default()), "the lease is not used any more");
-    cell.until("the new leader", |cell| cell.leader() == Some(new));
-    assert!(cell.at.since(before) < Duration::from_millis(50), "{:?}", cell.at.since(before));
-    cell.propose(new, "b");
-    cell.run(LONG);
+    let before = ensemble.at;
+    ensemble.feed(old, Event::Transfer(Some(new)));
+    assert_eq!(ensemble.status(old).lease_until, Some(Default::default()), "the lease is not used any more");
+    ensemble.until("the new leader", |ensemble| ensemble.leader() == Some(new));
+    assert!(ensemble.at.since(before) < Duration::from_millis(50), "{:?}", ensemble.at.since(before));
+    ensemble.propose(new, "b");
+    ensemble.run(LONG);
     for server in 1..=3 {
-        assert_eq!(cell.entries(id(server)), ["a", "b"]);
+        assert_eq!(ensemble.entries(id(server)), ["a", "b"]);
     }
-    assert_eq!(cell.leader(), Some(new));
+    assert_eq!(ensemble.leader(), Some(new));
 }
 
 #[test]
 fn a_hand_over_to_a_deaf_server_is_taken_back() {
-    let mut cell = Cell::of(3);
-    let old = cell.elect();
-    cell.run(LONG);
+    let mut ensemble = Cell::of(3);
+    let old = ensemble.elect();
+    ensemble.run(LONG);
     let deaf = id(old.raw() % 3 + 1);
-    cell.lost.insert("TransferNow");
-    cell.feed(old, Event::Transfer(Some(deaf)));
-    cell.run(Duration::from_secs(3));
-    let leader = cell.elect();
-    cell.propose(leader, "a");
-    cell.run(LONG);
-    assert_eq!(cell.entries(leader), ["a"]);
-    assert!(cell.status(leader).lease_until > Some(cell.at), "and has a lease again");
+    ensemble.lost.insert("TransferNow");
+    ensemble.feed(old, Event::Transfer(Some(deaf)));
+    ensemble.run(Duration::from_secs(3));
+    let leader = ensemble.elect();
+    ensemble.propose(leader, "a");
+    ensemble.run(LONG);
+    assert_eq!(ensemble.entries(leader), ["a"]);
+    assert!(ensemble.status(leader).lease_until > Some(ensemble.at), "and has a lease again");
 }
 
 #[test]
 fn a_leader_with_a_stalled_disk_hands_over() {
-    let mut cell = Cell::of(3);
-    let old = cell.elect();
-    cell.run(LONG);
-    cell.nodes.get_mut(&old).unwrap().stalled = true;
-    cell.propose(old, "a");
-    cell.until("another leader", |cell| cell.leader().is_some_and(|leader| leader != old));
-    let new = cell.leader().unwrap();
-    cell.propose(new, "b");
-    cell.run(Duration::from_millis(100));
-    assert_eq!(cell.entries(new), ["a", "b"]);
-    cell.unstall(old);
-    cell.run(LONG);
-    assert_eq!(cell.entries(old), ["a", "b"]);
-    cell.check();
+    let mut ensemble = Cell::of(3);
+    let old = ensemble.elect();
+    ensemble.run(LONG);
+    ensemble.nodes.get_mut(&old).unwrap().stalled = true;
+    ensemble.propose(old, "a");
+    ensemble.until("another leader", |ensemble| ensemble.leader().is_some_and(|leader| leader != old));
+    let new = ensemble.leader().unwrap();
+    ensemble.propose(new, "b");
+    ensemble.run(Duration::from_millis(100));
+    assert_eq!(ensemble.entries(new), ["a", "b"]);
+    ensemble.unstall(old);
+    ensemble.run(LONG);
+    assert_eq!(ensemble.entries(old), ["a", "b"]);
+    ensemble.check();
 }
 
 #[test]
 fn with_all_disks_slow_the_leader_stays_and_a_lost_one_is_replaced() {
     for write_ms in [300, 800, 2_000] {
-        let mut cell = Cell::of(3);
-        let old = cell.elect();
-        cell.run(LONG);
-        let ballot = cell.nodes[&old].view.ballot;
-        cell.write_time = Duration::from_millis(write_ms);
+        let mut ensemble = Cell::of(3);
+        let old = ensemble.elect();
+        ensemble.run(LONG);
+        let ballot = ensemble.nodes[&old].view.ballot;
+        ensemble.write_time = Duration::from_millis(write_ms);
         for _ in 0..10 {
-            cell.propose(old, "a");
-            cell.run(cell.write_time * 2 / 3);
+            ensemble.propose(old, "a");
+            ensemble.run(ensemble.write_time * 2 / 3);
         }
-        cell.run(cell.write_time * 3);
-        assert_eq!((cell.nodes[&old].view.ballot, cell.entries(old).len()), (ballot, 10));
-        cell.crash(old);
-        cell.until("another leader", |cell| cell.leader().is_some());
-        cell.check();
+        ensemble.run(ensemble.write_time * 3);
+        assert_eq!((ensemble.nodes[&old].view.ballot, ensemble.entries(old).len()), (ballot, 10));
+        ensemble.crash(old);
+        ensemble.until("another leader", |ensemble| ensemble.leader().is_some());
+        ensemble.check();
     }
 }
 
 #[test]
 fn a_server_below_everybodys_log_gets_a_snapshot_and_then_the_tail() {
     let options = Options { snapshot_entries: 100, keep_slots: 20, ..Options::default() };
-    let mut cell = Cell::with(full(3), options, Mutations::NONE);
-    let leader = cell.elect();
+    let mut ensemble = Cell::with(full(3), options, Mutations::NONE);
+    let leader = ensemble.elect();
     let sleeper = id(leader.raw() % 3 + 1);
-    cell.crash(sleeper);
+    ensemble.crash(sleeper);
     for n in 0..400 {
-        cell.propose(leader, &n.to_string());
-        cell.run(Duration::from_millis(2));
+        ensemble.propose(leader, &n.to_string());
+        ensemble.run(Duration::from_millis(2));
     }
-    assert!(cell.status(leader).floor > Slot::new(100));
-    cell.start(sleeper);
-    cell.run(LONG);
-    assert_eq!(cell.entries(sleeper).len(), 400);
-    assert!(cell.nodes[&sleeper].told.iter().any(|action| matches!(action, Action::Restore { .. })));
+    assert!(ensemble.status(leader).floor > Slot::new(100));
+    ensemble.start(sleeper);
+    ensemble.run(LONG);
+    assert_eq!(ensemble.entries(sleeper).len(), 400);
+    assert!(ensemble.nodes[&sleeper].told.iter().any(|action| matches!(action, Action::Restore { .. })));
     // All of them start from their snapshots.
     for server in 1..=3 {
-        cell.crash(id(server));
-        cell.start(id(server));
+        ensemble.crash(id(server));
+        ensemble.start(id(server));
     }
-    let leader = cell.elect();
-    cell.propose(leader, "after");
-    cell.run(LONG);
+    let leader = ensemble.elect();
+    ensemble.propose(leader, "after");
+    ensemble.run(LONG);
     for server in 1..=3 {
-        assert_eq!(cell.entries(id(server)).len(), 401);
+        assert_eq!(ensemble.entries(id(server)).len(), 401);
     }
-    cell.check();
+    ensemble.check();
 }
 
 fn two_and_a_witness() -> Cell {
@@ -328,278 +333,279 @@ fn two_and_a_witness() -> Cell {
 
 #[test]
 fn a_witness_is_left_alone_while_both_full_voters_answer() {
-    let mut cell = two_and_a_witness();
-    let leader = cell.elect();
+    let mut ensemble = two_and_a_witness();
+    let leader = ensemble.elect();
     assert_ne!(leader, id(3));
-    cell.run(LONG);
-    cell.trace.clear();
+    ensemble.run(LONG);
+    ensemble.trace.clear();
     for n in 0..20 {
-        cell.propose(leader, &n.to_string());
-        cell.run(Duration::from_millis(5));
+        ensemble.propose(leader, &n.to_string());
+        ensemble.run(Duration::from_millis(5));
     }
-    cell.run(LONG);
-    let to_witness = cell.trace.iter().filter(|(_, e)| e.to == id(3) && e.message.name() == "Accept");
+    ensemble.run(LONG);
+    let to_witness = ensemble.trace.iter().filter(|(_, e)| e.to == id(3) && e.message.name() == "Accept");
     assert_eq!(to_witness.count(), 0);
-    assert!(cell.nodes[&id(3)].applied.is_empty());
-    assert_eq!(cell.entries(id(1)).len(), 20);
-    assert_eq!(cell.entries(id(2)).len(), 20);
+    assert!(ensemble.nodes[&id(3)].applied.is_empty());
+    assert_eq!(ensemble.entries(id(1)).len(), 20);
+    assert_eq!(ensemble.entries(id(2)).len(), 20);
 }
 
 #[test]
 fn two_full_voters_and_a_witness_survive_one_loss_after_another() {
-    let mut cell = two_and_a_witness();
-    cell.elect_this(id(1));
-    cell.run(LONG);
-    cell.crash(id(2));
+    let mut ensemble = two_and_a_witness();
+    ensemble.elect_this(id(1));
+    ensemble.run(LONG);
+    ensemble.crash(id(2));
     for n in 0..30 {
-        cell.propose(id(1), &n.to_string());
-        cell.run(Duration::from_millis(100));
+        ensemble.propose(id(1), &n.to_string());
+        ensemble.run(Duration::from_millis(100));
     }
-    assert_eq!(cell.entries(id(1)).len(), 30, "the witness stands in");
-    assert!(cell.nodes[&id(3)].disk.records.len() >= 30, "and keeps what server 2 lacks");
+    assert_eq!(ensemble.entries(id(1)).len(), 30, "the witness stands in");
+    assert!(ensemble.nodes[&id(3)].disk.records.len() >= 30, "and keeps what server 2 lacks");
     // The other full voter is lost while server 2 knows nothing yet: the witness still has it all.
-    cell.crash(id(1));
-    cell.start(id(2));
-    cell.until("server 2 leads", |cell| cell.leader() == Some(id(2)));
-    assert_eq!(cell.entries(id(2)).len(), 30);
-    cell.propose(id(2), "more");
-    cell.run(LONG);
-    assert_eq!(cell.entries(id(2)).len(), 31);
-    cell.start(id(1));
-    cell.run(LONG);
-    cell.run(LONG);
-    assert_eq!(cell.entries(id(1)).len(), 31);
+    ensemble.crash(id(1));
+    ensemble.start(id(2));
+    ensemble.until("server 2 leads", |ensemble| ensemble.leader() == Some(id(2)));
+    assert_eq!(ensemble.entries(id(2)).len(), 30);
+    ensemble.propose(id(2), "more");
+    ensemble.run(LONG);
+    assert_eq!(ensemble.entries(id(2)).len(), 31);
+    ensemble.start(id(1));
+    ensemble.run(LONG);
+    ensemble.run(LONG);
+    assert_eq!(ensemble.entries(id(1)).len(), 31);
     // The commit index is stored with the next write.
-    cell.propose(id(2), "next");
-    cell.run(LONG);
-    assert!(cell.nodes[&id(3)].disk.records.is_empty(), "both know everything: the witness has let go");
+    ensemble.propose(id(2), "next");
+    ensemble.run(LONG);
+    assert!(ensemble.nodes[&id(3)].disk.records.is_empty(), "both know everything: the witness has let go");
     // Restarted without a leader's word, the two find each other again.
     for server in 1..=3 {
-        cell.crash(id(server));
+        ensemble.crash(id(server));
     }
-    cell.start(id(1));
-    cell.start(id(3));
-    cell.elect();
-    assert_eq!(cell.entries(id(1)).len(), 32);
-    cell.check();
+    ensemble.start(id(1));
+    ensemble.start(id(3));
+    ensemble.elect();
+    assert_eq!(ensemble.entries(id(1)).len(), 32);
+    ensemble.check();
 }
 
 #[test]
 fn a_witness_never_leads_and_serves_no_reads() {
-    let mut cell = two_and_a_witness();
-    cell.elect();
-    cell.feed(id(3), Event::Read(ReadId(1)));
-    assert!(!cell.nodes[&id(3)].reads[&ReadId(1)]);
-    cell.crash(id(1));
-    cell.crash(id(2));
-    cell.run(Duration::from_secs(5));
-    assert_eq!(cell.leader(), None);
+    let mut ensemble = two_and_a_witness();
+    ensemble.elect();
+    ensemble.feed(id(3), Event::Read(ReadId(1)));
+    assert!(!ensemble.nodes[&id(3)].reads[&ReadId(1)]);
+    ensemble.crash(id(1));
+    ensemble.crash(id(2));
+    ensemble.run(Duration::from_secs(5));
+    assert_eq!(ensemble.leader(), None);
 }
 
 #[test]
 fn a_witness_hears_of_memberships() {
-    let mut cell = two_and_a_witness();
-    cell.elect_this(id(1));
-    let new = join(&mut cell, 1, 4);
-    cell.run(LONG);
+    let mut ensemble = two_and_a_witness();
+    ensemble.elect_this(id(1));
+    let new = join(&mut ensemble, 1, 4);
+    ensemble.run(LONG);
     let swapped = Change::Voters([id(1), new, id(3)].into());
-    change(&mut cell, 2, swapped).unwrap();
-    cell.propose(id(1), "a");
-    cell.run(LONG);
-    assert_eq!(cell.status(id(3)).config.voters(), [id(1), id(3), new].into());
-    cell.crash(id(1));
-    cell.until("the new one leads", |cell| cell.leader() == Some(new));
-    cell.propose(new, "b");
-    cell.run(LONG);
-    assert_eq!(cell.entries(new), ["a", "b"]);
+    change(&mut ensemble, 2, swapped).unwrap();
+    ensemble.propose(id(1), "a");
+    ensemble.run(LONG);
+    assert_eq!(ensemble.status(id(3)).config.voters(), [id(1), id(3), new].into());
+    ensemble.crash(id(1));
+    ensemble.until("the new one leads", |ensemble| ensemble.leader() == Some(new));
+    ensemble.propose(new, "b");
+    ensemble.run(LONG);
+    assert_eq!(ensemble.entries(new), ["a", "b"]);
 }
 
-/// The witness lets go of what every full voter knows. One that was removed while it lagged doesn't know that it was, and
-/// must not take the witness' silence for free slots.
+/// The witness lets go of what every full voter knows. One that was removed while it lagged doesn't know that
+/// it was, and must not take the witness' silence for free slots.
 #[test]
 fn a_witness_does_not_help_a_removed_server_to_lead() {
-    let mut cell = two_and_a_witness();
-    cell.elect_this(id(1));
-    let new = join(&mut cell, 1, 4);
-    cell.run(LONG);
-    cell.cut_off(id(2));
+    let mut ensemble = two_and_a_witness();
+    ensemble.elect_this(id(1));
+    let new = join(&mut ensemble, 1, 4);
+    ensemble.run(LONG);
+    ensemble.cut_off(id(2));
     for n in 0..10 {
-        cell.propose(id(1), &n.to_string());
-        cell.run(Duration::from_millis(100));
+        ensemble.propose(id(1), &n.to_string());
+        ensemble.run(Duration::from_millis(100));
     }
-    change(&mut cell, 2, Change::Voters([id(1), new, id(3)].into())).unwrap();
+    change(&mut ensemble, 2, Change::Voters([id(1), new, id(3)].into())).unwrap();
     for n in 10..13 {
-        cell.propose(id(1), &n.to_string());
-        cell.run(LONG);
+        ensemble.propose(id(1), &n.to_string());
+        ensemble.run(LONG);
     }
-    assert!(cell.nodes[&id(3)].disk.records.is_empty(), "the witness has let go");
-    cell.crash(id(1));
-    cell.crash(new);
-    cell.heal();
-    cell.run(Duration::from_secs(5));
-    assert_eq!(cell.leader(), None);
-    cell.start(new);
-    cell.until("the new one leads", |cell| cell.leader() == Some(new));
-    cell.run(LONG);
-    assert_eq!(cell.entries(id(2)).len(), 13, "it hears what it has missed");
-    cell.check();
+    assert!(ensemble.nodes[&id(3)].disk.records.is_empty(), "the witness has let go");
+    ensemble.crash(id(1));
+    ensemble.crash(new);
+    ensemble.heal();
+    ensemble.run(Duration::from_secs(5));
+    assert_eq!(ensemble.leader(), None);
+    ensemble.start(new);
+    ensemble.until("the new one leads", |ensemble| ensemble.leader() == Some(new));
+    ensemble.run(LONG);
+    assert_eq!(ensemble.entries(id(2)).len(), 13, "it hears what it has missed");
+    ensemble.check();
 }
 
 #[test]
 fn an_uncertain_server_is_not_believed_when_it_knows_of_nothing() {
-    let mut cell = Cell::of(3);
-    cell.elect_this(id(1));
-    cell.run(LONG);
+    let mut ensemble = Cell::of(3);
+    ensemble.elect_this(id(1));
+    ensemble.run(LONG);
     // Chosen by 1 and 2; 3 hears nothing of it.
-    cell.cut_off(id(3));
-    cell.propose(id(1), "precious");
-    cell.run(Duration::from_millis(20));
-    let slot = cell.status(id(1)).chosen_upto;
-    assert_eq!(cell.entries(id(1)), ["precious"]);
+    ensemble.cut_off(id(3));
+    ensemble.propose(id(1), "precious");
+    ensemble.run(Duration::from_millis(20));
+    let slot = ensemble.status(id(1)).chosen_upto;
+    assert_eq!(ensemble.entries(id(1)), ["precious"]);
     for server in 1..=3 {
-        cell.crash(id(server));
+        ensemble.crash(id(server));
     }
-    cell.heal();
-    damage(&mut cell, id(2), slot.minus(1));
-    cell.start(id(2));
-    cell.start(id(3));
-    cell.run(Duration::from_secs(5));
-    assert_eq!(cell.leader(), None, "of two, only one is certain");
-    assert!(cell.status(id(2)).uncertain);
-    cell.start(id(1));
-    cell.run(Duration::from_secs(5));
-    let leader = cell.elect();
-    cell.propose(leader, "next");
-    cell.run(LONG);
+    ensemble.heal();
+    damage(&mut ensemble, id(2), slot.minus(1));
+    ensemble.start(id(2));
+    ensemble.start(id(3));
+    ensemble.run(Duration::from_secs(5));
+    assert_eq!(ensemble.leader(), None, "of two, only one is certain");
+    assert!(ensemble.status(id(2)).uncertain);
+    ensemble.start(id(1));
+    ensemble.run(Duration::from_secs(5));
+    let leader = ensemble.elect();
+    ensemble.propose(leader, "next");
+    ensemble.run(LONG);
     for server in 1..=3 {
-        assert_eq!(cell.entries(id(server)), ["precious", "next"]);
-        assert!(!cell.status(id(server)).uncertain, "what was lost can't be missed any more");
+        assert_eq!(ensemble.entries(id(server)), ["precious", "next"]);
+        assert!(!ensemble.status(id(server)).uncertain, "what was lost can't be missed any more");
     }
-    cell.check();
+    ensemble.check();
 }
 
 /// Pulls the plug, and has votes above a slot unreadable afterwards.
-fn damage(cell: &mut Cell, server: ServerId, above: Slot) {
-    cell.crash(server);
-    let disk = &mut cell.nodes.get_mut(&server).unwrap().disk;
+fn damage(ensemble: &mut Cell, server: ServerId, above: Slot) {
+    ensemble.crash(server);
+    let disk = &mut ensemble.nodes.get_mut(&server).unwrap().disk;
     disk.records.retain(|record| record.slot() <= above);
     disk.uncertain_above = Some(above);
 }
 
 #[test]
 fn who_was_uncertain_when_it_promised_is_asked_again() {
-    let mut cell = Cell::with(full(3), manual(), Mutations::NONE);
-    cell.elect();
-    cell.run(LONG);
+    let mut ensemble = Cell::with(full(3), manual(), Mutations::NONE);
+    ensemble.elect();
+    ensemble.run(LONG);
     for server in 1..=3 {
-        let upto = cell.status(id(server)).chosen_upto;
-        if server == 3 { damage(&mut cell, id(3), upto) } else { cell.crash(id(server)) }
+        let upto = ensemble.status(id(server)).chosen_upto;
+        if server == 3 { damage(&mut ensemble, id(3), upto) } else { ensemble.crash(id(server)) }
     }
-    (1..=3).for_each(|server| cell.start(id(server)));
-    assert_ne!(cell.elect(), id(3));
-    cell.run(LONG);
-    assert!(!cell.status(id(3)).uncertain);
-    change(&mut cell, 1, Change::Voters([id(3)].into())).unwrap();
-    cell.until("the one that is left leads", |cell| cell.leader() == Some(id(3)));
-    cell.propose(id(3), "a");
-    cell.run(LONG);
-    assert_eq!(cell.entries(id(3)), ["a"]);
+    (1..=3).for_each(|server| ensemble.start(id(server)));
+    assert_ne!(ensemble.elect(), id(3));
+    ensemble.run(LONG);
+    assert!(!ensemble.status(id(3)).uncertain);
+    change(&mut ensemble, 1, Change::Voters([id(3)].into())).unwrap();
+    ensemble.until("the one that is left leads", |ensemble| ensemble.leader() == Some(id(3)));
+    ensemble.propose(id(3), "a");
+    ensemble.run(LONG);
+    assert_eq!(ensemble.entries(id(3)), ["a"]);
 }
 
-/// Voters 1, 2, 3 become 1, 4, 5, and 1 and 4 choose a value as such before 2 and 3 hear that they are nobody. Then 1 loses
-/// its vote, and the old ones elect a leader, which proposes below that slot.
+/// Voters 1, 2, 3 become 1, 4, 5, and 1 and 4 choose a value as such before 2 and 3 hear that they are
+/// nobody. Then 1 loses its vote, and the old ones elect a leader, which proposes below that slot.
 #[test]
 fn a_leader_of_the_old_membership_ends_no_doubt_about_the_new_one() {
-    let mut cell = Cell::with(full(3), Options { alpha: 4, window: 4, ..manual() }, Mutations::NONE);
-    cell.elect_this(id(1));
-    let new = [4, 5].map(|place| join(&mut cell, place.into(), place));
-    assert_eq!((cell.elect(), new), (id(1), [id(4), id(5)]));
-    cell.run(LONG);
-    let before = cell.status(id(1)).chosen_upto;
+    let mut ensemble = Cell::with(full(3), Options { alpha: 4, window: 4, ..manual() }, Mutations::NONE);
+    ensemble.elect_this(id(1));
+    let new = [4, 5].map(|place| join(&mut ensemble, place.into(), place));
+    assert_eq!((ensemble.elect(), new), (id(1), [id(4), id(5)]));
+    ensemble.run(LONG);
+    let before = ensemble.status(id(1)).chosen_upto;
     let change = Change::Voters([id(1), id(4), id(5)].into());
-    cell.feed(id(1), Event::Reconfigure { id: RequestId(9), change });
-    while cell.status(id(1)).chosen_upto == before {
-        cell.run(Duration::from_micros(100));
+    ensemble.feed(id(1), Event::Reconfigure { id: RequestId(9), change });
+    while ensemble.status(id(1)).chosen_upto == before {
+        ensemble.run(Duration::from_micros(100));
     }
-    [2, 3, 5].into_iter().for_each(|server| cell.cut_off(id(server)));
+    [2, 3, 5].into_iter().for_each(|server| ensemble.cut_off(id(server)));
     // As much as is under way, so that it doesn't wait.
     let precious = ["a", "b", "c", "d"];
-    cell.feed(id(1), Event::Propose(precious.map(entry).to_vec()));
-    cell.run(Duration::from_millis(200));
+    ensemble.feed(id(1), Event::Propose(precious.map(entry).to_vec()));
+    ensemble.run(Duration::from_millis(200));
     let slot = before.next().plus(4);
-    let votes = |cell: &Cell, server| cell.nodes[&id(server)].disk.records.iter().any(|r| r.slot() == slot);
-    assert!(votes(&cell, 1) && votes(&cell, 4), "both voters of that slot that were there");
-    damage(&mut cell, id(1), slot.minus(1));
-    cell.crash(id(4));
+    let votes =
+        |ensemble: &Cell, server| ensemble.nodes[&id(server)].disk.records.iter().any(|r| r.slot() == slot);
+    assert!(votes(&ensemble, 1) && votes(&ensemble, 4), "both voters of that slot that were there");
+    damage(&mut ensemble, id(1), slot.minus(1));
+    ensemble.crash(id(4));
     // Its messages in flight are lost as well.
-    cell.run(cell.delay);
-    cell.heal();
-    cell.elect();
+    ensemble.run(ensemble.delay);
+    ensemble.heal();
+    ensemble.elect();
     // It is asked only once it has heard how far the leader is.
-    cell.lost.insert("Prepare");
-    cell.start(id(1));
-    cell.run(Duration::from_millis(300));
-    cell.lost.clear();
-    cell.run(LONG);
-    cell.start(id(4));
-    cell.run(LONG);
+    ensemble.lost.insert("Prepare");
+    ensemble.start(id(1));
+    ensemble.run(Duration::from_millis(300));
+    ensemble.lost.clear();
+    ensemble.run(LONG);
+    ensemble.start(id(4));
+    ensemble.run(LONG);
     for server in [1, 4, 5] {
-        assert_eq!(cell.entries(id(server)), precious);
+        assert_eq!(ensemble.entries(id(server)), precious);
     }
-    cell.check();
+    ensemble.check();
 }
 
 #[test]
 fn duelling_candidates_part() {
     // Canvasses tell nothing: everybody stands whenever its time is up.
-    let mut cell = Cell::of(5);
+    let mut ensemble = Cell::of(5);
     for _ in 0..5 {
-        let leader = cell.elect();
-        cell.crash(leader);
-        cell.until("the next one", |cell| cell.leader().is_some());
-        cell.start(leader);
-        cell.run(Duration::from_millis(400));
+        let leader = ensemble.elect();
+        ensemble.crash(leader);
+        ensemble.until("the next one", |ensemble| ensemble.leader().is_some());
+        ensemble.start(leader);
+        ensemble.run(Duration::from_millis(400));
     }
-    let leader = cell.elect();
-    cell.propose(leader, "a");
-    cell.run(LONG);
+    let leader = ensemble.elect();
+    ensemble.propose(leader, "a");
+    ensemble.run(LONG);
     for server in 1..=5 {
-        assert_eq!(cell.entries(id(server)), ["a"]);
+        assert_eq!(ensemble.entries(id(server)), ["a"]);
     }
 }
 
 #[test]
 fn a_lonely_server_does_not_disturb_the_leader_when_it_comes_back() {
-    let mut cell = Cell::of(3);
-    let leader = cell.elect();
-    cell.run(LONG);
-    let ballot = cell.nodes[&leader].view.ballot;
-    cell.cut_off(id(leader.raw() % 3 + 1));
-    cell.run(Duration::from_secs(20));
-    cell.heal();
-    cell.run(LONG);
-    let leader = cell.elect();
-    assert_eq!(cell.nodes[&leader].view.ballot, ballot, "it has canvassed, never prepared");
+    let mut ensemble = Cell::of(3);
+    let leader = ensemble.elect();
+    ensemble.run(LONG);
+    let ballot = ensemble.nodes[&leader].view.ballot;
+    ensemble.cut_off(id(leader.raw() % 3 + 1));
+    ensemble.run(Duration::from_secs(20));
+    ensemble.heal();
+    ensemble.run(LONG);
+    let leader = ensemble.elect();
+    assert_eq!(ensemble.nodes[&leader].view.ballot, ballot, "it has canvassed, never prepared");
 }
 
 #[test]
 fn a_restarted_acceptor_keeps_to_a_lease_that_it_has_forgotten() {
-    let mut cell = Cell::of(3);
-    let leader = cell.elect();
-    cell.run(LONG);
+    let mut ensemble = Cell::of(3);
+    let leader = ensemble.elect();
+    ensemble.run(LONG);
     let (one, two) = (id(leader.raw() % 3 + 1), id((leader.raw() + 1) % 3 + 1));
     // Cut off from its followers, the leader's lease still runs; both restart at once.
-    cell.cut_off(leader);
-    cell.crash(one);
-    cell.crash(two);
-    cell.start(one);
-    cell.start(two);
-    cell.feed(one, Event::Unreachable(leader));
-    while cell.status(leader).lease_until.is_some_and(|until| until > cell.at) {
-        assert!(cell.nodes.values().filter(|node| node.view.leading).count() == 1);
-        cell.run(Duration::from_millis(1));
+    ensemble.cut_off(leader);
+    ensemble.crash(one);
+    ensemble.crash(two);
+    ensemble.start(one);
+    ensemble.start(two);
+    ensemble.feed(one, Event::Unreachable(leader));
+    while ensemble.status(leader).lease_until.is_some_and(|until| until > ensemble.at) {
+        assert!(ensemble.nodes.values().filter(|node| node.view.leading).count() == 1);
+        ensemble.run(Duration::from_millis(1));
     }
-    cell.until("another leader", |cell| cell.leader().is_some_and(|new| new != leader));
+    ensemble.until("another leader", |ensemble| ensemble.leader().is_some_and(|new| new != leader));
 }
 
 #[test]
@@ -611,9 +617,9 @@ fn an_even_number_needs_a_witness_or_a_zookeeper_client_s_word() {
     let two = apply(&three, &Change::Roles(roles)).expect("one at a time, as ZooKeeper's tools go");
     assert_eq!(two.voters(), [id(1), id(2)].into());
     assert!(apply(&two, &Change::Remove([id(3)].into())).is_ok(), "it is no more even than before");
-    let mut cell = two_and_a_witness();
-    let leader = cell.elect();
-    cell.feed(leader, Event::Propose(vec![entry("a")]));
-    cell.run(LONG);
-    assert_eq!(cell.entries(leader), ["a"]);
+    let mut ensemble = two_and_a_witness();
+    let leader = ensemble.elect();
+    ensemble.feed(leader, Event::Propose(vec![entry("a")]));
+    ensemble.run(LONG);
+    assert_eq!(ensemble.entries(leader), ["a"]);
 }

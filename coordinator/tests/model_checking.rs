@@ -1,26 +1,28 @@
 //! Exhaustive search over small cells, with `stateright`.
 //!
 //! Four models: choosing (three acceptors, two proposers, one or two slots, a network that loses, doubles and
-//! reorders, crashes, damage), a change of membership, five acceptors of which one loses its disk, and leases. The
-//! acceptors are whole engines, the proposers use the real promises, findings, tallies and membership histories.
+//! reorders, crashes, damage), a change of membership, five acceptors of which one loses its disk, and
+//! leases. The acceptors are whole engines, the proposers use the real promises, findings, tallies and
+//! membership histories.
 //!
-//! Invariants I1 to I13 are properties of the first three, I14 and I15 of the last; a test shows of each that it can
-//! fail. The simulation checks the invariants that these models can't express, in `tests/sim/invariants/`:
+//! Invariants I1 to I13 are properties of the first three, I14 and I15 of the last; a test shows of each that
+//! it can fail. The simulation checks the invariants that these models can't express, in
+//! `tests/sim/invariants/`:
 //! - I8, that nothing is applied out of order (here one slot is announced): `applied_is_chosen.rs`
 //! - I11, that memberships stand alpha slots apart (here one is chosen): `memberships_agree.rs`
 //! - I12, that no identity is given out again (here nobody is let in): `identities_are_new.rs`
 //! - I16 to I23 speak of reads, states and sessions: `mod.rs` lists them
 //!
-//! mutants-covered: twelve of `paxos::mutation::Mutation`. Each is switched on below and found by the checker:
-//! PromiseNotDurable, VoteNotDurable, PromiseInRecordOnly, CommitIndexIgnoresBallot, RecoveryPicksLowest,
-//! DamageCountsAsEmpty, RejoinAfterOneInstance, NoPhaseOneAtNewVoters, LeaseFromReceipt, NoWaitAfterRestart,
-//! LeaseKeptDuringTransfer, AcceptBelowPromise. NumberGivenTwice needs a leader that lets servers in:
-//! `tests/sim/mutants.rs`.
+//! mutants-covered: twelve of `paxos::mutation::Mutation`. Each is switched on below and found by the
+//! checker: PromiseNotDurable, VoteNotDurable, PromiseInRecordOnly, CommitIndexIgnoresBallot,
+//! RecoveryPicksLowest, DamageCountsAsEmpty, RejoinAfterOneInstance, NoPhaseOneAtNewVoters, LeaseFromReceipt,
+//! NoWaitAfterRestart, LeaseKeptDuringTransfer, AcceptBelowPromise. NumberGivenTwice needs a leader that lets
+//! servers in: `tests/sim/mutants.rs`.
 
 #[path = "model_checking/acceptors.rs"]
 mod acceptors;
-#[path = "model_checking/cell.rs"]
-mod cell;
+#[path = "model_checking/ensemble.rs"]
+mod ensemble;
 #[path = "model_checking/leases.rs"]
 mod leases;
 #[path = "model_checking/moments.rs"]
@@ -33,7 +35,7 @@ mod script;
 mod state;
 
 use bytes::Bytes;
-use cell::{Cell, Step};
+use ensemble::{Ensemble, Step};
 use leases::{I14, I15, Leases};
 use loggos_coordinator::paxos::event::Record;
 use loggos_coordinator::paxos::mutation::{Mutation, Mutations};
@@ -92,25 +94,25 @@ fn planted(mutation: Mutation) -> Mutations {
 }
 
 /// A leader that everybody has promised, and a challenger.
-fn led() -> Cell {
-    Cell { led: 1, ..Cell::new(3) }
+fn led() -> Ensemble {
+    Ensemble { led: 1, ..Ensemble::new(3) }
 }
 
 #[test]
 fn a_leader_and_a_challenger_over_a_network_that_doubles() {
-    holds(Cell { duplicates: 1, ..led() }, &[CHOSEN, SURVIVES]);
+    holds(Ensemble { duplicates: 1, ..led() }, &[CHOSEN, SURVIVES]);
 }
 
 #[test]
 fn without_p1a_two_values_are_chosen() {
-    caught(Cell { mutations: planted(Mutation::AcceptBelowPromise), ..led() }, &[I2, I5, I6]);
+    caught(Ensemble { mutations: planted(Mutation::AcceptBelowPromise), ..led() }, &[I2, I5, I6]);
 }
 
 #[test]
 fn what_is_announced_as_chosen_is_applied_only_where_it_was_accepted_at_that_ballot() {
-    let cell = Cell { announces: Some(1), ..led() };
-    holds(cell.clone(), &[CHOSEN, SURVIVES]);
-    caught(Cell { mutations: planted(Mutation::CommitIndexIgnoresBallot), ..cell }, &[I8, I10]);
+    let ensemble = Ensemble { announces: Some(1), ..led() };
+    holds(ensemble.clone(), &[CHOSEN, SURVIVES]);
+    caught(Ensemble { mutations: planted(Mutation::CommitIndexIgnoresBallot), ..ensemble }, &[I8, I10]);
 }
 
 #[test]
@@ -122,30 +124,33 @@ fn two_slots_are_proposed_at_once_and_a_hole_is_filled() {
         Scene::Step(Step::Propose(0, 2)),
         Scene::Deliver(0, 2, "Accept"),
     ];
-    holds(Cell { slots: 2, script, ..led() }, &[CHOSEN, SURVIVES, HOLE_FILLED]);
+    holds(Ensemble { slots: 2, script, ..led() }, &[CHOSEN, SURVIVES, HOLE_FILLED]);
 }
 
 #[test]
 fn crashes_at_every_write_lose_nothing_that_has_left() {
-    let cell = Cell { slow_disks: true, crashes: 1, ..led() };
-    holds(cell.clone(), &[CHOSEN, SURVIVES]);
-    caught(Cell { mutations: planted(Mutation::PromiseNotDurable), ..cell.clone() }, &[I1, I9]);
-    caught(Cell { mutations: planted(Mutation::VoteNotDurable), ..cell }, &[I5, I6, I9]);
+    let ensemble = Ensemble { slow_disks: true, crashes: 1, ..led() };
+    holds(ensemble.clone(), &[CHOSEN, SURVIVES]);
+    caught(Ensemble { mutations: planted(Mutation::PromiseNotDurable), ..ensemble.clone() }, &[I1, I9]);
+    caught(Ensemble { mutations: planted(Mutation::VoteNotDurable), ..ensemble }, &[I5, I6, I9]);
 }
 
 #[test]
 fn damaged_votes_are_never_counted_as_none() {
-    let cell = Cell { damage: true, crashes: 1, ..led() };
-    holds(cell.clone(), &[CHOSEN, SURVIVES]);
-    caught(Cell { mutations: planted(Mutation::DamageCountsAsEmpty), ..cell.clone() }, &[I4, I5, I6, I13]);
-    caught(Cell { mutations: planted(Mutation::PromiseInRecordOnly), ..cell }, &[I1, I9]);
+    let ensemble = Ensemble { damage: true, crashes: 1, ..led() };
+    holds(ensemble.clone(), &[CHOSEN, SURVIVES]);
+    caught(
+        Ensemble { mutations: planted(Mutation::CorruptionCountsAsEmpty), ..ensemble.clone() },
+        &[I4, I5, I6, I13],
+    );
+    caught(Ensemble { mutations: planted(Mutation::PromiseInRecordOnly), ..ensemble }, &[I1, I9]);
 }
 
 /// No planted error makes a value out of nothing. A disk that gives back another one than was written would.
 #[test]
 fn a_value_that_nobody_proposed_is_noticed() {
     let script = vec![Scene::Step(Step::Propose(0, 1)), Scene::Deliver(0, 1, "Accept"), Scene::LoseMessages];
-    let model = Cell { script, ..led() };
+    let model = Ensemble { script, ..led() };
     let mut state = model.init_states().remove(0);
     assert_eq!(model.broken(&state), [""; 0]);
     state.acceptor(1).change(|acceptor| {
@@ -176,18 +181,18 @@ fn recovery_takes_the_value_of_the_highest_ballot() {
         Scene::Deliver(1, 3, "Prepare"),
         Scene::Step(Step::Propose(1, 1)),
     ];
-    let cell = Cell { rounds: vec![1, 2, 3], script, ..led() };
-    holds(cell.clone(), &[CHOSEN, SURVIVES]);
-    caught(Cell { mutations: planted(Mutation::RecoveryPicksLowest), ..cell }, &[I4, I5, I6]);
+    let ensemble = Ensemble { rounds: vec![1, 2, 3], script, ..led() };
+    holds(ensemble.clone(), &[CHOSEN, SURVIVES]);
+    caught(Ensemble { mutations: planted(Mutation::RecoveryPicksLowest), ..ensemble }, &[I4, I5, I6]);
 }
 
 /// Voters 1, 2, 3 become 1, 2, 4, two slots after the first proposer has had that chosen.
-fn changing() -> Cell {
-    Cell { led: 1, slots: 3, alpha: 2, window: 2, next_config: Some(vec![1, 2, 4]), ..Cell::new(4) }
+fn changing() -> Ensemble {
+    Ensemble { led: 1, slots: 3, alpha: 2, window: 2, next_config: Some(vec![1, 2, 4]), ..Ensemble::new(4) }
 }
 
-/// The leader at ballot 1 has had the change chosen; the challenger has promises of 1 and 3 alone, of whom only 1 votes
-/// in slot 3; server 2 hears nothing of it for now.
+/// The leader at ballot 1 has had the change chosen; the challenger has promises of 1 and 3 alone, of whom
+/// only 1 votes in slot 3; server 2 hears nothing of it for now.
 #[test]
 fn a_new_membership_needs_promises_of_its_own_majority() {
     let mut script = Vec::new();
@@ -202,9 +207,9 @@ fn a_new_membership_needs_promises_of_its_own_majority() {
     script.extend([1, 3].map(|to| Scene::Deliver(1, to, "Accept")));
     script.push(Scene::LoseTo(2));
     script.push(Scene::Step(Step::Propose(0, 3)));
-    let cell = Cell { script, ..changing() };
-    holds(cell.clone(), &[CHOSEN, SURVIVES, MEMBERSHIP]);
-    caught(Cell { mutations: planted(Mutation::NoPhaseOneAtNewVoters), ..cell }, &[I4, I5, I6]);
+    let ensemble = Ensemble { script, ..changing() };
+    holds(ensemble.clone(), &[CHOSEN, SURVIVES, MEMBERSHIP]);
+    caught(Ensemble { mutations: planted(Mutation::NoPhaseOneAtNewVoters), ..ensemble }, &[I4, I5, I6]);
 }
 
 /// A leader that proposes more than alpha slots beyond its chosen prefix misses a membership change.
@@ -215,12 +220,12 @@ fn a_window_wider_than_alpha_outruns_a_change_of_membership() {
     script.push(Scene::Step(Step::Prepare(1)));
     script.extend([1, 2].map(|to| Scene::Deliver(1, to, "Prepare")));
     script.extend([1, 2, 3].map(|slot| Scene::Step(Step::Propose(1, slot))));
-    let model = Cell { window: 3, script, ..changing() };
+    let model = Ensemble { window: 3, script, ..changing() };
     assert_eq!(model.broken(&model.init_states()[0]), [I11]);
 }
 
-/// With servers L R X Y Z as 1 to 5: L leads at ballot 5, X and R promise 6, R loses its disk, an instance completes
-/// with L Y Z.
+/// With servers L R X Y Z as 1 to 5: L leads at ballot 5, X and R promise 6, R loses its disk, an instance
+/// completes with L Y Z.
 fn an_instance_completes_without_the_server_that_lost_its_disk() -> Vec<Scene> {
     let mut script = vec![
         Scene::Step(Step::Prepare(1)),
@@ -233,15 +238,15 @@ fn an_instance_completes_without_the_server_that_lost_its_disk() -> Vec<Scene> {
     script
 }
 
-fn five() -> Cell {
-    Cell { rounds: vec![5, 6], led: 1, slots: 2, disk_loss: true, crashes: 1, ..Cell::new(5) }
+fn five() -> Ensemble {
+    Ensemble { rounds: vec![5, 6], led: 1, slots: 2, disk_loss: true, crashes: 1, ..Ensemble::new(5) }
 }
 
-/// The published shortcut of Paxos Made Live: a server without memory votes again once it has seen one instance
-/// that began after its rebuild. With promises that span instances that is unsafe, and here is why.
+/// The published shortcut of Paxos Made Live: a server without memory votes again once it has seen one
+/// instance that began after its rebuild. With promises that span instances that is unsafe, and here is why.
 #[test]
 fn one_instance_is_not_enough_to_vote_again() {
-    let model = Cell { mutations: planted(Mutation::RejoinAfterOneInstance), ..five() };
+    let model = Ensemble { mutations: planted(Mutation::RejoinAfterOneInstance), ..five() };
     let mut script = an_instance_completes_without_the_server_that_lost_its_disk();
     // R votes again; L gets its value chosen in the second slot with L R Z.
     script.push(Scene::Step(Step::Rejoin(2)));
@@ -263,8 +268,8 @@ fn the_checker_finds_that_one_instance_is_not_enough() {
     let mut script = an_instance_completes_without_the_server_that_lost_its_disk();
     script.extend([1, 3, 5].map(Scene::LoseTo));
     script.push(Scene::Step(Step::Propose(0, 2)));
-    let cell = Cell { script, ..five() };
-    caught(Cell { mutations: planted(Mutation::RejoinAfterOneInstance), ..cell }, &[I6, I12]);
+    let ensemble = Ensemble { script, ..five() };
+    caught(Ensemble { mutations: planted(Mutation::RejoinAfterOneInstance), ..ensemble }, &[I6, I12]);
 }
 
 /// The rule instead: a server without memory never votes under its old identity.
@@ -273,7 +278,7 @@ fn without_the_lost_servers_vote_nothing_is_lost() {
     let mut script = an_instance_completes_without_the_server_that_lost_its_disk();
     script.push(Scene::LoseMessages);
     script.push(Scene::Step(Step::Propose(0, 2)));
-    holds(Cell { script, ..five() }, &[CHOSEN]);
+    holds(Ensemble { script, ..five() }, &[CHOSEN]);
 }
 
 #[test]

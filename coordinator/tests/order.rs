@@ -1,5 +1,5 @@
-//! The ordering guarantees on three servers: a client reads its own writes, never sees an older state on any server,
-//! and after `sync` sees all acknowledged writes.
+//! The ordering guarantees on three servers: a client reads its own writes, never sees an older state on any
+//! server, and after `sync` sees all acknowledged writes.
 
 mod support;
 
@@ -60,9 +60,9 @@ async fn resume(address: &str, session: &ConnectResponse, seen: Zxid) -> Raw {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_reads_its_own_writes_in_the_order_in_which_it_asked() {
-    let cell = Ensemble::form(|_| {}).await;
-    let follower = (cell.leader().await + 1) % 3;
-    let (mut raw, _) = Raw::open(&cell.address(follower)).await;
+    let ensemble = Ensemble::form(|_| {}).await;
+    let follower = (ensemble.leader().await + 1) % 3;
+    let (mut raw, _) = Raw::open(&ensemble.address(follower)).await;
     raw.send(&[(1, create("/own"))]).await;
     done(&mut raw).await;
     for round in 0..ROUNDS {
@@ -81,13 +81,13 @@ async fn a_client_reads_its_own_writes_in_the_order_in_which_it_asked() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_that_moves_never_sees_the_state_go_back() {
-    let cell = Ensemble::form(|_| {}).await;
+    let ensemble = Ensemble::form(|_| {}).await;
     // Others write meanwhile, so that servers are not equally far.
-    let (mut other, _) = Raw::open(&cell.address(cell.leader().await)).await;
+    let (mut other, _) = Raw::open(&ensemble.address(ensemble.leader().await)).await;
     other.send(&[(1, create("/other")), (2, create("/mine"))]).await;
     done(&mut other).await;
     done(&mut other).await;
-    let (mut raw, session) = Raw::open(&cell.address(0)).await;
+    let (mut raw, session) = Raw::open(&ensemble.address(0)).await;
     let mut seen = Zxid::new(0);
     for round in 0..ROUNDS {
         let burst: Vec<(i32, Request)> = (0..20).map(|n| (n, set("/other", n))).collect();
@@ -100,7 +100,7 @@ async fn a_session_that_moves_never_sees_the_state_go_back() {
             seen = header.zxid;
         }
         drop(raw);
-        raw = resume(&cell.address((round as usize + 1) % 3), &session, seen).await;
+        raw = resume(&ensemble.address((round as usize + 1) % 3), &session, seen).await;
         raw.send(&[(3, get("/mine"))]).await;
         let (zxid, value) = number(&mut raw).await;
         assert_eq!(value, round, "its own last write");
@@ -114,10 +114,10 @@ async fn a_session_that_moves_never_sees_the_state_go_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sync_shows_what_anybody_was_told_before() {
-    let cell = Ensemble::form(|_| {}).await;
-    let leader = cell.leader().await;
-    let (mut writer, _) = Raw::open(&cell.address((leader + 1) % 3)).await;
-    let (mut reader, _) = Raw::open(&cell.address((leader + 2) % 3)).await;
+    let ensemble = Ensemble::form(|_| {}).await;
+    let leader = ensemble.leader().await;
+    let (mut writer, _) = Raw::open(&ensemble.address((leader + 1) % 3)).await;
+    let (mut reader, _) = Raw::open(&ensemble.address((leader + 2) % 3)).await;
     writer.send(&[(1, create("/fresh"))]).await;
     done(&mut writer).await;
     for round in 1..=ROUNDS {
@@ -133,9 +133,9 @@ async fn sync_shows_what_anybody_was_told_before() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_sent_before_a_session_moved_has_taken_effect_or_never_will() {
-    let cell = Ensemble::form(|_| {}).await;
-    let follower = (cell.leader().await + 1) % 3;
-    let (mut raw, session) = Raw::open(&cell.address(follower)).await;
+    let ensemble = Ensemble::form(|_| {}).await;
+    let follower = (ensemble.leader().await + 1) % 3;
+    let (mut raw, session) = Raw::open(&ensemble.address(follower)).await;
     raw.send(&[(1, create("/sealed"))]).await;
     let mut seen = done(&mut raw).await;
     for round in 0..ROUNDS {
@@ -143,7 +143,7 @@ async fn what_was_sent_before_a_session_moved_has_taken_effect_or_never_will() {
         let burst: Vec<(i32, Request)> = (0..100).map(|n| (n, set("/sealed", base + n))).collect();
         raw.send(&burst).await;
         // Nothing of it is read: the connection is left with everything under way.
-        let mut next = resume(&cell.address((follower + round as usize) % 3), &session, seen).await;
+        let mut next = resume(&ensemble.address((follower + round as usize) % 3), &session, seen).await;
         next.send(&[(1, get("/sealed"))]).await;
         let (zxid, first) = number(&mut next).await;
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;

@@ -125,24 +125,24 @@ fn falsify(dir: &Path) {
     let history = ConfigHistory::founding(identity.get().entry.clone(), 64);
     let slot = memory.chosen_upto;
     ledger
-        .keep_snapshot(slot, &encode_history(&history), &Tree::default().snapshot())
+        .write_snapshot(slot, &encode_history(&history), &Tree::default().snapshot())
         .expect("a healthy disk");
     ledger.close();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_whose_state_differs_from_the_majoritys_stops() {
-    let mut cell = Ensemble::form(|options| options.digest_slots = 16).await;
-    let leader = cell.leader().await;
-    write(cell.handles[leader].as_ref().expect("it runs"), "/before", 50).await;
+    let mut ensemble = Ensemble::form(|options| options.digest_slots = 16).await;
+    let leader = ensemble.leader().await;
+    write(ensemble.handles[leader].as_ref().expect("it runs"), "/before", 50).await;
     let wrong = (leader + 1) % 3;
-    cell.stop(wrong).await;
-    falsify(cell.data_dir(wrong));
-    cell.start(wrong).await;
-    let leader = cell.leader().await;
+    ensemble.stop(wrong).await;
+    falsify(ensemble.data_dir(wrong));
+    ensemble.start(wrong).await;
+    let leader = ensemble.leader().await;
     let sound = if leader == wrong { (wrong + 1) % 3 } else { leader };
-    let mut handle = cell.handles[wrong].take().expect("it runs");
-    let running = cell.handles[sound].as_ref().expect("it runs");
+    let mut handle = ensemble.handles[wrong].take().expect("it runs");
+    let running = ensemble.handles[sound].as_ref().expect("it runs");
     let deadline = Instant::now() + LONG;
     let error = loop {
         write(running, &format!("/after-{}", unique()), 10).await;
@@ -153,8 +153,8 @@ async fn a_server_whose_state_differs_from_the_majoritys_stops() {
     };
     assert!(error.to_string().contains("differs from the majority"), "{error}");
     // The others serve on.
-    write(cell.handles[sound].as_ref().expect("it runs"), "/on", 50).await;
-    for (at, other) in cell.handles.iter_mut().enumerate().filter(|(at, _)| *at != wrong) {
+    write(ensemble.handles[sound].as_ref().expect("it runs"), "/on", 50).await;
+    for (at, other) in ensemble.handles.iter_mut().enumerate().filter(|(at, _)| *at != wrong) {
         let status = other.as_ref().expect("it runs").operator().status().await;
         assert!(status.is_some(), "server {at} goes on");
     }

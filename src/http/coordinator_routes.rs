@@ -9,7 +9,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::Json;
 use axum::routing::{get, post};
-use loggos_coordinator::{CellStatus, Operator, OperatorError};
+use loggos_coordinator::{EnsembleStatus, Operator, OperatorError};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -157,7 +157,7 @@ fn snake_case(name: &str) -> String {
     })
 }
 
-fn leader(status: &CellStatus) -> Value {
+fn leader(status: &EnsembleStatus) -> Value {
     let peer = status.members.iter().find(|member| member.leader).map_or("", |member| member.peer.as_str());
     json!({
         "is_leader": status.leader == status.server,
@@ -169,17 +169,17 @@ fn leader(status: &CellStatus) -> Value {
     })
 }
 
-async fn configuration(operator: &Operator, status: &CellStatus) -> Value {
+async fn configuration(operator: &Operator, status: &EnsembleStatus) -> Value {
     let text = text(operator, *b"conf").await;
     // The servers stand behind it.
     let settings = text.split("membership: ").next().unwrap_or_default();
     let mut told = pairs(settings, "=", snake_case);
-    told["cell"] = json!(status.cell);
+    told["cell"] = json!(status.ensemble);
     told["members"] = json!(status.members);
     told
 }
 
-fn voting_view(status: &CellStatus) -> Value {
+fn voting_view(status: &EnsembleStatus) -> Value {
     let votes = |role: &str| role == "voter" || role == "witness";
     let voters = status.members.iter().filter(|member| votes(member.role)).map(|member| {
         let host = member.peer.rsplit_once(':').map_or("", |(host, _)| host);
@@ -199,7 +199,7 @@ fn voting_view(status: &CellStatus) -> Value {
 }
 
 /// The pairs of `mntr`, without their prefix.
-async fn statistics(operator: &Operator, status: &CellStatus) -> Value {
+async fn statistics(operator: &Operator, status: &EnsembleStatus) -> Value {
     let text = operator.monitor().await.unwrap_or_default();
     let mut told = pairs(&text, "\t", |key| key.strip_prefix("zk_").unwrap_or(key).to_owned());
     told["mode"] = json!(status.mode);
@@ -208,7 +208,7 @@ async fn statistics(operator: &Operator, status: &CellStatus) -> Value {
 }
 
 /// The same, and in the places where ZooKeeper has them.
-async fn server_stats(operator: &Operator, status: &CellStatus) -> Value {
+async fn server_stats(operator: &Operator, status: &EnsembleStatus) -> Value {
     let mut told = statistics(operator, status).await;
     let dirs = pairs(&text(operator, *b"dirs").await, ": ", str::to_owned);
     let sizes = |of: &Value, what: &str| {

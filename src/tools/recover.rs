@@ -42,7 +42,7 @@ pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
     refuse_other_user(&dir)?;
     let survivor = Survivor::open(&disk, &dir).map_err(|error| refused(&error))?;
     let mut text = describe(survivor.preview());
-    if survivor.is_whole_cell() {
+    if survivor.is_standalone() {
         return Ok(writeln!(io::stdout(), "{text}\nThis server is a cell of its own already: start it.")?);
     }
     let names = vec!["localhost".to_owned()];
@@ -94,7 +94,7 @@ fn describe(preview: &Preview) -> String {
     let time =
         preview.time.map_or_else(|| "none".to_owned(), |at| humanize::time(at, "%Y-%m-%d %H:%M:%S UTC"));
     let mut rows = vec![
-        ("cell".to_owned(), preview.cell.to_string()),
+        ("cell".to_owned(), preview.ensemble.to_string()),
         ("this server".to_owned(), preview.server.to_string()),
         (
             "last slot".to_owned(),

@@ -26,7 +26,7 @@ impl Driver {
             Action::Apply { slot, value } => self.apply(slot, value),
             Action::Leader(view) => self.on_leader(view),
             Action::ReadReady(id) => self.clients.on_barrier_reached(replica, id),
-            Action::ReadRefused(id) => self.clients.on_barrier_refused(id),
+            Action::ReadRejected(id) => self.clients.on_barrier_refused(id),
             Action::Touched { from: _, payload } => self.sessions.on_touched(replica, &payload),
             Action::TouchesRegistered { batch } => {
                 for ping in self.sessions.on_registered(batch) {
@@ -44,7 +44,7 @@ impl Driver {
             Action::StoreSnapshotChunk { slot, offset, total, bytes } => {
                 self.storage.store_chunk(slot, offset, total, bytes)
             }
-            Action::Mended { upto } => self.storage.finish_repair(upto),
+            Action::Repaired { upto } => self.storage.finish_repair(upto),
             Action::StatesDiffer { slot } => {
                 metrics::states_differ();
                 tracing::error!(
@@ -93,7 +93,7 @@ impl Driver {
                 let applied = replica.tree.configure(time.raw(), |zxid| config_text(&config, zxid));
                 tracing::info!(%slot, members = %summary(&config), "the membership has changed");
                 replica.configs.push(slot, config);
-                replica.configs.forget_below(slot);
+                replica.configs.prune_below(slot);
                 self.clients.notify_watchers(&applied);
                 self.clients.finish_reconfigs(replica);
                 self.check_removal();

@@ -1,5 +1,5 @@
-//! The task that runs a server: it feeds events to the Paxos engine and routes the engine's actions to four owners.
-//! Each owner has private state, reads the [`Replica`], and names no other owner.
+//! The task that runs a server: it feeds events to the Paxos engine and routes the engine's actions to four
+//! owners. Each owner has private state, reads the [`Replica`], and names no other owner.
 //!
 //! | file | job |
 //! |---|---|
@@ -13,11 +13,11 @@
 //! | `actions` | routes the engine's actions, and applies chosen values |
 //! | `report`, `status` | figures for four-letter words and for operators |
 //!
-//! Nothing is applied before a majority has it on disk, and reads see applied state only, so every answer survives
-//! any crash. Fed by `server` and `peer` through bounded channels.
+//! Nothing is applied before a majority has it on disk, and reads see applied state only, so every answer
+//! survives any crash. Fed by `server` and `peer` through bounded channels.
 //!
-//! Brokers' requests and all pings have a channel of their own, which is served first. Other clients' work gets
-//! [`TURN_TIME`] in a turn, so that no amount of it costs a session.
+//! Brokers' requests and all pings have a channel of their own, which is served first. Other clients' work
+//! gets [`TURN_TIME`] in a turn, so that no amount of it costs a session.
 
 mod actions;
 mod clients;
@@ -60,7 +60,7 @@ pub(crate) use policy_feed::PolicyFeed;
 use replica::clocks;
 pub(crate) use replica::{Replica, Restored};
 use sessions::Sessions;
-pub use status::{CellStatus, MemberStatus};
+pub use status::{EnsembleStatus, MemberStatus};
 use storage::Storage;
 
 /// Capacity of the channel from client connections.
@@ -103,7 +103,7 @@ pub(crate) enum Input {
     /// A four-letter word.
     Ask { word: Word, answer: oneshot::Sender<Report> },
     /// An operator asks for the status.
-    Status(oneshot::Sender<CellStatus>),
+    Status(oneshot::Sender<EnsembleStatus>),
     /// An operator asks for a membership change or a leadership transfer.
     Question(PendingQuestion),
 }
@@ -186,7 +186,8 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
                 stopping = Some(Instant::now());
                 driver.feed(Event::Transfer(None));
             }
-            // The engine learns of a stall before its timers fire, or it would suspect peers that it couldn't hear.
+            // The engine learns of a stall before its timers fire, or it would suspect peers that it couldn't
+            // hear.
             _ = stall_probes.tick() => driver.probe_stall(),
             _ = persisted.changed() => {
                 let newest = persisted.borrow_and_update().clone();

@@ -27,12 +27,14 @@ pub struct MemberStatus {
 
 /// How a server and its cell are, as this server sees it.
 #[derive(Clone, Debug, Serialize)]
-pub struct CellStatus {
+pub struct EnsembleStatus {
     /// The cell.
-    pub cell: String,
+    #[serde(rename = "cell")]
+    pub ensemble: String,
     /// This server's number.
     pub server: u16,
-    /// `leader`, `follower`, `observer`, `witness`, `standalone`, `read-only`, `looking` for a leader, or `removed`.
+    /// `leader`, `follower`, `observer`, `witness`, `standalone`, `read-only`, `looking` for a leader, or
+    /// `removed`.
     pub mode: &'static str,
     /// The leader's number; 0 if none is known.
     pub leader: u16,
@@ -78,7 +80,7 @@ impl Driver {
         }
     }
 
-    pub(super) fn status(&self) -> CellStatus {
+    pub(super) fn status(&self) -> EnsembleStatus {
         let (replica, engine) = (&self.replica, self.replica.engine.status());
         let lease_left = replica.lease_left().unwrap_or_default();
         let member = |member: &Member| MemberStatus {
@@ -90,8 +92,8 @@ impl Driver {
             client: member.client.clone(),
             zone: member.zone.clone(),
         };
-        CellStatus {
-            cell: replica.identity.cell.to_string(),
+        EnsembleStatus {
+            ensemble: replica.identity.ensemble.to_string(),
             server: replica.identity.server.raw(),
             mode: self.mode(),
             leader: replica.view.leader.raw(),

@@ -29,7 +29,8 @@ use crate::tree::Tree;
 
 /// The rate limit for scrubbing votes.
 const SCRUB_BYTES_PER_SECOND: u64 = 4 << 20;
-/// Trees with more nodes than this are digested less often than configured, so that the work per slot is constant.
+/// Trees with more nodes than this are digested less often than configured, so that the work per slot is
+/// constant.
 const DIGEST_NODES: usize = 1 << 16;
 
 /// The result of work on a blocking thread.
@@ -73,7 +74,8 @@ pub(super) struct Storage {
     /// During a repair: the end of the votes at the time the damage was found.
     damaged: Option<Place>,
     digesting: bool,
-    /// The newest state that waits for a digest. It replaces older ones, so that all servers reach the same slot.
+    /// The newest state that waits for a digest. It replaces older ones, so that all servers reach the same
+    /// slot.
     to_digest: Option<(Slot, Tree)>,
 }
 
@@ -122,7 +124,7 @@ impl Storage {
     pub fn release(&self, upto: Slot) {
         let (ledger, stateless) = (Arc::clone(&self.ledger), self.is_stateless());
         spawn_blocking(move || {
-            let released = if stateless { ledger.release_held_elsewhere(upto) } else { ledger.release(upto) };
+            let released = if stateless { ledger.release_as_witness(upto) } else { ledger.release(upto) };
             if let Err(error) = released {
                 tracing::error!(%error, %upto, "failed to delete old votes; they stay on disk until the next attempt");
             }
@@ -145,7 +147,7 @@ impl Storage {
     pub fn take_snapshot(&self, tree: &Tree, slot: Slot, head: Bytes) {
         // The clone is cheap: it shares its structure with the tree.
         let tree = tree.clone();
-        self.spawn(move |ledger| match ledger.keep_snapshot(slot, &head, &tree.snapshot()) {
+        self.spawn(move |ledger| match ledger.write_snapshot(slot, &head, &tree.snapshot()) {
 Ok(mark) => {
 metrics::snapshot();
 Completion::Event(Event::SnapshotStored { slot: mark.slot, bytes: mark.bytes })
@@ -205,7 +207,7 @@ Completion::Chunk(envelope)
     pub fn finish_repair(&mut self, upto: Slot) {
         let Some(place) = self.damaged.take() else { return };
         let ledger = Arc::clone(&self.ledger);
-        spawn_blocking(move || match ledger.forget_before(place, upto) {
+        spawn_blocking(move || match ledger.delete_before(place, upto) {
             Ok(()) => {
                 metrics::mended();
                 tracing::warn!("the corrupt ledger was repaired from memory; check the disk");
@@ -305,7 +307,7 @@ Completion::Chunk(envelope)
             return None;
         }
         self.damaged = Some(self.ledger.place());
-        Some(Event::Damaged)
+        Some(Event::CorruptionFound)
     }
 
     fn start_digest(&mut self) {

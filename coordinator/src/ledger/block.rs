@@ -1,8 +1,8 @@
 //! A few bytes that must never be lost or half new: two copies in one file, the older one overwritten first.
 //!
-//! Each copy carries a number and a checksum. A write goes to copy A, is synced, goes to copy B, is synced, and only
-//! then counts; so at every moment one copy is whole, and the whole copy with the highest number holds. Used for the
-//! promise and the identity.
+//! Each copy carries a number and a checksum. A write goes to copy A, is synced, goes to copy B, is synced,
+//! and only then counts; so at every moment one copy is whole, and the whole copy with the highest number
+//! holds. Used for the promise and the identity.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -34,10 +34,11 @@ pub(super) struct Block {
 }
 
 impl Block {
-    /// Opens the file and reads what it holds: `None` if it is new. `copy_len` bytes are set aside for each copy.
+    /// Opens the file and reads what it holds: `None` if it is new. `copy_len` bytes are set aside for each
+    /// copy.
     ///
     /// # Errors
-    /// `Damaged` if there is a file and no whole copy in it.
+    /// `Corrupt` if there is a file and no whole copy in it.
     pub fn open(
         disk: &Arc<dyn Disk>,
         path: &Path,
@@ -61,10 +62,11 @@ impl Block {
                 block.number = number;
                 Ok((block, Some(payload)))
             }
-            // A file without any bytes of the first copy was being made: nothing that it was to hold counted yet.
+            // A file without any bytes of the first copy was being made: nothing that it was to hold counted
+            // yet.
             None if !existed || length < copy_len as u64 => Ok((block, None)),
             None if block.is_blank(length)? => Ok((block, None)),
-            None => Err(LedgerError::Damaged {
+            None => Err(LedgerError::Corrupt {
                 path: path.to_owned(),
                 why: "neither of its two copies is whole".to_owned(),
             }),
@@ -150,7 +152,8 @@ impl Block {
         Ok(whole.then(|| (number, covered[HEAD_LEN..].to_vec())))
     }
 
-    /// Whether the second copy was never written: the first write ever was cut short, and so it never counted.
+    /// Whether the second copy was never written: the first write ever was cut short, and so it never
+    /// counted.
     fn is_blank(&self, length: u64) -> Result<bool, LedgerError> {
         let second = self.copy_len as u64;
         if length <= second {
@@ -233,6 +236,6 @@ mod tests {
         disk.rot(Path::new("/block"), 25);
         assert_eq!(open(&disk).expect("one copy").1.as_deref(), Some(&b"payload"[..]));
         disk.rot(Path::new("/block"), LEN + 25);
-        assert!(matches!(open(&disk), Err(LedgerError::Damaged { .. })));
+        assert!(matches!(open(&disk), Err(LedgerError::Corrupt { .. })));
     }
 }

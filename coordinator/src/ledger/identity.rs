@@ -1,8 +1,8 @@
 //! This server's identity: its cell, its id, its incarnation, and its first membership.
 //!
-//! A number stands for one memory. The file is written when a cell is formed or a new server is let in, before the
-//! server says anything under that number, and again at each start, when the life is counted up. A directory without it
-//! belongs to nobody: it never takes up a number that was given out before.
+//! A number stands for one memory. The file is written when a cell is formed or a new server is let in,
+//! before the server says anything under that number, and again at each start, when the life is counted up. A
+//! directory without it belongs to nobody: it never takes up a number that was given out before.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use loggos_storage::disk::Disk;
 
 use super::block::Block;
 use crate::error::LedgerError;
-use crate::paxos::ballot::{CellId, Incarnation, ServerId};
+use crate::paxos::ballot::{EnsembleId, Incarnation, ServerId};
 use crate::paxos::codec::{decode_config, encode_config};
 use crate::paxos::event;
 use crate::paxos::membership::Config;
@@ -24,7 +24,7 @@ const COPY_LEN: usize = 64 << 10;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     /// The cell; none before the server belongs to one.
-    pub cell: CellId,
+    pub ensemble: EnsembleId,
     /// Its number there; none before.
     pub server: ServerId,
     /// The lives so far.
@@ -45,12 +45,12 @@ impl Identity {
 
     /// The engine's identity in this incarnation.
     pub const fn of_engine(&self) -> event::Identity {
-        event::Identity { cell: self.cell, server: self.server, incarnation: self.incarnation }
+        event::Identity { ensemble: self.ensemble, server: self.server, incarnation: self.incarnation }
     }
 
     fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        out.put_u128(self.cell.raw());
+        out.put_u128(self.ensemble.raw());
         out.put_u16(self.server.raw());
         out.put_u64(self.incarnation.raw());
         out.put_u64(self.token);
@@ -63,7 +63,7 @@ impl Identity {
     }
 
     fn decode(mut bytes: Bytes) -> Option<Self> {
-        let cell = CellId::new(bytes.try_get_u128().ok()?);
+        let ensemble = EnsembleId::new(bytes.try_get_u128().ok()?);
         let server = ServerId::new(bytes.try_get_u16().ok()?);
         let incarnation = Incarnation::new(bytes.try_get_u64().ok()?);
         let token = bytes.try_get_u64().ok()?;
@@ -71,7 +71,7 @@ impl Identity {
             let len = bytes.try_get_u32().ok()? as usize;
             (len <= bytes.len()).then(|| decode_config(bytes.split_to(len)).ok()).flatten()
         };
-        Some(Self { cell, server, incarnation, token, founding: config()?, entry: config()? })
+        Some(Self { ensemble, server, incarnation, token, founding: config()?, entry: config()? })
     }
 }
 
@@ -88,7 +88,7 @@ impl IdentityFile {
         let path = dir.join("identity");
         let (block, found) = Block::open(disk, &path, COPY_LEN)?;
         let mut now = match found {
-            Some(bytes) => Identity::decode(bytes.into()).ok_or_else(|| LedgerError::Damaged {
+            Some(bytes) => Identity::decode(bytes.into()).ok_or_else(|| LedgerError::Corrupt {
                 path: path.clone(),
                 why: "it is of another version".to_owned(),
             })?,
@@ -124,7 +124,8 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1, Faults::default()));
         let mut file = IdentityFile::open(&disk, Path::new("/"), 7).expect("new");
         assert!(!file.get().is_member());
-        let member = Identity { cell: CellId::new(5), server: ServerId::new(3), ..file.get().clone() };
+        let member =
+            Identity { ensemble: EnsembleId::new(5), server: ServerId::new(3), ..file.get().clone() };
         file.keep(member).expect("a healthy disk");
         let file = IdentityFile::open(&disk, Path::new("/"), 8).expect("again");
         assert!(file.get().is_member());

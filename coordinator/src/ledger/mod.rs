@@ -7,8 +7,8 @@
 //! | `votes` | records on `loggos_storage::journal`, released as snapshots replace them |
 //! | `snapshot` | files of snapshots: written, sent to and received from peers |
 //!
-//! A write of the engine is durable in the order of its parts: the promise first, then the records. Writes become
-//! durable in the order in which they were handed over. Called by `driver`.
+//! A write of the engine is durable in the order of its parts: the promise first, then the records. Writes
+//! become durable in the order in which they were handed over. Called by `driver`.
 
 mod block;
 mod identity;
@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 
 use crate::error::LedgerError;
 use crate::paxos::ballot::{Ballot, Slot};
-use crate::paxos::event::{Record, SnapshotMark, Ticket, Write};
+use crate::paxos::event::{Record, SnapshotMeta, Ticket, Write};
 use block::Block;
 pub use identity::{Identity, IdentityFile};
 use snapshot::SnapshotStore;
@@ -77,10 +77,10 @@ pub struct VotesScrubbed {
 }
 
 /// Says no to a directory of a version that knew no ensemble.
-pub fn refuse_old_layout(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError> {
+pub fn check_layout(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError> {
     match disk.exists(&dir.join("journal")) {
         Ok(false) => Ok(()),
-        Ok(true) => Err(LedgerError::Damaged {
+        Ok(true) => Err(LedgerError::Corrupt {
             path: dir.to_owned(),
             why: "it was written by an earlier version, which knew no ensemble".to_owned(),
         }),
@@ -89,7 +89,7 @@ pub fn refuse_old_layout(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerE
 }
 
 /// Refuses a directory whose cell is known to have been replaced.
-pub fn refuse_superseded(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError> {
+pub fn check_not_superseded(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError> {
     match disk.exists(&dir.join(SUPERSEDED)).map_err(|e| LedgerError::io("look into", dir, &e))? {
         true => Err(LedgerError::Superseded { path: dir.to_owned() }),
         false => Ok(()),
@@ -150,8 +150,8 @@ impl std::fmt::Debug for Line {
 }
 
 impl Ledger {
-    /// Opens what `dir` holds (made if absent). Records of slots up to `keep` below the snapshot come too. `inline`
-    /// writes in the caller's thread, for simulations.
+    /// Opens what `dir` holds (made if absent). Records of slots up to `keep` below the snapshot come too.
+    /// `inline` writes in the caller's thread, for simulations.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -162,7 +162,7 @@ impl Ledger {
         let (block, found) = Block::open(&disk, &dir.join("promise"), PROMISE_COPY_LEN)?;
         let (promised, marked_above) = match found {
             None => (Ballot::NONE, None),
-            Some(bytes) => decode_promise(bytes.into()).ok_or_else(|| LedgerError::Damaged {
+            Some(bytes) => decode_promise(bytes.into()).ok_or_else(|| LedgerError::Corrupt {
                 path: dir.join("promise"),
                 why: "it is of another version".to_owned(),
             })?,
@@ -255,8 +255,8 @@ impl Ledger {
         }
     }
 
-    /// Whether the mark of suspected damage is to stay. The first write that needs it no more may hold what stands in
-    /// place of the lost votes, and the mark is written before it: only a later one takes it away.
+    /// Whether the mark of suspected damage is to stay. The first write that needs it no more may hold what
+    /// stands in place of the lost votes, and the mark is written before it: only a later one takes it away.
     fn suspects(&self, write: &Write) -> bool {
         write.uncertain || !self.certain.load(Ordering::Acquire)
     }
@@ -285,7 +285,7 @@ impl Ledger {
     }
 
     /// Keeps a snapshot and reads it back. Waits for the disk: not for a runtime's thread.
-    pub fn keep_snapshot(&self, slot: Slot, head: &[u8], state: &[u8]) -> Result<SnapshotMark, LedgerError> {
+    pub fn write_snapshot(&self, slot: Slot, head: &[u8], state: &[u8]) -> Result<SnapshotMeta, LedgerError> {
         self.snapshots.lock().write(slot, head, state)
     }
 
@@ -311,10 +311,10 @@ impl Ledger {
         self.votes.release(upto.min(oldest))
     }
 
-    /// Lets go of votes up to `upto` where no snapshot is ever kept: a witness has the word of every full voter that it
-    /// knows them. That they are gone is written first, and stays: who has forgotten must not seem to have accepted
-    /// nothing. Waits for the disk.
-    pub fn release_held_elsewhere(&self, upto: Slot) -> Result<(), LedgerError> {
+    /// Lets go of votes up to `upto` where no snapshot is ever kept: a witness has the word of every full
+    /// voter that it knows them. That they are gone is written first, and stays: who has forgotten must not
+    /// seem to have accepted nothing. Waits for the disk.
+    pub fn release_as_witness(&self, upto: Slot) -> Result<(), LedgerError> {
         self.append_hint(upto)?;
         self.votes.release(upto.minus(1))
     }
@@ -330,20 +330,20 @@ impl Ledger {
         Ok(VotesScrubbed { next: next.map(Place), bytes, damage })
     }
 
-    /// Lets go of all votes before `place` and of the snapshots before `upto`, which need them: a snapshot and what was
-    /// written since say everything. Waits for the disk.
-    pub fn forget_before(&self, place: Place, upto: Slot) -> Result<(), LedgerError> {
+    /// Lets go of all votes before `place` and of the snapshots before `upto`, which need them: a snapshot
+    /// and what was written since say everything. Waits for the disk.
+    pub fn delete_before(&self, place: Place, upto: Slot) -> Result<(), LedgerError> {
         self.snapshots.lock().keep_from(upto)?;
         self.votes.release_before(place.0)
     }
 
-    /// Makes a snapshot beyond all votes the ledger's whole content, and ends the suspicion of lost votes. Waits for the
-    /// disk.
+    /// Makes a snapshot beyond all votes the ledger's whole content, and ends the suspicion of lost votes.
+    /// Waits for the disk.
     pub fn reset(&self, slot: Slot, head: &[u8], state: &[u8]) -> Result<(), LedgerError> {
-        self.keep_snapshot(slot, head, state)?;
+        self.write_snapshot(slot, head, state)?;
         // Corrupt votes at the journal's end must lie before the place that is released.
         self.append_hint(slot)?;
-        self.forget_before(self.place(), slot)?;
+        self.delete_before(self.place(), slot)?;
         let mut promise = self.promise.lock();
         let promised = promise.promised;
         promise.write(promised, None)
@@ -355,8 +355,8 @@ impl Ledger {
         told.recv().unwrap_or(Err(JournalError::Closed.into()))
     }
 
-    /// Reads the kept snapshots and the promise again, mends a copy of the promise, and says which snapshots can't be
-    /// read. Waits for the disk.
+    /// Reads the kept snapshots and the promise again, mends a copy of the promise, and says which snapshots
+    /// can't be read. Waits for the disk.
     pub fn scrub(&self) -> Vec<LedgerError> {
         let mended = self.promise.lock().mend();
         let promise = match mended {

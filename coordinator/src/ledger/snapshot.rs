@@ -1,9 +1,10 @@
-//! Files of snapshots: `snapshot-<slot in hex>`, written aside, synced, renamed, their folder synced, and read back
-//! before they count. The newest three are kept, so that one that can't be read any more costs a longer replay.
+//! Files of snapshots: `snapshot-<slot in hex>`, written aside, synced, renamed, their folder synced, and
+//! read back before they count. The newest three are kept, so that one that can't be read any more costs a
+//! longer replay.
 //!
-//! Layout, big-endian: magic 8 bytes, slot u64, length of the head u32, length of the state u64, CRC-32 of all that
-//! and the head u32, head, state, then the CRC-32 of each MiB of the state, and the CRC-32 of those. The same bytes
-//! go to a server that lags behind the log, piece by piece.
+//! Layout, big-endian: magic 8 bytes, slot u64, length of the head u32, length of the state u64, CRC-32 of
+//! all that and the head u32, head, state, then the CRC-32 of each MiB of the state, and the CRC-32 of those.
+//! The same bytes go to a server that lags behind the log, piece by piece.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use loggos_storage::disk::{Disk, DiskFile, OpenMode};
 
 use crate::error::LedgerError;
 use crate::paxos::ballot::Slot;
-use crate::paxos::event::SnapshotMark;
+use crate::paxos::event::SnapshotMeta;
 
 const MAGIC: &[u8; 8] = b"lgsnap02";
 const HEADER_LEN: usize = 8 + 8 + 4 + 8 + 4;
@@ -34,7 +35,7 @@ const CHUNK: usize = 256 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
     /// The slot that it stands for, and its length.
-    pub mark: SnapshotMark,
+    pub mark: SnapshotMeta,
     /// The engine's part.
     pub head: Bytes,
     /// The tree.
@@ -62,7 +63,8 @@ pub(super) struct SnapshotStore {
 }
 
 impl SnapshotStore {
-    /// Looks what is in `dir` (made if absent). Returns the newest that can be read, and whether a newer one can't.
+    /// Looks what is in `dir` (made if absent). Returns the newest that can be read, and whether a newer one
+    /// can't.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<(Self, Option<Snapshot>, bool), LedgerError> {
         disk.create_dir_all(dir).map_err(|e| LedgerError::io("make", dir, &e))?;
         let names = disk.list(dir).map_err(|e| LedgerError::io("list", dir, &e))?;
@@ -99,7 +101,7 @@ impl SnapshotStore {
     }
 
     /// Writes a snapshot, reads it back, and removes what is older than the newest three.
-    pub fn write(&mut self, slot: Slot, head: &[u8], state: &[u8]) -> Result<SnapshotMark, LedgerError> {
+    pub fn write(&mut self, slot: Slot, head: &[u8], state: &[u8]) -> Result<SnapshotMeta, LedgerError> {
         let (path, aside) = (self.path(slot), self.aside(slot));
         self.write_aside(&aside, slot, head, state).inspect_err(|_| self.remove_temporary(slot))?;
         self.settle(slot, &aside, &path)
@@ -116,13 +118,14 @@ impl SnapshotStore {
         self.verify(&file, aside, slot).map(drop)
     }
 
-    /// Deletes an incomplete snapshot: the disk may be short of space. If it can't be removed, the next start does.
+    /// Deletes an incomplete snapshot: the disk may be short of space. If it can't be removed, the next start
+    /// does.
     fn remove_temporary(&self, slot: Slot) {
         drop(self.disk.remove_file(&self.aside(slot)));
     }
 
     /// Gives a file that is whole its real name, and lets go of the oldest.
-    fn settle(&mut self, slot: Slot, aside: &Path, path: &Path) -> Result<SnapshotMark, LedgerError> {
+    fn settle(&mut self, slot: Slot, aside: &Path, path: &Path) -> Result<SnapshotMeta, LedgerError> {
         self.disk
             .rename(aside, path)
             .and_then(|()| self.disk.sync_dir(&self.dir))
@@ -136,7 +139,7 @@ impl SnapshotStore {
             self.disk.remove_file(&oldest).map_err(|e| LedgerError::io("remove", &oldest, &e))?;
         }
         let file = self.open_file(path)?;
-        Ok(SnapshotMark { slot, bytes: file.len().map_err(|e| LedgerError::io("read", path, &e))? })
+        Ok(SnapshotMeta { slot, bytes: file.len().map_err(|e| LedgerError::io("read", path, &e))? })
     }
 
     /// The slot of the oldest one kept.
@@ -153,7 +156,7 @@ impl SnapshotStore {
     pub fn keep_from(&mut self, slot: Slot) -> Result<(), LedgerError> {
         if self.kept.last().is_some_and(|newest| *newest < slot) {
             let why = format!("no snapshot stands for slot {slot}");
-            return Err(LedgerError::Damaged { path: self.dir.clone(), why });
+            return Err(LedgerError::Corrupt { path: self.dir.clone(), why });
         }
         while let Some(oldest) = self.kept.first().copied().filter(|oldest| *oldest < slot) {
             let path = self.path(oldest);
@@ -249,7 +252,7 @@ impl SnapshotStore {
     }
 
     fn verify(&self, file: &Arc<dyn DiskFile>, path: &Path, slot: Slot) -> Result<Snapshot, LedgerError> {
-        let damaged = |why: &str| LedgerError::Damaged { path: path.to_owned(), why: why.to_owned() };
+        let damaged = |why: &str| LedgerError::Corrupt { path: path.to_owned(), why: why.to_owned() };
         let io = |e: std::io::Error| LedgerError::io("read", path, &e);
         let length = usize::try_from(file.len().map_err(io)?).map_err(|_| damaged("it is too long"))?;
         if length < HEADER_LEN {
@@ -278,7 +281,7 @@ impl SnapshotStore {
         if checks(&state) != bytes[length - back_len..] {
             return Err(damaged("its state is damaged"));
         }
-        Ok(Snapshot { mark: SnapshotMark { slot, bytes: length as u64 }, head, state })
+        Ok(Snapshot { mark: SnapshotMeta { slot, bytes: length as u64 }, head, state })
     }
 }
 

@@ -1,5 +1,5 @@
-//! The ledger on a disk that fails: whatever was acknowledged is there after a crash at any step, nothing is there
-//! that was never written, and lost memory is noticed.
+//! The ledger on a disk that fails: whatever was acknowledged is there after a crash at any step, nothing is
+//! there that was never written, and lost memory is noticed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -100,7 +100,7 @@ fn live(ledger: &Arc<Ledger>, rng: &mut SmallRng, model: &mut Model, at: &mut u6
         match rng.random_range(0..8) {
             0 => {
                 let slot = Slot::new(*at);
-                let kept = ledger.keep_snapshot(slot, b"head", &vec![*at as u8; 4000]).map_err(drop)?;
+                let kept = ledger.write_snapshot(slot, b"head", &vec![*at as u8; 4000]).map_err(drop)?;
                 assert_eq!(kept.slot, slot);
                 model.snapshot = slot;
             }
@@ -203,7 +203,7 @@ fn rotten_votes_make_the_server_uncertain_until_a_write_says_that_it_is_over() {
     let (ledger, memory) = open(&disk).expect("again");
     assert_eq!(memory.uncertain_above, Some(Slot::new(3)));
     // A snapshot that covers the damage lets the rotten file go; the mark stays until the engine is certain.
-    ledger.keep_snapshot(Slot::new(10), b"", b"").expect("a healthy disk");
+    ledger.write_snapshot(Slot::new(10), b"", b"").expect("a healthy disk");
     ledger.release(Slot::new(10)).expect("a healthy disk");
     drop(ledger);
     let (ledger, memory) = open(&disk).expect("again");
@@ -223,7 +223,7 @@ fn a_sector_that_can_not_be_read_makes_uncertain_and_keeps_nobody_from_starting(
         let mut model = Model::default();
         let promise = Some(Ballot::of(7, ServerId::new(1)));
         assert!(model.persist(&ledger, Write { promise, ..accepted(1) }));
-        ledger.keep_snapshot(Slot::new(1), b"", b"").expect("a healthy disk");
+        ledger.write_snapshot(Slot::new(1), b"", b"").expect("a healthy disk");
         ledger.release(Slot::new(1)).expect("a healthy disk");
         (2..=4).for_each(|slot| assert!(model.persist(&ledger, accepted(slot))));
         drop(ledger);
@@ -288,7 +288,7 @@ fn a_rotten_snapshot_costs_an_older_one_and_the_hint() {
     let mut model = Model::default();
     for slot in 1..=4 {
         assert!(model.persist(&ledger, accepted(slot)));
-        ledger.keep_snapshot(Slot::new(slot), b"head", &[slot as u8; 3000]).expect("a healthy disk");
+        ledger.write_snapshot(Slot::new(slot), b"head", &[slot as u8; 3000]).expect("a healthy disk");
         ledger.release(Slot::new(slot)).expect("a healthy disk");
     }
     drop(ledger);
@@ -306,7 +306,7 @@ fn a_snapshot_goes_to_a_peer_in_pieces() {
     let (from, to) = (SimDisk::new(5, Faults::default()), SimDisk::new(6, Faults::default()));
     let (sender, receiver) = (open(&from).expect("new").0, open(&to).expect("new").0);
     let state: Vec<u8> = (0..3_000_000u32).map(|n| n as u8).collect();
-    let mark = sender.keep_snapshot(Slot::new(7), b"head", &state).expect("a healthy disk");
+    let mark = sender.write_snapshot(Slot::new(7), b"head", &state).expect("a healthy disk");
     let (mut offset, mut rounds) = (0, 0);
     let whole = loop {
         let (total, bytes) = sender.snapshot_chunk(mark.slot, offset).expect("it is there").expect("kept");
@@ -322,7 +322,7 @@ fn a_snapshot_goes_to_a_peer_in_pieces() {
     let (total, mut bytes) = sender.snapshot_chunk(mark.slot, 0).map(|c| c.expect("kept")).expect("there");
     let damaged = bytes.split_to(100);
     let broken = receiver.receive_chunk(Slot::new(9), 0, total.min(100), &damaged);
-    assert!(matches!(broken, Err(LedgerError::Damaged { .. })), "half a snapshot is none");
+    assert!(matches!(broken, Err(LedgerError::Corrupt { .. })), "half a snapshot is none");
     drop(receiver);
     assert_eq!(open(&to).expect("again").1.snapshot, Some(whole));
 }
@@ -336,14 +336,14 @@ fn a_snapshot_that_finds_no_space_takes_none() {
     piece(5, 0).expect("a healthy disk");
     assert_eq!(files(), 1);
     disk.set_faults(Faults { capacity: Some(0), ..Faults::default() });
-    assert!(ledger.keep_snapshot(Slot::new(3), b"head", &[1; 10_000]).is_err());
+    assert!(ledger.write_snapshot(Slot::new(3), b"head", &[1; 10_000]).is_err());
     assert!(piece(5, 1_000).is_err());
     assert_eq!(files(), 0, "what can't become whole is gone");
     disk.set_faults(Faults::default());
     piece(5, 0).expect("there is room again");
     piece(6, 0).expect("a newer one");
     assert_eq!(files(), 1, "one is received at a time");
-    ledger.keep_snapshot(Slot::new(3), b"head", &[1; 10_000]).expect("there is room again");
+    ledger.write_snapshot(Slot::new(3), b"head", &[1; 10_000]).expect("there is room again");
 }
 
 #[test]
@@ -354,8 +354,8 @@ fn who_has_forgotten_votes_knows_it_after_a_crash() {
     for slot in 1..=4 {
         assert!(model.persist(&ledger, accepted(slot)));
     }
-    ledger.release_held_elsewhere(Slot::new(3)).expect("a healthy disk");
-    ledger.release_held_elsewhere(Slot::new(4)).expect("a healthy disk");
+    ledger.release_as_witness(Slot::new(3)).expect("a healthy disk");
+    ledger.release_as_witness(Slot::new(4)).expect("a healthy disk");
     drop(ledger);
     let (_, memory) = open(&disk).expect("a healthy disk");
     assert_eq!(memory.chosen_upto, Slot::new(4));

@@ -1,8 +1,10 @@
-//! The records of the ledger on the commit journal: a growing chain, released as snapshots make it superfluous.
+//! The records of the ledger on the commit journal: a growing chain, released as snapshots make it
+//! superfluous.
 //!
-//! Each write of the engine is one append: a hint how far the chosen prefix reached, then its records. A long write is
-//! several, and the last one has the hint. A torn end was never acknowledged and is cut by the journal itself; damage
-//! is acknowledged memory that is gone, and is reported as the slot above which votes may be missing.
+//! Each write of the engine is one append: a hint how far the chosen prefix reached, then its records. A long
+//! write is several, and the last one has the hint. A torn end was never acknowledged and is cut by the
+//! journal itself; damage is acknowledged memory that is gone, and is reported as the slot above which votes
+//! may be missing.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -23,7 +25,8 @@ use crate::paxos::event::Record;
 const JOURNAL_FILE_BYTES: u64 = 16 << 20;
 /// The longest entry that may be proposed: with all that is written around it, it fits into a journal file.
 pub(crate) const ENTRY_BYTES_MAX: usize = JOURNAL_FILE_BYTES as usize / 2;
-/// Records up to so many bytes are appended as one. A leader's whole window is more than a journal file holds.
+/// Records up to so many bytes are appended as one. A leader's whole window is more than a journal file
+/// holds.
 const PIECE_BYTES: usize = 4 << 20;
 /// Places closer together than this are remembered as one.
 const MARK_EVERY: u64 = 1 << 20;
@@ -118,7 +121,8 @@ impl Votes {
             piece.highest = piece.highest.max(record.slot());
             piece.entries.push(Entry { head: vec![RECORD], body });
         }
-        // Not before the last piece: a vote below the hint is taken for the chosen value, unless a record says otherwise.
+        // Not before the last piece: a vote below the hint is taken for the chosen value, unless a record
+        // says otherwise.
         let mut hint = vec![HINT];
         hint.extend_from_slice(&chosen_upto.raw().to_be_bytes());
         piece.entries.insert(0, Entry { head: hint, body: Bytes::new() });
@@ -234,7 +238,7 @@ impl Replay {
                         Ok(slot) => highest = highest.max(slot),
                         Err(error) => {
                             let (path, why) = (dir.to_owned(), error.to_string());
-                            self.failure.get_or_insert(LedgerError::Damaged { path, why });
+                            self.failure.get_or_insert(LedgerError::Corrupt { path, why });
                         }
                     }
                 }

@@ -1,8 +1,9 @@
 //! The acceptor: a server's memory of what it promised and what it accepted.
 //!
-//! It follows one rule, P1a of the paper: *accept a proposal numbered n iff no response was given to a prepare
-//! numbered above n* (`basic` shows it for one slot). It decides in memory; the engine writes what it says is to be written, and lets no answer out
-//! before that is durable. Slots of the chosen prefix are the learner's; here are only the open ones.
+//! It follows one rule, P1a of the paper: *accept a proposal numbered n iff no response was given to a
+//! prepare numbered above n* (`basic` shows it for one slot). It decides in memory; the engine writes what it
+//! says is to be written, and lets no answer out before that is durable. Slots of the chosen prefix are the
+//! learner's; here are only the open ones.
 
 use std::collections::BTreeMap;
 
@@ -19,9 +20,9 @@ pub enum Prepared {
     /// Promised now: to be written before the answer.
     Promised,
     /// Had promised it before: answer again.
-    Again,
+    Duplicate,
     /// Has promised more.
-    Refused,
+    Rejected,
 }
 
 /// An acceptor's decision on a proposal.
@@ -33,9 +34,9 @@ pub enum Acceptance {
         new_promise: bool,
     },
     /// The very same proposal had been accepted before: answer again.
-    Again,
+    Duplicate,
     /// Has promised more.
-    Refused,
+    Rejected,
 }
 
 /// Damage found at the start: which votes may be gone, and when that stops mattering.
@@ -98,8 +99,8 @@ impl Acceptor {
     /// Phase 1 for all slots at once.
     pub fn prepare(&mut self, ballot: Ballot) -> Prepared {
         match ballot.cmp(&self.promised) {
-            std::cmp::Ordering::Less => Prepared::Refused,
-            std::cmp::Ordering::Equal => Prepared::Again,
+            std::cmp::Ordering::Less => Prepared::Rejected,
+            std::cmp::Ordering::Equal => Prepared::Duplicate,
             std::cmp::Ordering::Greater => {
                 self.promised = ballot;
                 Prepared::Promised
@@ -110,17 +111,18 @@ impl Acceptor {
     /// Phase 2 for one open slot.
     ///
     /// # Errors
-    /// [`Violation::TwoValues`] if this ballot carried another value for this slot before: the process must stop.
+    /// [`Violation::TwoValues`] if this ballot carried another value for this slot before: the process must
+    /// stop.
     pub fn accept(&mut self, ballot: Ballot, slot: Slot, value: &Value) -> Result<Acceptance, Violation> {
         let below = ballot < self.promised && !self.mutations.has(Mutation::AcceptBelowPromise);
         if below {
-            return Ok(Acceptance::Refused);
+            return Ok(Acceptance::Rejected);
         }
         if let Some((earlier, known)) = self.accepted.get(&slot)
             && *earlier == ballot
         {
             return if known == value {
-                Ok(Acceptance::Again)
+                Ok(Acceptance::Duplicate)
             } else {
                 Err(Violation::TwoValues { ballot, slot })
             };
@@ -136,8 +138,8 @@ impl Acceptor {
         self.accepted.get(&slot).map(|(ballot, value)| (*ballot, value))
     }
 
-    /// The value chosen in `slot`, which a leader at `ballot` has announced as chosen. Only a vote at that very ballot
-    /// is sure to hold it.
+    /// The value chosen in `slot`, which a leader at `ballot` has announced as chosen. Only a vote at that
+    /// very ballot is sure to hold it.
     pub fn confirmed_by(&self, slot: Slot, ballot: Ballot) -> Option<&Value> {
         let (accepted_at, value) = self.accepted(slot)?;
         let confirmed = accepted_at == ballot || self.mutations.has(Mutation::CommitIndexIgnoresBallot);
@@ -154,7 +156,9 @@ impl Acceptor {
     /// Below this slot its silence means that it accepted nothing.
     pub fn certain_below(&self) -> Slot {
         match &self.uncertain {
-            Some(uncertain) if !self.mutations.has(Mutation::DamageCountsAsEmpty) => uncertain.above.next(),
+            Some(uncertain) if !self.mutations.has(Mutation::CorruptionCountsAsEmpty) => {
+                uncertain.above.next()
+            }
             _ => Slot::MAX,
         }
     }
@@ -164,10 +168,10 @@ impl Acceptor {
         self.uncertain.is_some()
     }
 
-    /// A leader at `ballot` has told this life of the server that it proposed up to `last_proposed` (above 0: its
-    /// own first value included). From there on whatever was lost can't be missed: at the same ballot nothing lost
-    /// lies beyond, and a higher ballot's recovery did without this acceptor's silence. That holds for the membership that
-    /// the leader has asked; the next one may have voted further on.
+    /// A leader at `ballot` has told this life of the server that it proposed up to `last_proposed` (above 0:
+    /// its own first value included). From there on whatever was lost can't be missed: at the same ballot
+    /// nothing lost lies beyond, and a higher ballot's recovery did without this acceptor's silence. That
+    /// holds for the membership that the leader has asked; the next one may have voted further on.
     pub fn heard_leader(&mut self, ballot: Ballot, last_proposed: Slot) {
         if let Some(uncertain) = &mut self.uncertain
             && uncertain.ends_at.is_none()
@@ -178,7 +182,8 @@ impl Acceptor {
         }
     }
 
-    /// The chosen prefix has reached `chosen_upto`, with the memberships that stand there: those votes have done their work.
+    /// The chosen prefix has reached `chosen_upto`, with the memberships that stand there: those votes have
+    /// done their work.
     pub fn chosen(&mut self, chosen_upto: Slot, configs: &ConfigHistory) {
         while let Some(entry) = self.accepted.first_entry()
             && *entry.key() <= chosen_upto
@@ -225,7 +230,7 @@ mod tests {
     fn one_ballot_carries_one_value_per_slot() {
         let mut acceptor = Acceptor::new(Ballot::NONE, Mutations::NONE);
         acceptor.accept(ballot(1, 1), Slot::FIRST, &value(1)).unwrap();
-        assert_eq!(acceptor.accept(ballot(1, 1), Slot::FIRST, &value(1)), Ok(Acceptance::Again));
+        assert_eq!(acceptor.accept(ballot(1, 1), Slot::FIRST, &value(1)), Ok(Acceptance::Duplicate));
         assert!(acceptor.accept(ballot(1, 1), Slot::FIRST, &value(2)).is_err());
     }
 
@@ -273,11 +278,11 @@ mod tests {
                 let b = ballot(round, owner);
                 if prepare {
                     let outcome = acceptor.prepare(b);
-                    prop_assert_eq!(outcome == Prepared::Refused, b < before);
+                    prop_assert_eq!(outcome == Prepared::Rejected, b < before);
                 } else {
                     // One value per ballot, as proposers see to it.
                     let outcome = acceptor.accept(b, Slot::new(slot), &value(round as u8)).unwrap();
-                    prop_assert_eq!(outcome == Acceptance::Refused, b < before);
+                    prop_assert_eq!(outcome == Acceptance::Rejected, b < before);
                 }
                 prop_assert!(acceptor.promised() >= before);
                 for s in 1..4 {

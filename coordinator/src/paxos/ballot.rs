@@ -1,7 +1,7 @@
 //! The numbers of Paxos: who speaks, with which proposal number, about which slot.
 //!
-//! Source: Lamport, "Paxos Made Simple" (2001), section 2.2; a *slot* is the paper's instance. Everything in the
-//! coordinator that names a ballot or a slot uses these.
+//! Source: Lamport, "Paxos Made Simple" (2001), section 2.2; a *slot* is the paper's instance. Everything in
+//! the coordinator that names a ballot or a slot uses these.
 
 use std::fmt;
 
@@ -42,8 +42,8 @@ impl fmt::Display for ServerId {
     }
 }
 
-/// The paper's proposal number: `round << 16 | owner`, compared as an integer. The owner is part of it, so that
-/// two proposers can never issue the same number.
+/// The paper's proposal number: `round << 16 | owner`, compared as an integer. The owner is part of it, so
+/// that two proposers can never issue the same number.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ballot(u64);
 
@@ -183,8 +183,8 @@ impl SlotRange {
     }
 }
 
-/// One life of a server's process: counted up durably at every start, so that a message meant for, or sent by, a former
-/// life is known for what it is. `0` = not known yet.
+/// One life of a server's process: counted up durably at every start, so that a message meant for, or sent
+/// by, a former life is known for what it is. `0` = not known yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(u64);
 
@@ -216,9 +216,9 @@ impl fmt::Display for Incarnation {
 
 /// The name of a cell, drawn when it was formed. Frames of another cell are dropped.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct CellId(u128);
+pub struct EnsembleId(u128);
 
-impl CellId {
+impl EnsembleId {
     /// No cell yet: an empty directory.
     pub const NONE: Self = Self(0);
 
@@ -232,8 +232,8 @@ impl CellId {
         self.0
     }
 
-    /// The id of a cell that is recovered from this one: the same upper half, the next generation in the 32 bits
-    /// below, and random lowest bits, in which two recoveries of one cell differ.
+    /// The id of a cell that is recovered from this one: the same upper half, the next generation in the 32
+    /// bits below, and random lowest bits, in which two recoveries of one cell differ.
     pub const fn successor(self, random: u32) -> Self {
         let generation = self.generation().wrapping_add(1);
         Self(self.0 >> 64 << 64 | (generation as u128) << 32 | random as u128 | 1)
@@ -250,13 +250,13 @@ impl CellId {
     }
 }
 
-impl fmt::Display for CellId {
+impl fmt::Display for EnsembleId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
     }
 }
 
-impl fmt::Debug for CellId {
+impl fmt::Debug for EnsembleId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self}")
     }
@@ -268,10 +268,10 @@ mod tests {
 
     #[test]
     fn a_recovered_cell_succeeds_its_ancestors_only() {
-        for old in [CellId::new(7 << 64 | 5), CellId::new(u128::MAX)] {
+        for old in [EnsembleId::new(7 << 64 | 5), EnsembleId::new(u128::MAX)] {
             let (new, sibling) = (old.successor(2), old.successor(4));
             assert!(new.succeeds(old) && new.successor(2).succeeds(old));
-            assert!(!old.succeeds(new) && !old.succeeds(old) && !new.succeeds(CellId::new(8 << 64)));
+            assert!(!old.succeeds(new) && !old.succeeds(old) && !new.succeeds(EnsembleId::new(8 << 64)));
             assert!(new != sibling && !new.succeeds(sibling));
         }
     }

@@ -11,11 +11,13 @@
 //! | P2b | ... that is issued by any proposer has v | follows from P2c |
 //! | P2c | n with v is issued only if some majority S has accepted nothing below n, or v is the highest-numbered that S has accepted below n | [`Proposer::proposal`] |
 //!
-//! P2 is what is wanted; each rule below it is stronger and easier to keep, until P2c is something that a proposer can
-//! do: ask a majority what it has accepted, and have it promise to accept nothing older from now on.
+//! P2 is what is wanted; each rule below it is stronger and easier to keep, until P2c is something that a
+//! proposer can do: ask a majority what it has accepted, and have it promise to accept nothing older from now
+//! on.
 //!
-//! The engine runs one such instance per slot, all of a leader's slots sharing their phase 1: its `acceptor` and
-//! `value_choice` are this file's [`Acceptor`] and [`Proposer::proposal`], slot by slot, which the tests below show.
+//! The engine runs one such instance per slot, all of a leader's slots sharing their phase 1: its `acceptor`
+//! and `value_choice` are this file's [`Acceptor`] and [`Proposer::proposal`], slot by slot, which the tests
+//! below show.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,8 +46,8 @@ impl<V: Clone> Acceptor<V> {
         Self { promised: Ballot::NONE, accepted: None }
     }
 
-    /// Phase 1: a prepare request. Answered, with what was accepted before, by the promise never to accept a proposal
-    /// numbered below `ballot` again; `None` if more was promised already.
+    /// Phase 1: a prepare request. Answered, with what was accepted before, by the promise never to accept a
+    /// proposal numbered below `ballot` again; `None` if more was promised already.
     pub fn prepare(&mut self, ballot: Ballot) -> Option<Option<Proposal<V>>> {
         if ballot < self.promised {
             return None;
@@ -90,8 +92,8 @@ impl<V: Clone> Proposer<V> {
         self.promises.insert(acceptor, accepted);
     }
 
-    /// P2c: once a majority has promised, the value of the highest-numbered proposal among all that it has accepted,
-    /// or, if it has accepted none, any value, so the proposer's own.
+    /// P2c: once a majority has promised, the value of the highest-numbered proposal among all that it has
+    /// accepted, or, if it has accepted none, any value, so the proposer's own.
     pub fn proposal(&self, acceptors: &BTreeSet<ServerId>) -> Option<Proposal<V>> {
         let answers: Vec<_> = acceptors.iter().filter_map(|acceptor| self.promises.get(acceptor)).collect();
         if answers.len() < majority(acceptors.len()) {
@@ -203,12 +205,12 @@ mod tests {
 
     #[test]
     fn a_lone_proposer_gets_its_value_chosen() {
-        let mut cell = Three::new();
+        let mut ensemble = Three::new();
         let mut proposer = Proposer::new(ballot(1, 1), 'v');
-        cell.prepare(&mut proposer, &[1, 3]);
-        let proposal = proposer.proposal(&cell.names()).unwrap();
-        cell.accept(&proposal, &[1, 3]);
-        assert_eq!(cell.chosen, BTreeSet::from(['v']));
+        ensemble.prepare(&mut proposer, &[1, 3]);
+        let proposal = proposer.proposal(&ensemble.names()).unwrap();
+        ensemble.accept(&proposal, &[1, 3]);
+        assert_eq!(ensemble.chosen, BTreeSet::from(['v']));
     }
 
     /// P1: whoever waits for a second proposal, or for a prepare, never has the only one chosen.
@@ -218,30 +220,31 @@ mod tests {
         let choosy = |acceptor: &mut Acceptor<char>, p: &Proposal<char>| {
             acceptor.accepted.is_some() && acceptor.accept(p)
         };
-        let mut cell = Three::new();
-        assert!((1..=3).all(|n| !cell.vote(&only, n, choosy)));
-        let mut cell = Three::new();
-        assert_eq!(cell.accept(&only, &[1, 2]), 2);
-        assert_eq!(cell.chosen, BTreeSet::from(['v']));
+        let mut ensemble = Three::new();
+        assert!((1..=3).all(|n| !ensemble.vote(&only, n, choosy)));
+        let mut ensemble = Three::new();
+        assert_eq!(ensemble.accept(&only, &[1, 2]), 2);
+        assert_eq!(ensemble.chosen, BTreeSet::from(['v']));
     }
 
     /// P1a: a promise that is not kept lets an old proposal in behind the back of a new one.
     #[test]
     fn without_p1a_two_values_are_chosen() {
         let history = |rule: fn(&mut Acceptor<char>, &Proposal<char>) -> bool| {
-            let mut cell = Three::new();
+            let mut ensemble = Three::new();
             let mut slow = Proposer::new(ballot(1, 1), 'v');
-            cell.prepare(&mut slow, &[2, 3]);
+            ensemble.prepare(&mut slow, &[2, 3]);
             let mut quick = Proposer::new(ballot(2, 2), 'w');
-            cell.prepare(&mut quick, &[1, 2]);
-            let (old, new) = (slow.proposal(&cell.names()).unwrap(), quick.proposal(&cell.names()).unwrap());
+            ensemble.prepare(&mut quick, &[1, 2]);
+            let (old, new) =
+                (slow.proposal(&ensemble.names()).unwrap(), quick.proposal(&ensemble.names()).unwrap());
             for n in [2, 3] {
-                cell.vote(&old, n, rule);
+                ensemble.vote(&old, n, rule);
             }
             for n in [1, 2] {
-                cell.vote(&new, n, rule);
+                ensemble.vote(&new, n, rule);
             }
-            cell.chosen
+            ensemble.chosen
         };
         let forgetful = |acceptor: &mut Acceptor<char>, p: &Proposal<char>| {
             acceptor.accepted = Some(p.clone());
@@ -255,73 +258,74 @@ mod tests {
     #[test]
     fn without_p2c_a_later_proposer_overwrites_what_was_chosen() {
         let history = |keeps_p2c: bool| {
-            let mut cell = Three::new();
-            cell.accept(&proposal(1, 1, 'v'), &[1, 2]);
+            let mut ensemble = Three::new();
+            ensemble.accept(&proposal(1, 1, 'v'), &[1, 2]);
             let mut later = Proposer::new(ballot(2, 2), 'w');
-            cell.prepare(&mut later, &[2, 3]);
-            let mut issued = later.proposal(&cell.names()).unwrap();
+            ensemble.prepare(&mut later, &[2, 3]);
+            let mut issued = later.proposal(&ensemble.names()).unwrap();
             if !keeps_p2c {
                 issued.value = later.preferred;
             }
-            cell.accept(&issued, &[2, 3]);
-            cell.chosen
+            ensemble.accept(&issued, &[2, 3]);
+            ensemble.chosen
         };
         assert_eq!(history(false), BTreeSet::from(['v', 'w']));
         assert_eq!(history(true), BTreeSet::from(['v']));
     }
 
-    /// P2c, second half: of several accepted proposals the *highest-numbered* binds; a lower one may never have been
-    /// chosen.
+    /// P2c, second half: of several accepted proposals the *highest-numbered* binds; a lower one may never
+    /// have been chosen.
     #[test]
     fn the_highest_numbered_proposal_binds() {
-        let mut cell = Three::new();
-        cell.accept(&proposal(1, 1, 'v'), &[1]);
-        cell.accept(&proposal(2, 2, 'w'), &[2, 3]);
+        let mut ensemble = Three::new();
+        ensemble.accept(&proposal(1, 1, 'v'), &[1]);
+        ensemble.accept(&proposal(2, 2, 'w'), &[2, 3]);
         let mut later = Proposer::new(ballot(3, 1), 'x');
-        cell.prepare(&mut later, &[1, 2]);
-        let issued = later.proposal(&cell.names()).unwrap();
+        ensemble.prepare(&mut later, &[1, 2]);
+        let issued = later.proposal(&ensemble.names()).unwrap();
         assert_eq!(issued, proposal(3, 1, 'w'));
-        cell.accept(&proposal(3, 1, 'v'), &[1, 2]);
-        assert_eq!(cell.chosen, BTreeSet::from(['v', 'w']), "what the lower one would have done");
+        ensemble.accept(&proposal(3, 1, 'v'), &[1, 2]);
+        assert_eq!(ensemble.chosen, BTreeSet::from(['v', 'w']), "what the lower one would have done");
     }
 
     /// P2c speaks of a majority: fewer acceptors may all have missed what was chosen.
     #[test]
     fn a_minority_of_promises_binds_nobody() {
-        let mut cell = Three::new();
-        cell.accept(&proposal(1, 1, 'v'), &[1, 2]);
+        let mut ensemble = Three::new();
+        ensemble.accept(&proposal(1, 1, 'v'), &[1, 2]);
         let mut later = Proposer::new(ballot(2, 2), 'w');
-        cell.prepare(&mut later, &[3]);
-        assert_eq!(later.proposal(&cell.names()), None);
+        ensemble.prepare(&mut later, &[3]);
+        assert_eq!(later.proposal(&ensemble.names()), None);
         assert_eq!(later.proposal(&[ServerId::new(3)].into()), Some(proposal(2, 2, 'w')));
     }
 
     /// An acceptor's memory must be durable.
     #[test]
     fn an_acceptor_that_forgets_lets_two_values_be_chosen() {
-        let mut cell = Three::new();
-        cell.accept(&proposal(1, 1, 'v'), &[1, 2]);
-        cell.acceptors.insert(ServerId::new(2), Acceptor::new());
+        let mut ensemble = Three::new();
+        ensemble.accept(&proposal(1, 1, 'v'), &[1, 2]);
+        ensemble.acceptors.insert(ServerId::new(2), Acceptor::new());
         let mut later = Proposer::new(ballot(2, 2), 'w');
-        cell.prepare(&mut later, &[2, 3]);
-        let issued = later.proposal(&cell.names()).unwrap();
-        cell.accept(&issued, &[2, 3]);
-        assert_eq!(cell.chosen, BTreeSet::from(['v', 'w']));
+        ensemble.prepare(&mut later, &[2, 3]);
+        let issued = later.proposal(&ensemble.names()).unwrap();
+        ensemble.accept(&issued, &[2, 3]);
+        assert_eq!(ensemble.chosen, BTreeSet::from(['v', 'w']));
     }
 
-    /// Safe is not live: two proposers can go on for ever, which is why one of them is distinguished (section 2.4).
+    /// Safe is not live: two proposers can go on for ever, which is why one of them is distinguished (section
+    /// 2.4).
     #[test]
     fn two_proposers_may_keep_each_other_from_ever_succeeding() {
-        let mut cell = Three::new();
+        let mut ensemble = Three::new();
         for round in 1..100 {
             let mut one = Proposer::new(ballot(round, 1), 'v');
-            cell.prepare(&mut one, &[1, 2, 3]);
+            ensemble.prepare(&mut one, &[1, 2, 3]);
             let mut two = Proposer::new(ballot(round, 2), 'w');
-            cell.prepare(&mut two, &[1, 2, 3]);
-            let issued = one.proposal(&cell.names()).unwrap();
-            assert_eq!(cell.accept(&issued, &[1, 2, 3]), 0);
+            ensemble.prepare(&mut two, &[1, 2, 3]);
+            let issued = one.proposal(&ensemble.names()).unwrap();
+            assert_eq!(ensemble.accept(&issued, &[1, 2, 3]), 0);
         }
-        assert!(cell.chosen.is_empty());
+        assert!(ensemble.chosen.is_empty());
     }
 
     fn many(value: char) -> Value {
@@ -345,11 +349,11 @@ mod tests {
     }
 
     proptest! {
-        /// At most one value is chosen, however messages are lost, duplicated or delayed. And slot by slot the engine's
-        /// acceptor and recovery say the same as this file.
+        /// At most one value is chosen, however messages are lost, duplicated or delayed. And slot by slot
+        /// the engine's acceptor and recovery say the same as this file.
         #[test]
         fn at_most_one_value_is_chosen(happenings in proptest::collection::vec(happening(), 1..120)) {
-            let mut cell = Three::new();
+            let mut ensemble = Three::new();
             let mut attempts: BTreeMap<Ballot, (Proposer<char>, Promises)> = BTreeMap::new();
             let mut issued: BTreeMap<Ballot, Proposal<char>> = BTreeMap::new();
             let mut slots: BTreeMap<u16, ManySlots> =
@@ -366,9 +370,9 @@ mod tests {
                             continue;
                         }
                         let before = proposer.promises.len();
-                        cell.prepare(proposer, &[acceptor]);
+                        ensemble.prepare(proposer, &[acceptor]);
                         let slot = slots.get_mut(&acceptor).unwrap();
-                        let promised = slot.prepare(at) != Prepared::Refused;
+                        let promised = slot.prepare(at) != Prepared::Rejected;
                         prop_assert!(promised || proposer.promises.len() == before);
                         if promised {
                             let promise = Promise {
@@ -393,7 +397,7 @@ mod tests {
                     Happening::Propose { round, owner, acceptor } => {
                         let at = ballot(round, owner);
                         let Some((proposer, promises)) = attempts.get(&at) else { continue };
-                        let names = cell.names();
+                        let names = ensemble.names();
                         if let Entry::Vacant(vacant) = issued.entry(at) {
                             let proposal = proposer.proposal(&names);
                             let found = promises.find(Slot::FIRST, &names);
@@ -410,13 +414,13 @@ mod tests {
                             vacant.insert(proposal);
                         }
                         let proposal = issued[&at].clone();
-                        let accepted = cell.accept(&proposal, &[acceptor]) == 1;
+                        let accepted = ensemble.accept(&proposal, &[acceptor]) == 1;
                         let slot = slots.get_mut(&acceptor).unwrap();
                         let outcome = slot.accept(at, Slot::FIRST, &many(proposal.value)).unwrap();
-                        prop_assert_eq!(accepted, outcome != Acceptance::Refused);
+                        prop_assert_eq!(accepted, outcome != Acceptance::Rejected);
                     }
                 }
-                prop_assert!(cell.chosen.len() <= 1);
+                prop_assert!(ensemble.chosen.len() <= 1);
             }
         }
     }

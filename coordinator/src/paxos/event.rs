@@ -1,15 +1,15 @@
 //! The engine's events and actions: the whole interface between Paxos and its shell.
 //!
 //! The shell (driver, or the simulator) feeds one [`Event`] at a time to `Engine::step` and performs the
-//! [`Action`]s in order. Nothing is awaited in between: durability comes back as [`Event::Persisted`], and what
-//! had to wait for it is held back by the engine, not by the shell.
+//! [`Action`]s in order. Nothing is awaited in between: durability comes back as [`Event::Persisted`], and
+//! what had to wait for it is held back by the engine, not by the shell.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::ballot::{Ballot, CellId, Incarnation, ServerId, Slot};
+use super::ballot::{Ballot, EnsembleId, Incarnation, ServerId, Slot};
 use super::digests::Digest;
 pub use super::membership::ChangeError;
 use super::membership::{Change, Config, ConfigHistory};
@@ -40,15 +40,15 @@ pub enum Event {
     Received(Envelope),
     /// The write with this ticket, and all before it, are on stable storage.
     Persisted(Ticket),
-    /// Entries to be chosen. On the leader they are queued; elsewhere they are forwarded to the leader; without
-    /// one they are dropped. The shell keeps what is not yet applied and proposes it again after
+    /// Entries to be chosen. On the leader they are queued; elsewhere they are forwarded to the leader;
+    /// without one they are dropped. The shell keeps what is not yet applied and proposes it again after
     /// [`Action::Leader`] or a time-out: duplicates are harmless to the state machine.
     Propose(Vec<Bytes>),
-    /// A read that must see every write acknowledged before now. Answered by `ReadReady` or `ReadRefused`.
+    /// A read that must see every write acknowledged before now. Answered by `ReadReady` or `ReadRejected`.
     Read(ReadId),
     /// The sessions heard of here since the last batch, opaque. Carried to the leader with the heartbeat
-    /// acknowledgements until it says that it has them. At most one batch is under way: the next one may follow
-    /// `TouchesRegistered`; a newer one replaces the old.
+    /// acknowledgements until it says that it has them. At most one batch is under way: the next one may
+    /// follow `TouchesRegistered`; a newer one replaces the old.
     Touches {
         /// Counts the batches of this life, from 1 on.
         batch: u64,
@@ -95,8 +95,8 @@ pub enum Event {
         /// The applied slot that it would have stood for.
         slot: Slot,
     },
-    /// A part of the ledger or of a snapshot is corrupt. Answered by `Mended` when it matters no more.
-    Damaged,
+    /// A part of the ledger or of a snapshot is corrupt. Answered by `Repaired` when it matters no more.
+    CorruptionFound,
     /// The digest of this server's state after a slot (see `digests`).
     Digest(Digest),
     /// The process stood still for so long until now (see `stalls`).
@@ -126,7 +126,7 @@ pub enum Action {
     /// The read may be served now: everything that it must see has been applied here.
     ReadReady(ReadId),
     /// No leader could be asked, or it was lost on the way. Retry.
-    ReadRefused(ReadId),
+    ReadRejected(ReadId),
     /// The leader (this server) has received touches from `from`, itself included.
     Touched {
         /// The server where the sessions are connected.
@@ -161,13 +161,14 @@ pub enum Action {
         /// The last slot that may go.
         upto: Slot,
     },
-    /// Read a chunk of the stored snapshot and send it to `to` as `Message::SnapChunk`, in the given envelope.
+    /// Read a chunk of the stored snapshot and send it to `to` as `Message::SnapChunk`, in the given
+    /// envelope.
     SendSnapshotChunk {
         /// The envelope to send; its message says slot and offset, and lacks the bytes.
         envelope: Envelope,
     },
-    /// Put received bytes into the temporary file, then feed `SnapshotChunkStored`, or, if they complete it and it
-    /// verifies, `SnapshotReceived`.
+    /// Put received bytes into the temporary file, then feed `SnapshotChunkStored`, or, if they complete it
+    /// and it verifies, `SnapshotReceived`.
     StoreSnapshotChunk {
         /// The snapshot.
         slot: Slot,
@@ -178,9 +179,9 @@ pub enum Action {
         /// The bytes.
         bytes: Bytes,
     },
-    /// The repair is complete: data written before the last `Damaged` may be deleted. A snapshot of at least this slot
-    /// and the later writes replace it.
-    Mended {
+    /// The repair is complete: data written before the last `CorruptionFound` may be deleted. A snapshot of
+    /// at least this slot and the later writes replace it.
+    Repaired {
         /// The slot.
         upto: Slot,
     },
@@ -194,7 +195,8 @@ pub enum Action {
         /// The snapshot.
         slot: Slot,
     },
-    /// This server has seen proof that the safety rules were broken (two values in one slot). Stop the process.
+    /// This server has seen proof that the safety rules were broken (two values in one slot). Stop the
+    /// process.
     Stop(Violation),
 }
 
@@ -250,8 +252,8 @@ pub struct Write {
     pub records: Vec<Record>,
     /// How far the chosen prefix reached: a hint that shortens recovery, never needed for safety.
     pub chosen_upto: Slot,
-    /// Damage found at the start may still hide lost votes: the ledger keeps its mark of it until a write says
-    /// that this is over.
+    /// Damage found at the start may still hide lost votes: the ledger keeps its mark of it until a write
+    /// says that this is over.
     pub uncertain: bool,
 }
 
@@ -299,15 +301,15 @@ pub struct Recovered {
     pub promised: Ballot,
     /// The ledger's records, in the order in which they were written.
     pub records: Vec<Record>,
-    /// The highest hint found. It must be 0 if the newest snapshot could not be read and an older one took its
-    /// place: votes of slots between the two may have been superseded by the newer one alone.
+    /// The highest hint found. It must be 0 if the newest snapshot could not be read and an older one took
+    /// its place: votes of slots between the two may have been superseded by the newer one alone.
     pub chosen_upto: Slot,
     /// The last slot covered by the snapshot loaded (0: none), and its length.
-    pub snapshot: Option<SnapshotMark>,
+    pub snapshot: Option<SnapshotMeta>,
     /// The membership, from the snapshot's head; a founder's first membership stands at slot 0.
     pub configs: ConfigHistory,
-    /// The membership that let this server in; the first one of a founder. Until it has learned that much itself, these are
-    /// the servers that it can learn from: those of earlier memberships may all be gone.
+    /// The membership that let this server in; the first one of a founder. Until it has learned that much
+    /// itself, these are the servers that it can learn from: those of earlier memberships may all be gone.
     pub entry: Arc<Config>,
     /// Damage was found: records for slots above this one may have been lost.
     pub uncertain_above: Option<Slot>,
@@ -315,7 +317,7 @@ pub struct Recovered {
 
 /// A stored snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct SnapshotMark {
+pub struct SnapshotMeta {
     /// The last slot that it covers.
     pub slot: Slot,
     /// Its length in bytes.
@@ -326,7 +328,7 @@ pub struct SnapshotMark {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
     /// The cell.
-    pub cell: CellId,
+    pub ensemble: EnsembleId,
     /// The server's number in it.
     pub server: ServerId,
     /// This life.
@@ -362,8 +364,8 @@ pub struct Options {
     pub announce_after: Duration,
     /// Entries applied since the last snapshot that ask for a new one.
     pub snapshot_entries: u64,
-    /// Bytes applied since the last snapshot that ask for a new one. After a snapshot of n times this size, both
-    /// thresholds are n times as high.
+    /// Bytes applied since the last snapshot that ask for a new one. After a snapshot of n times this size,
+    /// both thresholds are n times as high.
     pub snapshot_bytes: u64,
     /// Slots kept below the snapshot for servers that lag a little.
     pub keep_slots: u64,
@@ -375,8 +377,8 @@ pub struct Options {
     pub lease_reads: bool,
     /// A voter silent for so long gives its place to a caught-up learner.
     pub replace_after: Duration,
-    /// Whether caught-up learners become voters by themselves (1 to 3, 3 to 5), and replace a dead voter of the
-    /// same address.
+    /// Whether caught-up learners become voters by themselves (1 to 3, 3 to 5), and replace a dead voter of
+    /// the same address.
     pub auto_promote: bool,
     /// To how many voters a cell grows by itself; 0 where operators say who votes.
     pub grows_to: usize,

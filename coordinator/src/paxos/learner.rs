@@ -1,17 +1,17 @@
 //! The learner: the chosen prefix, values chosen beyond a gap, and the part of the log kept for others.
 //!
-//! Chosen values never change (the paper's stable property); a second value for a chosen slot is proof that safety
-//! was broken somewhere, and stops the process. Applying and knowing-to-be-chosen-without-a-gap are one thing here:
-//! the engine emits `Apply` for each slot as the prefix grows.
+//! Chosen values never change (the paper's stable property); a second value for a chosen slot is proof that
+//! safety was broken somewhere, and stops the process. Applying and knowing-to-be-chosen-without-a-gap are
+//! one thing here: the engine emits `Apply` for each slot as the prefix grows.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::ballot::{Ballot, Slot};
-use super::event::{Options, SnapshotMark, Violation};
+use super::event::{Options, SnapshotMeta, Violation};
 use super::value::Value;
 
-/// How much longer than the threshold two servers may wait with their snapshots, in steps of a 16th, so that they
-/// don't all take them at once.
+/// How much longer than the threshold two servers may wait with their snapshots, in steps of a 16th, so that
+/// they don't all take them at once.
 const SNAPSHOT_SPREAD: u64 = 16;
 
 /// The values that one server knows to be chosen.
@@ -24,7 +24,7 @@ pub struct Learner {
     chosen_upto: Slot,
     /// Values known to be chosen beyond the first gap. Bounded by the window of whoever fills it.
     beyond: BTreeMap<Slot, Value>,
-    snapshot: Option<SnapshotMark>,
+    snapshot: Option<SnapshotMeta>,
     entries_since: u64,
     bytes_since: u64,
     /// A snapshot was asked for and is not stored yet.
@@ -33,7 +33,7 @@ pub struct Learner {
 
 impl Learner {
     /// A learner that starts from a snapshot, or from the beginning.
-    pub fn new(snapshot: Option<SnapshotMark>) -> Self {
+    pub fn new(snapshot: Option<SnapshotMeta>) -> Self {
         let floor = snapshot.map_or(Slot::ZERO, |mark| mark.slot);
         Self {
             floor,
@@ -58,7 +58,7 @@ impl Learner {
     }
 
     /// The newest stored snapshot.
-    pub fn snapshot(&self) -> Option<SnapshotMark> {
+    pub fn snapshot(&self) -> Option<SnapshotMeta> {
         self.snapshot
     }
 
@@ -73,8 +73,8 @@ impl Learner {
         }
     }
 
-    /// The values of the log from `from` on (which must be above the floor), as many as fit `bytes_limit`, at least
-    /// one.
+    /// The values of the log from `from` on (which must be above the floor), as many as fit `bytes_limit`, at
+    /// least one.
     pub fn values_from(&self, from: Slot, bytes_limit: usize) -> Vec<Value> {
         let mut bytes = 0;
         let mut values = Vec::new();
@@ -139,14 +139,15 @@ impl Learner {
         true
     }
 
-    /// The snapshot under way came to nothing: the log keeps everything, and the next one is asked for in time.
+    /// The snapshot under way came to nothing: the log keeps everything, and the next one is asked for in
+    /// time.
     pub fn snapshot_failed(&mut self) {
         self.snapshot_under_way = false;
     }
 
-    /// A snapshot taken here is stored: cuts the log, keeping a tail below it that is bounded in slots and in bytes.
-    /// The new floor, if it moved.
-    pub fn snapshot_stored(&mut self, mark: SnapshotMark, options: &Options) -> Option<Slot> {
+    /// A snapshot taken here is stored: cuts the log, keeping a tail below it that is bounded in slots and in
+    /// bytes. The new floor, if it moved.
+    pub fn snapshot_stored(&mut self, mark: SnapshotMeta, options: &Options) -> Option<Slot> {
         self.snapshot_under_way = false;
         if self.snapshot.is_some_and(|known| known.slot >= mark.slot) || mark.slot > self.chosen_upto {
             return None;
@@ -182,7 +183,7 @@ impl Learner {
     }
 
     /// A snapshot from elsewhere has replaced the state.
-    pub fn restored(&mut self, mark: SnapshotMark) {
+    pub fn restored(&mut self, mark: SnapshotMeta) {
         assert!(mark.slot > self.chosen_upto, "a snapshot is installed only to get ahead");
         *self = Self { beyond: self.beyond.split_off(&mark.slot.next()), ..Self::new(Some(mark)) };
     }
@@ -229,7 +230,7 @@ mod tests {
     fn the_log_is_cut_below_a_stored_snapshot_and_not_further() {
         let mut learner = filled(10);
         let options = Options { keep_slots: 3, ..Options::default() };
-        let floor = learner.snapshot_stored(SnapshotMark { slot: Slot::new(8), bytes: 1 }, &options);
+        let floor = learner.snapshot_stored(SnapshotMeta { slot: Slot::new(8), bytes: 1 }, &options);
         assert_eq!(floor, Some(Slot::new(5)));
         assert_eq!(learner.value(Slot::new(5)), None);
         assert_eq!(learner.value(Slot::new(6)), Some(&value(6)));
@@ -240,7 +241,7 @@ mod tests {
     #[test]
     fn the_tail_below_a_snapshot_is_bounded_in_bytes() {
         let options = Options { keep_bytes: 2 * value(1).weight() + 1, ..Options::default() };
-        let floor = filled(10).snapshot_stored(SnapshotMark { slot: Slot::new(8), bytes: 1 }, &options);
+        let floor = filled(10).snapshot_stored(SnapshotMeta { slot: Slot::new(8), bytes: 1 }, &options);
         assert_eq!(floor, Some(Slot::new(6)));
     }
 
@@ -248,7 +249,7 @@ mod tests {
     fn snapshots_become_rarer_as_they_grow() {
         let options = Options { snapshot_entries: 20, ..Options::default() };
         let slots_until_due = |bytes| {
-            let mut learner = Learner::new(Some(SnapshotMark { slot: Slot::ZERO, bytes }));
+            let mut learner = Learner::new(Some(SnapshotMeta { slot: Slot::ZERO, bytes }));
             (1..100).find(|&n| {
                 learner.learn(Slot::new(n), value(n), Ballot::NONE).unwrap();
                 learner.advance();
@@ -265,7 +266,7 @@ mod tests {
     fn a_snapshot_from_elsewhere_replaces_the_prefix() {
         let mut learner = filled(2);
         learner.learn(Slot::new(9), value(9), Ballot::NONE).unwrap();
-        learner.restored(SnapshotMark { slot: Slot::new(8), bytes: 1 });
+        learner.restored(SnapshotMeta { slot: Slot::new(8), bytes: 1 });
         assert_eq!(learner.advance(), Some((Slot::new(9), value(9))));
         assert_eq!(learner.floor(), Slot::new(8));
     }

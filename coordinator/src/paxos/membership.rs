@@ -1,7 +1,7 @@
 //! The members of the cell, and the slots that each membership governs.
 //!
-//! A membership chosen in slot `i` governs the slots from `i + alpha` on; no slot beyond `chosen + alpha` may be
-//! proposed; so whoever may propose a slot knows its membership. One change at a time.
+//! A membership chosen in slot `i` governs the slots from `i + alpha` on; no slot beyond `chosen + alpha` may
+//! be proposed; so whoever may propose a slot knows its membership. One change at a time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,8 +33,8 @@ impl Role {
         matches!(self, Self::Voter | Self::Witness)
     }
 
-    /// Whether it holds the state, so that it can serve clients. That never changes in a server's life: who was
-    /// let in without a state stays without one.
+    /// Whether it holds the state, so that it can serve clients. That never changes in a server's life: who
+    /// was let in without a state stays without one.
     pub const fn holds_state(self) -> bool {
         matches!(self, Self::Voter | Self::Learner)
     }
@@ -105,14 +105,14 @@ impl Config {
 /// A requested change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Change {
-    /// Let a server in, without a vote: as a learner, or as an aspirant if its role holds no state. The leader gives
-    /// it an identity. Asking again with the same token is harmless.
+    /// Let a server in, without a vote: as a learner, or as an aspirant if its role holds no state. The
+    /// leader gives it an identity. Asking again with the same token is harmless.
     Join {
         /// Its addresses, token, and whether it holds a state; its id is ignored.
         member: Member,
     },
-    /// These ids shall be the voters, aspirants among them the witnesses; the members that lose their vote leave the
-    /// cell.
+    /// These ids shall be the voters, aspirants among them the witnesses; the members that lose their vote
+    /// leave the cell.
     Voters(BTreeSet<ServerId>),
     /// These ids leave the cell.
     Remove(BTreeSet<ServerId>),
@@ -143,11 +143,12 @@ pub enum ChangeError {
     Unknown,
 }
 
-/// The memberships that matter: the one in force, those before it that still govern open slots, and a pending one.
+/// The memberships that matter: the one in force, those before it that still govern open slots, and a pending
+/// one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ConfigHistory {
-    /// (slot where it was chosen, membership), ascending, never empty. A founding membership stands at slot 0 and
-    /// governs from slot 1 on.
+    /// (slot where it was chosen, membership), ascending, never empty. A founding membership stands at slot 0
+    /// and governs from slot 1 on.
     entries: Vec<(Slot, Arc<Config>)>,
     alpha: u64,
 }
@@ -200,8 +201,8 @@ impl ConfigHistory {
         (*slot, config)
     }
 
-    /// Whether the latest membership does not govern all open slots yet, so that another one must wait: not before
-    /// slot `i + alpha` is chosen.
+    /// Whether the latest membership does not govern all open slots yet, so that another one must wait: not
+    /// before slot `i + alpha` is chosen.
     pub fn pending(&self, chosen_upto: Slot) -> bool {
         let (slot, _) = self.latest();
         slot != Slot::ZERO && chosen_upto < self.governs_from(slot)
@@ -213,9 +214,9 @@ impl ConfigHistory {
         last.is_some_and(|(chosen, _)| self.governs_from(*chosen) <= slot)
     }
 
-    /// Whether a membership chosen in `slot` has effect. One that falls into the window of the latest was proposed
-    /// without knowledge of it and brought back by a recovery: it has none, or it would undo that one and give out
-    /// its identities a second time.
+    /// Whether a membership chosen in `slot` has effect. One that falls into the window of the latest was
+    /// proposed without knowledge of it and brought back by a recovery: it has none, or it would undo that
+    /// one and give out its identities a second time.
     pub fn admits(&self, slot: Slot) -> bool {
         let (latest, _) = self.latest();
         slot > latest && (latest == Slot::ZERO || slot >= self.governs_from(latest))
@@ -228,7 +229,7 @@ impl ConfigHistory {
     }
 
     /// Forgets memberships that govern no slot above `floor`.
-    pub fn forget_below(&mut self, floor: Slot) {
+    pub fn prune_below(&mut self, floor: Slot) {
         let keep =
             self.entries.iter().rposition(|(slot, _)| self.governs_from(*slot) <= floor.next()).unwrap_or(0);
         self.entries.drain(..keep);
@@ -282,8 +283,9 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
     Ok(next)
 }
 
-/// A full voter and more of them than witnesses, at most [`VOTERS_LIMIT`] voters, and an odd number of them unless `even`
-/// says otherwise. A value that every full voter holds is let go by the witnesses: it must stand at more than one.
+/// A full voter and more of them than witnesses, at most [`VOTERS_LIMIT`] voters, and an odd number of them
+/// unless `even` says otherwise. A value that every full voter holds is let go by the witnesses: it must
+/// stand at more than one.
 fn check_shape(config: &Config, even: bool) -> Result<(), ChangeError> {
     let voters = config.voters().len();
     let full = config.members.iter().filter(|m| m.role == Role::Voter).count();

@@ -1,11 +1,11 @@
-//! The messages between the servers of a cell. Loss, delay, duplication and reordering are all allowed; a frame that
-//! arrives is what was sent (checksums see to that).
+//! The messages between the servers of a cell. Loss, delay, duplication and reordering are all allowed; a
+//! frame that arrives is what was sent (checksums see to that).
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::ballot::{Ballot, CellId, Incarnation, ServerId, Slot, SlotRange};
+use super::ballot::{Ballot, EnsembleId, Incarnation, ServerId, Slot, SlotRange};
 use super::digests::Digest;
 use super::moment::Moment;
 use super::value::Value;
@@ -14,14 +14,15 @@ use super::value::Value;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Envelope {
     /// The cell; frames of another one are dropped.
-    pub cell: CellId,
+    pub ensemble: EnsembleId,
     /// The sender.
     pub from: ServerId,
     /// The sender's life.
     pub from_incarnation: Incarnation,
     /// The addressee.
     pub to: ServerId,
-    /// The addressee's life as far as the sender knows it. Replies need the right one, requests may not know it.
+    /// The addressee's life as far as the sender knows it. Replies need the right one, requests may not know
+    /// it.
     pub to_incarnation: Incarnation,
     /// The slot of the latest membership that the sender has applied.
     pub config_slot: Slot,
@@ -72,8 +73,8 @@ pub struct Promise {
 pub struct Heartbeat {
     /// The leader's ballot.
     pub ballot: Ballot,
-    /// Its chosen prefix, which confirms a follower's votes of this ballot only. A witness is told the prefix that
-    /// every full voter knows for good instead, in accepts too: it may forget up to there.
+    /// Its chosen prefix, which confirms a follower's votes of this ballot only. A witness is told the prefix
+    /// that every full voter knows for good instead, in accepts too: it may forget up to there.
     pub chosen_upto: Slot,
     /// Counts the rounds of this leadership.
     pub round: u64,

@@ -36,6 +36,3 @@ pub mod stalls;
 pub mod succession;
 pub mod value;
 pub mod value_choice;
-
-#[doc(hidden)]
-pub use value_choice as recovery;

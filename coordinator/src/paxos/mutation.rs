@@ -1,8 +1,8 @@
-//! Errors planted on purpose. A simulator and a model checker that let one of these pass prove nothing; the tests in
-//! `tests/sim/mutants.rs` and `tests/model_checking.rs` switch each on and demand to see it caught.
+//! Errors planted on purpose. A simulator and a model checker that let one of these pass prove nothing; the
+//! tests in `tests/sim/mutants.rs` and `tests/model_checking.rs` switch each on and demand to see it caught.
 //!
-//! Outside tests (feature `mutants` off) [`Mutations`] has no state and every question is answered "no" at compile
-//! time.
+//! Outside tests (feature `mutants` off) [`Mutations`] has no state and every question is answered "no" at
+//! compile time.
 
 /// The planted errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -18,7 +18,7 @@ pub enum Mutation {
     /// Recovery takes the value of the lowest ballot reported, not of the highest.
     RecoveryPicksLowest,
     /// An acceptor that may have lost votes says that it accepted nothing.
-    DamageCountsAsEmpty,
+    CorruptionCountsAsEmpty,
     /// A server without memory votes again under its old identity once it has seen an instance complete.
     RejoinAfterOneInstance,
     /// A leader proposes under a new membership without its majority's promises.
@@ -32,7 +32,7 @@ pub enum Mutation {
     /// An acceptor takes proposals below its promise.
     AcceptBelowPromise,
     /// The next number is one above the highest member's, so that one that has left is given out again.
-    NumberGivenTwice,
+    ServerIdReused,
 }
 
 impl Mutation {
@@ -43,14 +43,14 @@ impl Mutation {
         Self::PromiseInRecordOnly,
         Self::CommitIndexIgnoresBallot,
         Self::RecoveryPicksLowest,
-        Self::DamageCountsAsEmpty,
+        Self::CorruptionCountsAsEmpty,
         Self::RejoinAfterOneInstance,
         Self::NoPhaseOneAtNewVoters,
         Self::LeaseFromReceipt,
         Self::NoWaitAfterRestart,
         Self::LeaseKeptDuringTransfer,
         Self::AcceptBelowPromise,
-        Self::NumberGivenTwice,
+        Self::ServerIdReused,
     ];
 }
 

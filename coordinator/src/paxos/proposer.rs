@@ -1,8 +1,8 @@
 //! The proposer: phase 1 once per leadership, phase 2 pipelined in a window.
 //!
-//! From the promises of phase 1 it takes, slot by slot, what must be proposed (P2c); behind these comes its own
-//! `LeaderStart`, and behind that whatever clients want. It knows no network and no disk: the engine sends what it
-//! proposes, and tells it of votes once they are durable. Called by `engine`'s leading part.
+//! From the promises of phase 1 it takes, slot by slot, what must be proposed (P2c); behind these comes its
+//! own `LeaderStart`, and behind that whatever clients want. It knows no network and no disk: the engine
+//! sends what it proposes, and tells it of votes once they are durable. Called by `engine`'s leading part.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -219,8 +219,9 @@ impl Proposer {
         if self.queue.entries.is_empty() && slot <= view.push_upto {
             return Some(Value::Noop);
         }
-        // Each proposal costs every server the same, however much it holds. So one follows another only with as much as is
-        // under way: where many wait, few proposals carry them all, and a long way is still filled within a round.
+        // Each proposal costs every server the same, however much it holds. So one follows another only with
+        // as much as is under way: where many wait, few proposals carry them all, and a long way is still
+        // filled within a round.
         let joins = view.disk_free && self.queue.entries.len() as u64 >= self.under_way();
         let closes = joins || self.flights.is_empty() || self.queue.fills_batch(view.options);
         if view.paused || !closes || self.queue.entries.is_empty() {
@@ -268,8 +269,8 @@ impl Proposer {
         chosen
     }
 
-    /// A slot was learned to be chosen from elsewhere. False if it holds another value than was proposed here: then
-    /// a higher ballot has taken over, and nothing may be announced at this one any more.
+    /// A slot was learned to be chosen from elsewhere. False if it holds another value than was proposed
+    /// here: then a higher ballot has taken over, and nothing may be announced at this one any more.
     pub fn learned(&mut self, slot: Slot, value: &Value) -> bool {
         match self.flights.get(&slot) {
             Some(flight)
@@ -286,12 +287,12 @@ impl Proposer {
 
     /// The prefix has grown: reports below are no longer needed.
     pub fn chosen(&mut self, chosen_upto: Slot) {
-        self.promises.forget_below(chosen_upto.next());
+        self.promises.prune_below(chosen_upto.next());
         self.flights = self.flights.split_off(&chosen_upto.next());
     }
 
-    /// Proposals unanswered for too long, each with those of `voters_of` it that have not voted; they count as sent
-    /// again.
+    /// Proposals unanswered for too long, each with those of `voters_of` it that have not voted; they count
+    /// as sent again.
     pub fn overdue(
         &mut self,
         now: Moment,

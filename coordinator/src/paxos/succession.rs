@@ -1,10 +1,11 @@
-//! Which change of the membership a leader makes by itself: who takes the place of a lost voter, and when a cell grows.
+//! Which change of the membership a leader makes by itself: who takes the place of a lost voter, and when a
+//! cell grows.
 //!
-//! A server without a vote that has caught up stands by. It takes the place of the voter whose address it has (that
-//! voter's disk is gone), or of one that has been silent for too long; two of them make 1 voter into 3, and 3 into 5;
-//! one and an aspirant make 1 into 2 and a witness. Of several the one in the lost server's zone is taken, then the
-//! one in the zone with the fewest voters, so that no zone comes to hold a majority; the best of them is waited for while
-//! it only lags. Pure; called by `engine/reconfiguration`.
+//! A server without a vote that has caught up stands by. It takes the place of the voter whose address it has
+//! (that voter's disk is gone), or of one that has been silent for too long; two of them make 1 voter into 3,
+//! and 3 into 5; one and an aspirant make 1 into 2 and a witness. Of several the one in the lost server's
+//! zone is taken, then the one in the zone with the fewest voters, so that no zone comes to hold a majority;
+//! the best of them is waited for while it only lags. Pure; called by `engine/reconfiguration`.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +19,8 @@ pub struct Health {
     pub caught_up: BTreeSet<ServerId>,
     /// Voters silent for longer than `replace_after`.
     pub dead: BTreeSet<ServerId>,
-    /// Members that have been heard lately and may soon be ready, if they aren't. None once a dead voter has waited for
-    /// long enough.
+    /// Members that have been heard lately and may soon be ready, if they aren't. None once a dead voter has
+    /// waited for long enough.
     pub coming: BTreeSet<ServerId>,
     /// To how many voters the cell grows by itself; who comes then stands by.
     pub grows_to: usize,
@@ -27,8 +28,8 @@ pub struct Health {
 
 /// The change that a leader makes by itself, if any.
 pub fn automatic_change(config: &Config, health: &Health) -> Option<Change> {
-    let cell = Cell { config, health };
-    let replaced = cell.moved_in().or_else(|| cell.replacement());
+    let ensemble = Ensemble { config, health };
+    let replaced = ensemble.moved_in().or_else(|| ensemble.replacement());
     let voters = match replaced {
         Some((old, new)) => {
             let mut voters = config.voters();
@@ -36,17 +37,17 @@ pub fn automatic_change(config: &Config, health: &Health) -> Option<Change> {
             voters.insert(new);
             voters
         }
-        None => cell.grown()?,
+        None => ensemble.grown()?,
     };
     Some(Change::Voters(voters))
 }
 
-struct Cell<'a> {
+struct Ensemble<'a> {
     config: &'a Config,
     health: &'a Health,
 }
 
-impl<'a> Cell<'a> {
+impl<'a> Ensemble<'a> {
     fn voters(&self) -> impl Iterator<Item = &'a Member> {
         self.config.members.iter().filter(|member| member.role.votes())
     }
@@ -203,7 +204,7 @@ mod tests {
         assert_eq!(voters(members, &[4, 5], &[]), Some(ids(&[1, 2, 3, 4, 5])));
     }
 
-    fn cell() -> impl Strategy<Value = (Vec<Member>, Vec<u16>, Vec<u16>)> {
+    fn ensemble() -> impl Strategy<Value = (Vec<Member>, Vec<u16>, Vec<u16>)> {
         let role =
             prop_oneof![Just(Role::Voter), Just(Role::Learner), Just(Role::Witness), Just(Role::Aspirant)];
         let some = || prop::collection::vec(1u16..9, 0..8);
@@ -217,7 +218,7 @@ mod tests {
     proptest! {
         /// Every automatic change is valid, and promotes only servers that are ready.
         #[test]
-        fn automatic_changes_are_valid_and_promote_only_ready_servers((members, caught_up, dead) in cell()) {
+        fn automatic_changes_are_valid_and_promote_only_ready_servers((members, caught_up, dead) in ensemble()) {
             let Some(voters) = voters(members.clone(), &caught_up, &dead) else { return Ok(()) };
             let config = Config::founding(members);
             let new: Vec<ServerId> = voters.difference(&config.voters()).copied().collect();
@@ -236,14 +237,14 @@ mod tests {
 
         /// No ready spare would have served the zones better.
         #[test]
-        fn no_better_placed_spare_is_left_standing((members, caught_up, dead) in cell()) {
+        fn no_better_placed_spare_is_left_standing((members, caught_up, dead) in ensemble()) {
             let config = Config::founding(members);
             let health = Health { caught_up: ids(&caught_up), dead: ids(&dead), grows_to: 5, ..Health::default() };
-            let cell = Cell { config: &config, health: &health };
-            let Some((old, new)) = cell.replacement() else { return Ok(()) };
+            let ensemble = Ensemble { config: &config, health: &health };
+            let Some((old, new)) = ensemble.replacement() else { return Ok(()) };
             let (old, new) = (config.member(old).unwrap(), config.member(new).unwrap());
-            for other in cell.ready(old.role.holds_state()) {
-                let rank = |member: &Member| (member.zone != old.zone, cell.crowd(&member.zone, old.id));
+            for other in ensemble.ready(old.role.holds_state()) {
+                let rank = |member: &Member| (member.zone != old.zone, ensemble.crowd(&member.zone, old.id));
                 prop_assert!(rank(new) <= rank(other));
             }
         }

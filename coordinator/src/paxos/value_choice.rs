@@ -1,10 +1,11 @@
 //! The choice of the values that a new leader must propose: rule P2c of the paper, slot by slot.
 //!
 //! *For any v and n, if a proposal with value v and number n is issued, then there is a set S consisting of a
-//! majority of acceptors such that either (a) no acceptor in S has accepted any proposal numbered less than n, or
-//! (b) v is the value of the highest-numbered proposal among all proposals numbered less than n accepted by the
-//! acceptors in S.* The promises of phase 1 are S; they cover all slots from `from` on, for as long as the leader
-//! leads, so that voters of a later membership can be added to them. `basic` shows the rule for one slot.
+//! majority of acceptors such that either (a) no acceptor in S has accepted any proposal numbered less than
+//! n, or (b) v is the value of the highest-numbered proposal among all proposals numbered less than n
+//! accepted by the acceptors in S.* The promises of phase 1 are S; they cover all slots from `from` on, for
+//! as long as the leader leads, so that voters of a later membership can be added to them. `basic` shows the
+//! rule for one slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,8 +78,8 @@ impl Promises {
         self.whole.contains_key(&server)
     }
 
-    /// Takes in a part of a promise (P1b); true once that server's promise is whole, for the first time or for the first time
-    /// without doubts.
+    /// Takes in a part of a promise (P1b); true once that server's promise is whole, for the first time or
+    /// for the first time without doubts.
     pub fn add(&mut self, server: ServerId, promise: Promise) -> bool {
         // The voters of a later membership are asked later, about later slots.
         let fits = promise.ballot == self.ballot && promise.from_slot >= self.from;
@@ -162,7 +163,7 @@ impl Promises {
     }
 
     /// The reports below `slot` are no longer needed.
-    pub fn forget_below(&mut self, slot: Slot) {
+    pub fn prune_below(&mut self, slot: Slot) {
         for whole in self.whole.values_mut() {
             whole.reports = whole.reports.split_off(&slot);
         }

@@ -1,12 +1,13 @@
-//! The first frames of a connection between servers, and the questions that a server may ask of another before both
-//! belong to one cell, or on an operator's behalf. Pure.
+//! The first frames of a connection between servers, and the questions that a server may ask of another
+//! before both belong to one cell, or on an operator's behalf. Pure.
 //!
-//! A connection begins with a [`Hello`]. On the agreement and the bulk channel a [`Welcome`] answers, and envelopes
-//! follow; a question is followed by one [`Question`] and answered by one [`Answer`]. Called by `peer`, `listener`.
+//! A connection begins with a [`Hello`]. On the agreement and the bulk channel a [`Welcome`] answers, and
+//! envelopes follow; a question is followed by one [`Question`] and answered by one [`Answer`]. Called by
+//! `peer`, `listener`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::paxos::ballot::{CellId, Incarnation, ServerId};
+use crate::paxos::ballot::{EnsembleId, Incarnation, ServerId};
 use crate::paxos::codec::{
     CodecError, Reader, put_bytes, put_config, put_list, put_member, put_role, take_config, take_member,
     take_role,
@@ -31,7 +32,7 @@ pub(crate) enum Channel {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
     pub channel: Channel,
-    pub cell: CellId,
+    pub ensemble: EnsembleId,
     pub from: ServerId,
     pub incarnation: Incarnation,
 }
@@ -39,7 +40,7 @@ pub(crate) struct Hello {
 /// The answer of the accepting server: its identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Welcome {
-    pub cell: CellId,
+    pub ensemble: EnsembleId,
     pub server: ServerId,
     pub incarnation: Incarnation,
     /// Where its bulk channel is in this life.
@@ -88,14 +89,14 @@ const IDENTITIES_MAX: usize = 1024;
 pub(crate) struct ServerInfo {
     /// Drawn at each start: who meets its own number has dialled itself.
     pub boot: u64,
-    pub cell: CellId,
+    pub ensemble: EnsembleId,
     pub server: ServerId,
     pub token: u64,
     /// The list that it was started with.
     pub servers: Vec<String>,
     pub bulk_port: u16,
-    /// Where clients reach it: host and port, or only `:port`, to be completed by who knows its host. Empty for a
-    /// witness, which has none.
+    /// Where clients reach it: host and port, or only `:port`, to be completed by who knows its host. Empty
+    /// for a witness, which has none.
     pub client: String,
     /// Whether it shall be a witness.
     pub witness: bool,
@@ -119,7 +120,7 @@ pub(crate) enum Answer {
     /// Ask the leader, at this peer address; empty if none is known.
     Redirect(String),
     /// It is not done, and this is why.
-    Refused(String),
+    Rejected(String),
     /// A client's change governs, and clients know it by this version.
     Configured(i64),
     /// A client's change is not made, for this of ZooKeeper's codes.
@@ -137,7 +138,7 @@ impl Hello {
             Channel::Bulk => 2,
             Channel::Question => 3,
         });
-        put_identity(&mut out, self.cell, self.from, self.incarnation);
+        put_identity(&mut out, self.ensemble, self.from, self.incarnation);
         out.freeze()
     }
 
@@ -152,8 +153,8 @@ impl Hello {
             3 => Channel::Question,
             _ => return Err(CodecError::Range("a channel")),
         };
-        let (cell, from, incarnation) = take_identity(&mut reader)?;
-        reader.end(Self { channel, cell, from, incarnation })
+        let (ensemble, from, incarnation) = take_identity(&mut reader)?;
+        reader.end(Self { channel, ensemble, from, incarnation })
     }
 }
 
@@ -161,7 +162,7 @@ impl Welcome {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u64(MAGIC);
-        put_identity(&mut out, self.cell, self.server, self.incarnation);
+        put_identity(&mut out, self.ensemble, self.server, self.incarnation);
         out.put_u16(self.bulk_port);
         out.freeze()
     }
@@ -171,20 +172,20 @@ impl Welcome {
         if reader.u64()? != MAGIC {
             return Err(CodecError::Range("the first word"));
         }
-        let (cell, server, incarnation) = take_identity(&mut reader)?;
+        let (ensemble, server, incarnation) = take_identity(&mut reader)?;
         let bulk_port = reader.u16()?;
-        reader.end(Self { cell, server, incarnation, bulk_port })
+        reader.end(Self { ensemble, server, incarnation, bulk_port })
     }
 }
 
-fn put_identity(out: &mut BytesMut, cell: CellId, server: ServerId, incarnation: Incarnation) {
-    out.put_u128(cell.raw());
+fn put_identity(out: &mut BytesMut, ensemble: EnsembleId, server: ServerId, incarnation: Incarnation) {
+    out.put_u128(ensemble.raw());
     out.put_u16(server.raw());
     out.put_u64(incarnation.raw());
 }
 
-fn take_identity(reader: &mut Reader) -> Result<(CellId, ServerId, Incarnation), CodecError> {
-    Ok((CellId::new(reader.u128()?), reader.server()?, Incarnation::new(reader.u64()?)))
+fn take_identity(reader: &mut Reader) -> Result<(EnsembleId, ServerId, Incarnation), CodecError> {
+    Ok((EnsembleId::new(reader.u128()?), reader.server()?, Incarnation::new(reader.u64()?)))
 }
 
 impl Question {
@@ -294,7 +295,7 @@ impl Answer {
             Self::ServerInfo(info) => {
                 out.put_u8(1);
                 out.put_u64(info.boot);
-                out.put_u128(info.cell.raw());
+                out.put_u128(info.ensemble.raw());
                 out.put_u16(info.server.raw());
                 out.put_u64(info.token);
                 put_list(&mut out, info.servers.iter(), |out, server| put_bytes(out, server.as_bytes()));
@@ -311,7 +312,7 @@ impl Answer {
                 out.put_u8(3);
                 put_bytes(&mut out, address.as_bytes());
             }
-            Self::Refused(why) => {
+            Self::Rejected(why) => {
                 out.put_u8(4);
                 put_bytes(&mut out, why.as_bytes());
             }
@@ -336,7 +337,7 @@ impl Answer {
         let answer = match reader.u8()? {
             1 => Self::ServerInfo(Box::new(ServerInfo {
                 boot: reader.u64()?,
-                cell: CellId::new(reader.u128()?),
+                ensemble: EnsembleId::new(reader.u128()?),
                 server: reader.server()?,
                 token: reader.u64()?,
                 servers: reader.list(MEMBERS_LIMIT, Reader::text)?,
@@ -350,7 +351,7 @@ impl Answer {
             })),
             2 => Self::Done,
             3 => Self::Redirect(reader.text()?),
-            4 => Self::Refused(reader.text()?),
+            4 => Self::Rejected(reader.text()?),
             5 => Self::Configured(reader.u64()?.cast_signed()),
             6 => Self::Failed(reader.u32()?.cast_signed()),
             7 => Self::Data(reader.bytes()?),
@@ -380,12 +381,12 @@ mod tests {
 
     #[test]
     fn all_that_is_said_reads_back() {
-        let (cell, server, incarnation) = (CellId::new(9), ServerId::new(2), Incarnation::new(3));
+        let (ensemble, server, incarnation) = (EnsembleId::new(9), ServerId::new(2), Incarnation::new(3));
         for channel in [Channel::Agreement, Channel::Bulk, Channel::Question] {
-            let hello = Hello { channel, cell, from: server, incarnation };
+            let hello = Hello { channel, ensemble, from: server, incarnation };
             assert_eq!(Hello::decode(hello.encode()), Ok(hello));
         }
-        let welcome = Welcome { cell, server, incarnation, bulk_port: 3888 };
+        let welcome = Welcome { ensemble, server, incarnation, bulk_port: 3888 };
         assert_eq!(Welcome::decode(welcome.encode()), Ok(welcome));
         let changes = [
             Change::Join { member: member(4) },
@@ -414,7 +415,7 @@ mod tests {
         }
         let info = ServerInfo {
             boot: 5,
-            cell,
+            ensemble,
             server,
             token: 6,
             servers: vec!["a:1".to_owned(), "b:2".to_owned()],
@@ -430,7 +431,7 @@ mod tests {
             Answer::ServerInfo(Box::new(info)),
             Answer::Done,
             Answer::Redirect("a:2888".to_owned()),
-            Answer::Refused("no".to_owned()),
+            Answer::Rejected("no".to_owned()),
             Answer::Configured(31),
             Answer::Failed(-14),
             Answer::json(&[1]),

@@ -26,7 +26,8 @@ use crate::tls;
 
 /// Connections of others at one time: two of each member, and questions.
 const CONNECTIONS_MAX: usize = 512;
-/// Under a low descriptor limit, each of the two ports gets one descriptor in so many, but not less than the minimum.
+/// Under a low descriptor limit, each of the two ports gets one descriptor in so many, but not less than the
+/// minimum.
 const DESCRIPTORS_PER_CONNECTION: usize = 16;
 const CONNECTIONS_MIN: usize = 16;
 /// The deadline for a peer's first frame.
@@ -74,13 +75,17 @@ pub(crate) struct Shared {
 /// Why a connection has ended.
 enum End {
     Broken(io::Error),
-    Refused(Reason),
+    Rejected(Reason),
 }
 
 impl From<io::Error> for End {
     fn from(error: io::Error) -> Self {
         // Frames that are too long or malformed.
-        if error.kind() == io::ErrorKind::Other { Self::Refused(Reason::NoPeer) } else { Self::Broken(error) }
+        if error.kind() == io::ErrorKind::Other {
+            Self::Rejected(Reason::NoPeer)
+        } else {
+            Self::Broken(error)
+        }
     }
 }
 
@@ -107,8 +112,8 @@ pub(crate) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         connections.spawn(async move {
             match serve(stream, &shared).await {
                 // While a cell forms, some servers have the secret before others.
-                Err(End::Refused(Reason::Tls)) if shared.exchange.trust.mode() != Mode::Local => {}
-                Err(End::Refused(reason)) => shared.log.report(peer, &reason),
+                Err(End::Rejected(Reason::Tls)) if shared.exchange.trust.mode() != Mode::Local => {}
+                Err(End::Rejected(reason)) => shared.log.report(peer, &reason),
                 Err(End::Broken(error)) => tracing::debug!(%error, "a peer's connection ended"),
                 Ok(()) => {}
             }
@@ -122,7 +127,7 @@ async fn serve(tcp: TcpStream, shared: &Shared) -> Result<(), End> {
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
     framing::configure(&tcp)?;
     let accepted = timeout(HELLO_DEADLINE, tls::accept(tcp, trust.peer_credentials())).await.map_err(late)?;
-    let stream = Arc::new(accepted.map_err(End::Refused)?);
+    let stream = Arc::new(accepted.map_err(End::Rejected)?);
     let is_server = || tls::subject(&stream, trust.peer_credentials()) == Some(Subject::Server);
     let is_allowed = || trust.peer_tls() < PeerTls::Required || is_server();
     let limit = if is_allowed() { FRAME_LIMIT } else { UNAUTHENTICATED_FRAME_LIMIT };
@@ -132,15 +137,15 @@ async fn serve(tcp: TcpStream, shared: &Shared) -> Result<(), End> {
     if hello.channel != Channel::Question {
         return tokio::select! {
             biased;
-            () = tls::until_disallowed(trust, is_allowed) => Err(End::Refused(Reason::NoServer)),
+            () = tls::until_disallowed(trust, is_allowed) => Err(End::Rejected(Reason::NoServer)),
             ended = receive(socket, hello, shared) => Ok(ended?),
         };
     }
     let question = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
     let question = Question::decode(question).map_err(io::Error::other)?;
     if !is_public(&question, trust) && !is_server() {
-        socket.send(&Answer::Refused(NEEDS_SECRET.to_owned()).encode()).await?;
-        return Err(End::Refused(Reason::NoServer));
+        socket.send(&Answer::Rejected(NEEDS_SECRET.to_owned()).encode()).await?;
+        return Err(End::Rejected(Reason::NoServer));
     }
     let answer = timeout(ANSWER_DEADLINE, answer(question, shared)).await.map_err(late)?;
     Ok(socket.send(&answer.encode()).await?)
@@ -152,7 +157,8 @@ fn is_public(question: &Question, trust: &Trust) -> bool {
         Question::Announcement { .. } => true,
         Question::Policy { .. } | Question::Unauthenticated => false,
         _ if trust.peer_tls() < PeerTls::Required => true,
-        // An open cell that made its own secret lets servers join, and gives it to them once they are members.
+        // An open cell that made its own secret lets servers join, and gives it to them once they are
+        // members.
         Question::Info | Question::Change(Change::Join { .. }) => {
             trust.mode() == Mode::Open && trust.origin() != SecretOrigin::Supplied
         }
@@ -166,15 +172,15 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
         return Err(io::Error::new(io::ErrorKind::NotConnected, "no member of a cell yet"));
     };
     // Also to strangers: they learn that they have dialled the wrong server.
-    let (cell, server, incarnation) = (identity.cell, identity.server, identity.incarnation);
-    let welcome = Welcome { cell, server, incarnation, bulk_port };
+    let (ensemble, server, incarnation) = (identity.ensemble, identity.server, identity.incarnation);
+    let welcome = Welcome { ensemble, server, incarnation, bulk_port };
     socket.send(&welcome.encode()).await?;
-    if hello.cell != identity.cell {
+    if hello.ensemble != identity.ensemble {
         return Err(io::Error::other("a server of another cell"));
     }
     loop {
         let envelope = decode_envelope(socket.frame().await?).map_err(io::Error::other)?;
-        let fits = envelope.cell == identity.cell
+        let fits = envelope.ensemble == identity.ensemble
             && envelope.to == identity.server
             && envelope.from == hello.from
             && envelope.from_incarnation == hello.incarnation;
@@ -193,20 +199,20 @@ async fn answer(question: Question, shared: &Shared) -> Answer {
         Question::Policy { for_witness } => exchange.record(for_witness).map(Answer::Data),
         _ => return ask_driver(question, shared).await,
     };
-    answer.unwrap_or_else(|| Answer::Refused("it has no cluster secret".to_owned()))
+    answer.unwrap_or_else(|| Answer::Rejected("it has no cluster secret".to_owned()))
 }
 
 async fn ask_driver(question: Question, shared: &Shared) -> Answer {
     let questions = match shared.state.read().clone() {
         ListenerState::Joining(info) if question == Question::Info => return Answer::ServerInfo(info),
         ListenerState::Joining(_) => {
-            return Answer::Refused("this server belongs to no cell yet".to_owned());
+            return Answer::Rejected("this server belongs to no cell yet".to_owned());
         }
         ListenerState::Member { questions, .. } => questions,
     };
     let (answer, answered) = oneshot::channel();
     if questions.send(PendingQuestion { question, answer }).await.is_err() {
-        return Answer::Refused("the server stops".to_owned());
+        return Answer::Rejected("the server stops".to_owned());
     }
-    answered.await.unwrap_or_else(|_| Answer::Refused("the server stops".to_owned()))
+    answered.await.unwrap_or_else(|_| Answer::Rejected("the server stops".to_owned()))
 }

@@ -1,4 +1,5 @@
-//! The connections between the servers of a cell. This file has the outgoing links, which reconnect when they break.
+//! The connections between the servers of a cell. This file has the outgoing links, which reconnect when they
+//! break.
 //!
 //! | file | job |
 //! |---|---|
@@ -8,9 +9,9 @@
 //! | `send_queue` | the bounded queue of frames for one peer |
 //! | `framing` | frames on a socket, with deadlines |
 //!
-//! Each server opens two connections to each peer: the agreement channel, and a bulk channel so that catch-up can't
-//! delay it. Messages may be lost: a full queue and a broken connection both drop them. Host names are resolved at
-//! every connect. Called by `driver`, `start` and `bootstrap`.
+//! Each server opens two connections to each peer: the agreement channel, and a bulk channel so that catch-up
+//! can't delay it. Messages may be lost: a full queue and a broken connection both drop them. Host names are
+//! resolved at every connect. Called by `driver`, `start` and `bootstrap`.
 
 pub(crate) mod exchange;
 mod framing;
@@ -120,7 +121,7 @@ impl Links {
                 bulk_port: Arc::clone(&port),
                 hello: Hello {
                     channel,
-                    cell: self.identity.cell,
+                    ensemble: self.identity.ensemble,
                     from: self.identity.server,
                     incarnation: self.identity.incarnation,
                 },
@@ -227,14 +228,14 @@ impl Dialler {
             let mut socket = FramedSocket::dial(&self.address(), credentials).await?;
             socket.send(&self.hello.encode()).await?;
             let welcome = Welcome::decode(socket.frame().await?).map_err(io::Error::other)?;
-            if welcome.cell.succeeds(self.hello.cell) {
+            if welcome.ensemble.succeeds(self.hello.ensemble) {
                 // Sending fails only after the driver has ended.
                 drop(self.events.send(PeerEvent::Superseded).await);
             }
-            if (welcome.cell, welcome.server) != (self.hello.cell, self.to) {
+            if (welcome.ensemble, welcome.server) != (self.hello.ensemble, self.to) {
                 return Err(io::Error::other(format!(
                     "server {} of cell {} answers there",
-                    welcome.server, welcome.cell
+                    welcome.server, welcome.ensemble
                 )));
             }
             self.bulk_port.store(welcome.bulk_port, Ordering::Relaxed);
@@ -283,7 +284,7 @@ pub(crate) async fn ask(
         let local = socket.local_addr()?;
         let hello = Hello {
             channel: Channel::Question,
-            cell: identity.map(|own| own.cell).unwrap_or_default(),
+            ensemble: identity.map(|own| own.ensemble).unwrap_or_default(),
             from: identity.map(|own| own.server).unwrap_or_default(),
             incarnation: identity.map(|own| own.incarnation).unwrap_or_default(),
         };

@@ -4,8 +4,8 @@
 //! |---|---|
 //! | `counters` | keeps epochs and ids from being issued twice |
 //!
-//! The new cell id is written first, and the snapshot with the new membership second. After a crash in between, the
-//! server can neither lead nor talk to its old cell, and the recovery is run again.
+//! The new cell id is written first, and the snapshot with the new membership second. After a crash in
+//! between, the server can neither lead nor talk to its old cell, and the recovery is run again.
 
 mod counters;
 #[cfg(test)]
@@ -21,8 +21,8 @@ use loggos_trust::Trust;
 
 use crate::driver::{Restored, config_text};
 use crate::error::LedgerError;
-use crate::ledger::{Identity, IdentityFile, Ledger, refuse_superseded};
-use crate::paxos::ballot::{CellId, Slot};
+use crate::ledger::{Identity, IdentityFile, Ledger, check_not_superseded};
+use crate::paxos::ballot::{EnsembleId, Slot};
 use crate::paxos::codec::encode_history;
 use crate::paxos::event::{Options, Record};
 use crate::paxos::membership::{Config, ConfigHistory, Member, Role};
@@ -50,7 +50,7 @@ pub enum RecoveryError {
 #[derive(Clone, Debug)]
 pub struct Preview {
     /// The cell that it belongs to.
-    pub cell: CellId,
+    pub ensemble: EnsembleId,
     /// Its number.
     pub server: u16,
     /// Its last slot.
@@ -59,7 +59,8 @@ pub struct Preview {
     pub zxid: i64,
     /// The time of its last entry.
     pub time: Option<Timestamp>,
-    /// Slots with a vote that is not known to be chosen. They are kept, because clients may have had a response.
+    /// Slots with a vote that is not known to be chosen. They are kept, because clients may have had a
+    /// response.
     pub unconfirmed: usize,
     /// Whether corruption has destroyed votes.
     pub has_lost_votes: bool,
@@ -101,7 +102,7 @@ impl Survivor {
         if !disk.exists(&dir.join("identity")).map_err(|e| LedgerError::io("look into", dir, &e))? {
             return Err(RecoveryError::NoMember(dir.to_owned()));
         }
-        refuse_superseded(disk, dir)?;
+        check_not_superseded(disk, dir)?;
         let file = IdentityFile::open(disk, dir, 0)?;
         let identity = file.get();
         match identity.entry.role(identity.server) {
@@ -112,7 +113,8 @@ impl Survivor {
         let (ledger, memory) = Ledger::open(Arc::clone(disk), dir, 0, true)?;
         let alpha = Options::default().alpha;
         let mut state = Restored::from_snapshot(memory.snapshot.as_ref(), identity, dir, alpha)?;
-        // A slot's last record has the highest ballot or the chosen value. Gaps are no-ops, as for a new leader.
+        // A slot's last record has the highest ballot or the chosen value. Gaps are no-ops, as for a new
+        // leader.
         let records: BTreeMap<Slot, &Record> =
             memory.records.iter().map(|record| (record.slot(), record)).collect();
         records.values().for_each(|record| replay(&mut state, record));
@@ -126,7 +128,7 @@ impl Survivor {
             .flat_map(|state| state.isr.iter().chain(&state.elr.replicas))
             .for_each(|id| *in_sync.entry(*id).or_default() += 1);
         let preview = Preview {
-            cell: identity.cell,
+            ensemble: identity.ensemble,
             server: identity.server.raw(),
             slot: applied.max(memory.chosen_upto).raw(),
             zxid: tree.zxid().raw(),
@@ -147,7 +149,7 @@ impl Survivor {
     }
 
     /// Whether it is a cell of its own that can start.
-    pub fn is_whole_cell(&self) -> bool {
+    pub fn is_standalone(&self) -> bool {
         self.others().next().is_none()
             && !self.preview.has_lost_votes
             && self.config.may_lead(self.file.get().server)
@@ -159,14 +161,14 @@ impl Survivor {
 
     /// Contacts the other members.
     pub async fn peers(&self, trust: &Trust) -> Vec<(Member, PeerState)> {
-        let (mut peers, cell) = (Vec::new(), self.preview.cell);
+        let (mut peers, ensemble) = (Vec::new(), self.preview.ensemble);
         for member in self.others() {
             let state = match ask(trust, &member.peer, None, &Question::Info).await {
-                Ok((Answer::ServerInfo(info), _)) if info.cell.succeeds(cell) => PeerState::Recovered,
-                Ok((Answer::ServerInfo(info), _)) if info.cell == cell && info.leader.is_none() => {
+                Ok((Answer::ServerInfo(info), _)) if info.ensemble.succeeds(ensemble) => PeerState::Recovered,
+                Ok((Answer::ServerInfo(info), _)) if info.ensemble == ensemble && info.leader.is_none() => {
                     PeerState::Running
                 }
-                Ok((Answer::ServerInfo(info), _)) if info.cell == cell => PeerState::Serving,
+                Ok((Answer::ServerInfo(info), _)) if info.ensemble == ensemble => PeerState::Serving,
                 _ => PeerState::Lost,
             };
             peers.push((member.clone(), state));
@@ -183,7 +185,7 @@ impl Survivor {
     }
 
     /// Makes it the only member of a new cell, and returns that cell's id. Waits for the disk.
-    pub fn recover(mut self) -> Result<CellId, RecoveryError> {
+    pub fn recover(mut self) -> Result<EnsembleId, RecoveryError> {
         let identity = self.file.get().clone();
         let own = self.config.member(identity.server).or_else(|| identity.entry.member(identity.server));
         let own = Member { role: Role::Voter, ..own.expect("`open` found it in its entry").clone() };
@@ -194,12 +196,12 @@ impl Survivor {
         let (chosen_at, alpha) = (Slot::new(self.preview.slot).next(), Options::default().alpha);
         let history =
             ConfigHistory::from_entries(vec![(chosen_at, Arc::new(config))], alpha).expect("one entry");
-        let cell = identity.cell.successor(rand::random());
-        self.file.keep(Identity { cell, ..identity })?;
+        let ensemble = identity.ensemble.successor(rand::random());
+        self.file.keep(Identity { ensemble, ..identity })?;
         let head = encode_history(&history);
         self.ledger.reset(history.governs_from(chosen_at), &head, &self.tree.snapshot())?;
         self.ledger.close();
-        Ok(cell)
+        Ok(ensemble)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::paxos::event::{Ticket, Write as LedgerWrite};
 use crate::tree::{CreateKind, Fence, Stamp, Write};
 
 const DIR: &str = "/coordinator";
-const OLD: CellId = CellId::new(9 << 64 | 1);
+const OLD: EnsembleId = EnsembleId::new(9 << 64 | 1);
 const STATE: &str = "/kafka/brokers/topics/t/partitions/0/state";
 /// The last of them is only voted for.
 const NODES: [(&str, &str); 11] = [
@@ -44,7 +44,7 @@ fn survivor() -> SimDisk {
     };
     let entry = Config::founding([1, 2, 3].map(member).into());
     let identity = Identity {
-        cell: OLD,
+        ensemble: OLD,
         server: ServerId::new(2),
         founding: entry.clone(),
         entry,
@@ -85,10 +85,10 @@ fn a_survivor_keeps_its_votes_ends_sessions_and_skips_counters() {
     let before = open(&disk).expect("a survivor");
     let preview = before.preview().clone();
     assert_eq!((preview.unconfirmed, preview.sessions, preview.partitions), (1, 1, 1));
-    assert!(!before.is_whole_cell() && !before.has_majority(&[]));
+    assert!(!before.is_standalone() && !before.has_majority(&[]));
     assert!(before.recover().expect("a healthy disk").succeeds(OLD));
     let after = open(&disk).expect("a cell");
-    assert!(after.is_whole_cell() && after.preview().zxid > preview.zxid + (1 << 31));
+    assert!(after.is_standalone() && after.preview().zxid > preview.zxid + (1 << 31));
     let text = |path| String::from_utf8(after.tree.data(path).expect(path).into()).expect("text");
     assert_eq!((text("/last").as_str(), text("/kafka/controller_epoch").as_str()), ("voted", "100003"));
     assert!(text(STATE).contains(r#""leader_epoch":100007"#) && text(STATE).contains(r#""later":true"#));
@@ -106,12 +106,12 @@ fn a_crash_at_any_step_loses_nothing_and_never_shrinks_the_old_cell() {
         let is_done = opened.recover().is_ok();
         let disk = disk.after_crash(step, Faults::default());
         let mut again = open(&disk).expect("it opens after a crash");
-        if !again.is_whole_cell() {
+        if !again.is_standalone() {
             assert!(!is_done, "a finished recovery is durable");
             again.recover().expect("it is repeated");
             again = open(&disk).expect("a cell");
         }
-        assert!(again.is_whole_cell() && again.preview().cell.succeeds(OLD), "step {step}");
+        assert!(again.is_standalone() && again.preview().ensemble.succeeds(OLD), "step {step}");
         assert_eq!(again.tree.data("/last").as_deref(), Some(&b"voted"[..]), "step {step}");
         if is_done {
             return assert!(step > 5, "the crashes were injected");
@@ -128,5 +128,5 @@ fn corrupt_votes_are_reported_and_do_not_outlast_the_recovery() {
     let before = open(&disk).expect("a survivor");
     assert!(before.preview().has_lost_votes);
     before.recover().expect("a healthy disk");
-    assert!(open(&disk).expect("a cell").is_whole_cell());
+    assert!(open(&disk).expect("a cell").is_standalone());
 }

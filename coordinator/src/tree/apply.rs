@@ -70,8 +70,8 @@ impl Tree {
         Applied { zxid: self.zxid, outcome, events, ended, skipped: false, over_quota }
     }
 
-    /// The outcome of an entry that takes no zxid: a session's move, a no-op, a duplicate, or a stale entry. `None` for
-    /// all others.
+    /// The outcome of an entry that takes no zxid: a session's move, a no-op, a duplicate, or a stale entry.
+    /// `None` for all others.
     fn apply_uncounted(&mut self, command: &Command) -> Option<Result<Outcome, ErrorCode>> {
         match command {
             Command::Noop => Some(Ok(Outcome::Done)),
@@ -94,8 +94,8 @@ impl Tree {
         self.epoch = epoch;
     }
 
-    /// A change of the membership, as `/zookeeper/config` shows it. It takes a zxid; `text` makes the node's data
-    /// of it.
+    /// A change of the membership, as `/zookeeper/config` shows it. It takes a zxid; `text` makes the node's
+    /// data of it.
     pub fn configure(&mut self, time_ms: i64, text: impl FnOnce(Zxid) -> Bytes) -> Applied {
         self.time_ms = self.time_ms.max(time_ms);
         self.zxid = Zxid::new(self.zxid.raw() + 1);
@@ -103,7 +103,8 @@ impl Tree {
         let mut events = Vec::new();
         if let Some(node) = Self::for_change(&mut self.nodes, CONFIG) {
             self.data_bytes = self.data_bytes + data.len() - node.data_len();
-            // Its version says nothing, in ZooKeeper as here: clients go by the one in the text, which is the mzxid.
+            // Its version says nothing, in ZooKeeper as here: clients go by the one in the text, which is the
+            // mzxid.
             (node.data, node.version) = (Some(Arc::from(&data[..])), -1);
             (node.mzxid, node.mtime_ms) = (zxid, time_ms);
             events.push(event(EventType::NodeDataChanged, CONFIG, &node.acl));
@@ -210,7 +211,7 @@ impl Tree {
                 check_version(*version, node.version)?;
                 Ok(Part::Checked)
             }
-            Write::Refused(code) => Err(*code),
+            Write::Rejected(code) => Err(*code),
             Write::Multi(_) => Err(ErrorCode::MARSHALLING_ERROR),
         }
     }
@@ -429,8 +430,8 @@ const fn next_version(version: i32) -> i32 {
     }
 }
 
-/// The parent of a path that may still be malformed, as ZooKeeper finds it: that the path can be a node's is found
-/// out later, and other errors win.
+/// The parent of a path that may still be malformed, as ZooKeeper finds it: that the path can be a node's is
+/// found out later, and other errors win.
 fn parent_of(path: &str) -> Result<&str, ErrorCode> {
     let (parent, _) =
         path.rsplit_once('/').filter(|_| !path.contains('\0')).ok_or(ErrorCode::BAD_ARGUMENTS)?;

@@ -1,7 +1,7 @@
 //! The entries of the log: a request, which is evaluated when it is applied, and its proposer's timestamp.
 //!
-//! The bytes are our own: a version, the kind, then fixed-width numbers and length-prefixed strings, big-endian.
-//! Called by the driver, which makes commands, and by the ledger's replay.
+//! The bytes are our own: a version, the kind, then fixed-width numbers and length-prefixed strings,
+//! big-endian. Called by the driver, which makes commands, and by the ledger's replay.
 
 use bytes::{Buf, BufMut, Bytes};
 use loggos_protocol::ids::SessionId;
@@ -121,7 +121,7 @@ pub enum Write {
         version: i32,
     },
     /// Arguments that were found wrong before: it takes its place in the order, and fails.
-    Refused(ErrorCode),
+    Rejected(ErrorCode),
     /// All or nothing.
     Multi(Vec<Self>),
 }
@@ -133,7 +133,8 @@ pub enum Command {
     CreateSession {
         /// How long it lives without a sign, in milliseconds.
         timeout_ms: u32,
-        /// The password with which the client resumes the session. Proposed twice with one password, it is one session.
+        /// The password with which the client resumes the session. Proposed twice with one password, it is
+        /// one session.
         password: [u8; 16],
         /// The connection that it is for.
         fence: Fence,
@@ -355,7 +356,7 @@ fn put_write(out: &mut Vec<u8>, write: &Write) {
             put_text(out, path);
             out.put_i32(*version);
         }
-        Write::Refused(code) => {
+        Write::Rejected(code) => {
             out.put_u8(6);
             out.put_i32(code.raw());
         }
@@ -467,7 +468,7 @@ impl Reader<'_> {
             3 => Write::SetData { path: self.text()?, data: self.data()?, version: self.i32()? },
             4 => Write::SetAcl { path: self.text()?, acl: self.acl()?, version: self.i32()? },
             5 => Write::Check { path: self.text()?, version: self.i32()? },
-            6 => Write::Refused(ErrorCode::new(self.i32()?)),
+            6 => Write::Rejected(ErrorCode::new(self.i32()?)),
             7 if depth > 1 => Write::Multi(self.list(|reader| reader.write(depth - 1))?),
             _ => return Err(TreeError::Malformed),
         })

@@ -1,5 +1,5 @@
-//! ZooKeeper's tree as a state machine: commands are applied in the order of the log, and every check happens then,
-//! never earlier (docs/decisions/0001). Pure. No clock, no connection, no disk, no ballot.
+//! ZooKeeper's tree as a state machine: commands are applied in the order of the log, and every check happens
+//! then, never earlier (docs/decisions/0001). Pure. No clock, no connection, no disk, no ballot.
 //!
 //! | file | job |
 //! |---|---|
@@ -50,13 +50,15 @@ use acl::SharedAcl;
 use node::{Node, Owner};
 use sessions::Session;
 
-/// The upper byte of our session ids: positive, and none of ZooKeeper's marks for containers and times to live.
+/// The upper byte of our session ids: positive, and none of ZooKeeper's marks for containers and times to
+/// live.
 const SESSION_TAG: i64 = 0x4c;
 /// ACLs that are kept to be shared.
 const SHARED_ACLS: usize = 1024;
 /// Nodes below a child that are stepped over one by one before the child's subtree is skipped as a whole.
 const STEPS: usize = 8;
-/// The character after the slash: no path has it right behind a child's, so that what begins with it comes next.
+/// The character after the slash: no path has it right behind a child's, so that what begins with it comes
+/// next.
 const AFTER_SLASH: char = '0';
 /// A container that never had children is left alone for so long, in milliseconds.
 const UNUSED_CONTAINER_MS: i64 = 300_000;
@@ -69,7 +71,7 @@ pub enum TreeError {
     Malformed,
     /// Their checksum doesn't fit.
     #[error("a snapshot of the tree is damaged")]
-    Damaged,
+    Corrupt,
 }
 
 /// The result of a command.
@@ -325,8 +327,8 @@ impl Tree {
         Ok((self.names_below(path, node), node.stat()))
     }
 
-    /// The names of a node's children. No node holds them: they stand in the tree in their order, among what is
-    /// below them, which is stepped over.
+    /// The names of a node's children. No node holds them: they stand in the tree in their order, among what
+    /// is below them, which is stepped over.
     fn names_below(&self, path: &str, node: &Node) -> Vec<String> {
         let count = usize::try_from(node.children).unwrap_or(0);
         let mut names = Vec::with_capacity(count);
@@ -343,7 +345,8 @@ impl Tree {
                 match rest.split_once('/') {
                     None => names.push(rest.to_owned()),
                     Some((name, _)) if steps >= STEPS => {
-                        // A child's descendants begin with its path and a slash; this key sorts right after them.
+                        // A child's descendants begin with its path and a slash; this key sorts right after
+                        // them.
                         beyond = Some(format!("{prefix}{name}{AFTER_SLASH}"));
                         break;
                     }
@@ -410,8 +413,8 @@ impl Tree {
         self.expirable.iter().filter(unused).take(limit).map(|path| path.to_string()).collect()
     }
 
-    /// Whether a container that never had children is a place for data, or may become one. Entries that were logged don't
-    /// ask for it: those of before it must come to what they came to.
+    /// Whether a container that never had children is a place for data, or may become one. Entries that were
+    /// logged don't ask for it: those of before it must come to what they came to.
     fn is_data(&self, path: &str, now_ms: i64) -> bool {
         self.nodes.get(path).is_some_and(|node| {
             node.owner == Owner::Container

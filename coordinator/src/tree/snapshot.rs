@@ -48,11 +48,11 @@ impl Tree {
     /// The tree that a snapshot was taken of.
     ///
     /// # Errors
-    /// `Damaged` and `Malformed`.
+    /// `Corrupt` and `Malformed`.
     pub fn restore(bytes: &[u8]) -> Result<Self, TreeError> {
         let (bytes, crc) = bytes.split_last_chunk::<4>().ok_or(TreeError::Malformed)?;
         if crc32fast::hash(bytes).to_be_bytes() != *crc {
-            return Err(TreeError::Damaged);
+            return Err(TreeError::Corrupt);
         }
         let mut reader = Reader(bytes);
         let (magic, version) = (reader.u32()?, reader.u8()?);

@@ -81,7 +81,7 @@ fn the_first_error_is_the_one_that_zookeeper_gives() {
     assert_eq!(bench.write(delete("/zookeeper", -1)), Err(ErrorCode::BAD_ARGUMENTS));
     assert_eq!(bench.write(set("/a", 1)), Err(ErrorCode::BAD_VERSION));
     assert_eq!(bench.write(set("/none", -1)), Err(ErrorCode::NO_NODE));
-    assert_eq!(bench.write(Write::Refused(ErrorCode::BAD_ARGUMENTS)), Err(ErrorCode::BAD_ARGUMENTS));
+    assert_eq!(bench.write(Write::Rejected(ErrorCode::BAD_ARGUMENTS)), Err(ErrorCode::BAD_ARGUMENTS));
 }
 
 #[test]

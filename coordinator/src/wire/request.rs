@@ -1,5 +1,5 @@
-//! Which requests are commands of the tree, and the answers to those that aren't. No socket, no order: `driver`
-//! decides when; here is only what. Pure.
+//! Which requests are commands of the tree, and the answers to those that aren't. No socket, no order:
+//! `driver` decides when; here is only what. Pure.
 //!
 //! Source: ZooKeeper 3.9's `FinalRequestProcessor`. Called by `driver/clients`.
 
@@ -32,8 +32,8 @@ const MODE_RECURSIVE: i32 = 1;
 const IDENTITIES_MAX: usize = 64;
 /// Their bytes. All of them go into each of its writes: no small request shall become a large entry.
 const IDENTITIES_BYTES_MAX: usize = 4 << 10;
-/// Bytes of data and names in the reply to a multiRead. ZooKeeper has no limit, but its Java client never took more than
-/// this by default, and a short request can ask for a large node thousands of times.
+/// Bytes of data and names in the reply to a multiRead. ZooKeeper has no limit, but its Java client never
+/// took more than this by default, and a short request can ask for a large node thousands of times.
 const MULTI_READ_BYTES_MAX: usize = 4 << 20;
 
 /// What a connection says about its client.
@@ -85,7 +85,7 @@ pub(crate) enum Classified {
     /// Not even answered: the connection ends.
     Malformed,
     /// Refused; `last` ends the connection.
-    Refused { code: ErrorCode, last: bool },
+    Rejected { code: ErrorCode, last: bool },
 }
 
 /// The form of a write's reply, which depends on the requested operation.
@@ -95,7 +95,8 @@ pub(crate) struct Shape {
     parts: Vec<i32>,
 }
 
-/// Says what is to be done with a client's request of an operation; a command gets this stamp and these rules.
+/// Says what is to be done with a client's request of an operation; a command gets this stamp and these
+/// rules.
 pub(crate) fn classify(
     code: i32,
     request: Result<Request, JuteError>,
@@ -107,21 +108,21 @@ pub(crate) fn classify(
     let request = match request {
         Ok(request) => request,
         Err(JuteError::UnknownOperation { .. }) => {
-            return Classified::Refused { code: ErrorCode::UNIMPLEMENTED, last: true };
+            return Classified::Rejected { code: ErrorCode::UNIMPLEMENTED, last: true };
         }
         // Nobody reads what belongs into a multi.
         Err(_) if code == op::CHECK => {
-            return Classified::Refused { code: ErrorCode::UNIMPLEMENTED, last: true };
+            return Classified::Rejected { code: ErrorCode::UNIMPLEMENTED, last: true };
         }
         // A malformed authentication ends the connection.
         Err(_) if matches!(code, op::AUTH | op::SASL) => return Classified::Malformed,
         // A multi has its place in the order before it is read.
         Err(_) if code == op::MULTI => {
-            let write = Write::Refused(ErrorCode::MARSHALLING_ERROR);
+            let write = Write::Rejected(ErrorCode::MARSHALLING_ERROR);
             let entry = Command::Write { session, stamp, ids: ids.to_vec(), write }.encode();
             return Classified::Command { entry, shape: Shape { op: code, parts: Vec::new() }, last: false };
         }
-        Err(_) => return Classified::Refused { code: ErrorCode::MARSHALLING_ERROR, last: false },
+        Err(_) => return Classified::Rejected { code: ErrorCode::MARSHALLING_ERROR, last: false },
     };
     let mut shape = Shape { op: request.op(), parts: Vec::new() };
     let write = match request {
@@ -135,7 +136,7 @@ pub(crate) fn classify(
             };
         }
         Request::Check { .. } | Request::DeleteContainer { .. } => {
-            return Classified::Refused { code: ErrorCode::UNIMPLEMENTED, last: true };
+            return Classified::Rejected { code: ErrorCode::UNIMPLEMENTED, last: true };
         }
         Request::Sasl { token } => return Classified::Sasl(token),
         Request::Reconfig { joining, leaving, members, config } => {
@@ -150,7 +151,7 @@ pub(crate) fn classify(
         }
         // One part that can't be read leaves none that can.
         Request::Multi(parts) if parts.iter().any(is_unreadable) => {
-            Write::Refused(ErrorCode::MARSHALLING_ERROR)
+            Write::Rejected(ErrorCode::MARSHALLING_ERROR)
         }
         Request::Multi(parts) => {
             let parts: Vec<Request> = parts.into_iter().map(normalized).collect();
@@ -167,13 +168,13 @@ pub(crate) fn classify(
     let entry = Command::Write { session, stamp, ids, write }.encode();
     if entry.len() > ENTRY_BYTES_MAX {
         // Frames may be longer than what the ledger holds: that is the operator's choice.
-        return Classified::Refused { code: ErrorCode::MARSHALLING_ERROR, last: false };
+        return Classified::Rejected { code: ErrorCode::MARSHALLING_ERROR, last: false };
     }
     Classified::Command { entry, shape, last: false }
 }
 
-/// Whether ZooKeeper's reader of multis stumbles over this part: flags that no create has, or a time to live where
-/// the operation carries none.
+/// Whether ZooKeeper's reader of multis stumbles over this part: flags that no create has, or a time to live
+/// where the operation carries none.
 fn is_unreadable(part: &Request) -> bool {
     matches!(part, Request::Create(create) if create.ttl_ms.is_none() && !(0..=4).contains(&create.flags))
 }
@@ -199,19 +200,19 @@ fn write_of(request: Request) -> Write {
             Write::Create { path, data, acl, kind: CreateKind::Container }
         }
         Request::Create(Create { op: op::CREATE_CONTAINER, flags: 2 | 3, .. }) => {
-            Write::Refused(ErrorCode::BAD_ARGUMENTS)
+            Write::Rejected(ErrorCode::BAD_ARGUMENTS)
         }
         Request::Create(Create { path, data, acl, flags, ttl_ms, .. }) => {
             match CreateKind::from_flags(flags, ttl_ms) {
                 Some(kind) => Write::Create { path, data, acl, kind },
-                None => Write::Refused(ErrorCode::BAD_ARGUMENTS),
+                None => Write::Rejected(ErrorCode::BAD_ARGUMENTS),
             }
         }
         Request::Delete { path, version } => Write::Delete { path, version },
         Request::SetData { path, data, version } => Write::SetData { path, data, version },
         Request::SetAcl { path, acl, version } => Write::SetAcl { path, acl, version },
         Request::Check { path, version } => Write::Check { path, version },
-        _ => Write::Refused(ErrorCode::BAD_ARGUMENTS),
+        _ => Write::Rejected(ErrorCode::BAD_ARGUMENTS),
     }
 }
 
@@ -367,7 +368,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Refused as a whole when it grows too long: a part with an error would look as if its node couldn't be read.
+    /// Refused as a whole when it grows too long: a part with an error would look as if its node couldn't be
+    /// read.
     fn read_parts(&mut self, parts: Vec<Request>) -> Result<Reply, ErrorCode> {
         let mut bytes = 0;
         let mut answers = Vec::with_capacity(parts.len());

@@ -1,10 +1,11 @@
-//! One engine, server 1 of three voters, in the states that the tests start from; and short forms of its actions.
+//! One engine, server 1 of three voters, in the states that the tests start from; and short forms of its
+//! actions.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use bytes::Bytes;
-pub use loggos_coordinator::paxos::ballot::{Ballot, CellId, Incarnation, ServerId, Slot, SlotRange};
+pub use loggos_coordinator::paxos::ballot::{Ballot, EnsembleId, Incarnation, ServerId, Slot, SlotRange};
 use loggos_coordinator::paxos::codec::encode_history;
 pub use loggos_coordinator::paxos::digests::Digest;
 use loggos_coordinator::paxos::engine::Engine;
@@ -24,7 +25,7 @@ pub const OURS: Ballot = Ballot::of(1, id(1));
 pub const THEIRS: Ballot = Ballot::of(1, id(2));
 /// The slot of the snapshot that server 2 offers.
 pub const OFFERED: Slot = slot(9);
-const CELL: CellId = CellId::new(7);
+const CELL: EnsembleId = EnsembleId::new(7);
 const INCARNATION: Incarnation = Incarnation::new(1);
 
 /// An engine and its monotonic clock.
@@ -36,7 +37,7 @@ pub struct Server {
 impl Server {
     /// Before `Event::Start`.
     pub fn with(disk: Recovered) -> Self {
-        let identity = Identity { cell: CELL, server: id(1), incarnation: INCARNATION };
+        let identity = Identity { ensemble: CELL, server: id(1), incarnation: INCARNATION };
         // A fixed election time-out keeps the tests independent of the seed.
         let election_min = Options::default().election_max;
         // The third applied entry makes a snapshot due at the earliest, the sixth at the latest.
@@ -73,7 +74,8 @@ impl Server {
         server
     }
 
-    /// Leads, with slot 1 chosen and announced and ticket 2 durable. No heartbeat is acknowledged, so it has no lease.
+    /// Leads, with slot 1 chosen and announced and ticket 2 durable. No heartbeat is acknowledged, so it has
+    /// no lease.
     pub fn new_leader() -> Self {
         let mut server = Self::candidate();
         server.persisted(1);
@@ -202,7 +204,7 @@ pub fn large_batch() -> Value {
 
 pub fn envelope(from: u16, to: u16, message: Message) -> Envelope {
     Envelope {
-        cell: CELL,
+        ensemble: CELL,
         from: id(from),
         from_incarnation: INCARNATION,
         to: id(to),

@@ -1,6 +1,7 @@
-//! The exact list of actions that the engine returns for each event, one file per event. The clock is simulated.
+//! The exact list of actions that the engine returns for each event, one file per event. The clock is
+//! simulated.
 
-mod damaged;
+mod corruption_found;
 mod digest;
 mod fixture;
 mod persisted;

@@ -34,11 +34,11 @@ fn a_follower_waits_until_it_has_applied_the_read_index() {
 fn a_refusal_of_the_leader_is_passed_on() {
     let mut server = Server::follower();
     server.step(Event::Read(READ));
-    assert_eq!(server.receive(2, Message::ReadIndexNo { id: 1 }), [Action::ReadRefused(READ)]);
+    assert_eq!(server.receive(2, Message::ReadIndexNo { id: 1 }), [Action::ReadRejected(READ)]);
 }
 
 #[test]
 fn a_read_is_refused_without_a_leader() {
     let mut server = Server::leaderless();
-    assert_eq!(server.step(Event::Read(READ)), [Action::ReadRefused(READ)]);
+    assert_eq!(server.step(Event::Read(READ)), [Action::ReadRejected(READ)]);
 }

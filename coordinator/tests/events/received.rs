@@ -13,7 +13,7 @@ fn reject(ballot: Ballot, promised: Ballot, lease_left: Duration) -> Message {
 #[test]
 fn a_message_of_another_cell_is_ignored() {
     let mut server = Server::leaderless();
-    let foreign = Envelope { cell: CellId::new(8), ..envelope(2, 1, prepare(THEIRS)) };
+    let foreign = Envelope { ensemble: EnsembleId::new(8), ..envelope(2, 1, prepare(THEIRS)) };
     assert_eq!(server.step(Event::Received(foreign)), []);
 }
 

@@ -1,16 +1,17 @@
-//! The acceptors of the model of choosing: real engines, their disks, and what is remembered of what they said.
+//! The acceptors of the model of choosing: real engines, their disks, and what is remembered of what they
+//! said.
 
 use std::sync::Arc;
 
-use loggos_coordinator::paxos::ballot::{CellId, Incarnation, ServerId, Slot};
+use loggos_coordinator::paxos::ballot::{EnsembleId, Incarnation, ServerId, Slot};
 use loggos_coordinator::paxos::engine::Engine;
 use loggos_coordinator::paxos::event::{Action, Actions, Event, Identity, Recovered};
 use loggos_coordinator::paxos::message::Message;
 
-use crate::cell::{Cell, NOW};
+use crate::ensemble::{Ensemble, NOW};
 use crate::state::{Acceptor, State};
 
-impl Cell {
+impl Ensemble {
     /// Begins a life with what is on disk.
     pub fn start(&self, server: u16, acceptor: &mut Acceptor) -> Vec<Action> {
         acceptor.life += 1;
@@ -26,7 +27,7 @@ impl Cell {
             uncertain_above: disk.uncertain_above,
         };
         let identity = Identity {
-            cell: CellId::new(1),
+            ensemble: EnsembleId::new(1),
             server: ServerId::new(server),
             incarnation: Incarnation::new(acceptor.life),
         };

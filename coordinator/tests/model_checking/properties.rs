@@ -1,11 +1,12 @@
-//! The properties of the consensus model: those that hold in every state, and those that some state must reach.
+//! The properties of the consensus model: those that hold in every state, and those that some state must
+//! reach.
 
 use loggos_coordinator::paxos::ballot::{ServerId, Slot};
 use loggos_coordinator::paxos::event::Record;
 use loggos_coordinator::paxos::value::Value;
 use stateright::Property;
 
-use crate::cell::{Cell, is_wish};
+use crate::ensemble::{Ensemble, is_wish};
 use crate::state::State;
 
 pub const I1: &str = "I1: a promise that has left is never taken back";
@@ -28,7 +29,7 @@ pub const MEMBERSHIP: &str = "a membership takes effect";
 pub const SURVIVES: &str = "a value survives its proposer";
 
 /// All of them.
-pub fn all() -> Vec<Property<Cell>> {
+pub fn all() -> Vec<Property<Ensemble>> {
     vec![
         Property::always(I1, |_, state: &State| !state.breaches.contains(I1)),
         Property::always(I2, |_, state: &State| !state.breaches.contains(I2)),
@@ -112,7 +113,7 @@ fn disks_cover_words(state: &State) -> bool {
 }
 
 /// A membership that is chosen governs from alpha slots later on, for every proposer, and nothing before.
-fn memberships_govern(model: &Cell, state: &State) -> bool {
+fn memberships_govern(model: &Ensemble, state: &State) -> bool {
     let change = state.chosen().find_map(|(slot, _, value)| Some((slot.plus(model.alpha), value.config()?)));
     let Some((first, config)) = change else { return true };
     state.proposers.iter().all(|proposer| {

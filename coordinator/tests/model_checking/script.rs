@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use loggos_coordinator::paxos::message::Envelope;
 use stateright::{Expectation, Model};
 
-use crate::cell::{Cell, PROPOSERS, Step};
+use crate::ensemble::{Ensemble, PROPOSERS, Step};
 use crate::state::State;
 
 /// A part of a script.
@@ -20,7 +20,7 @@ pub enum Scene {
     LoseMessages,
 }
 
-impl Cell {
+impl Ensemble {
     /// Delivers everything that is under way.
     pub fn settle(&self, mut state: State) -> State {
         while let Some(message) = state.network.keys().next().copied() {

@@ -25,8 +25,8 @@ seen! {
     VotesWithoutSpace, SnapshotWithoutSpace, PieceWithoutSpace, DiskLoss, Pause, ClockDrift, ClockBeyondBound, ClockJump, WallJump,
     // Situations of the cell.
     Election, Canvass, CanvassRefused, Transfer, Rejected, NoopFilled, Recovered, CertainAgain, ReadIndexRead,
-    LeaseRead, ReadRefused, SnapshotTaken, SnapshotTransferred, SnapshotBroken, SnapshotCutShort, CaughtUpByLog,
-    ConfigChosen, Joined, Promoted, Replaced, GrewTo3, GrewTo5, ShrankTo3, ChangeRefused, WitnessVoted, Touched, Mended,
+    LeaseRead, ReadRejected, SnapshotTaken, SnapshotTransferred, SnapshotBroken, SnapshotCutShort, CaughtUpByLog,
+    ConfigChosen, Joined, Promoted, Replaced, GrewTo3, GrewTo5, ShrankTo3, ChangeRefused, WitnessVoted, Touched, Repaired,
     // Situations of clients.
     SessionOpened, SessionMoved, SessionExpired, SessionClosed, Written, MultiWritten, ReadLocally, SyncRead,
     OutcomeUnknown, DuplicateEntry, LockPassedOn, WatchFired, QuotaExceeded,

@@ -1,14 +1,14 @@
 //! A server's durable memory: the promise block, the ledger's records, snapshots.
 //!
-//! Writes are made durable in groups, one at a time: the promise first, then the records in order, as the real
-//! ledger does. A crash in between leaves any state on that way. Damage of what was durable is known to be damage:
-//! the server then starts uncertain, and stays so until its engine says otherwise.
+//! Writes are made durable in groups, one at a time: the promise first, then the records in order, as the
+//! real ledger does. A crash in between leaves any state on that way. Damage of what was durable is known to
+//! be damage: the server then starts uncertain, and stays so until its engine says otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes};
 use loggos_coordinator::paxos::ballot::{Ballot, Slot};
-use loggos_coordinator::paxos::event::{Record, SnapshotMark, Write};
+use loggos_coordinator::paxos::event::{Record, SnapshotMeta, Write};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
@@ -138,8 +138,8 @@ impl Disk {
         group
     }
 
-    /// The power goes: the group under way is there wholly, partly, or not at all. The writes that are there are
-    /// given out, cut to what is there.
+    /// The power goes: the group under way is there wholly, partly, or not at all. The writes that are there
+    /// are given out, cut to what is there.
     pub fn crash(&mut self, rng: &mut SmallRng) -> (Torn, Vec<Write>) {
         self.waiting.clear();
         self.receiving = None;
@@ -318,9 +318,9 @@ impl Disk {
     }
 
     /// The newest snapshot.
-    pub fn snapshot(&self) -> Option<(SnapshotMark, &Blob)> {
+    pub fn snapshot(&self) -> Option<(SnapshotMeta, &Blob)> {
         let (slot, blob) = self.snapshots.last_key_value()?;
-        Some((SnapshotMark { slot: *slot, bytes: blob.encode().len() as u64 }, blob))
+        Some((SnapshotMeta { slot: *slot, bytes: blob.encode().len() as u64 }, blob))
     }
 
     /// The snapshot of this slot.
@@ -329,15 +329,15 @@ impl Disk {
     }
 
     /// A snapshot is durable under its name.
-    pub fn keep_snapshot(&mut self, slot: Slot, blob: Blob) {
+    pub fn write_snapshot(&mut self, slot: Slot, blob: Blob) {
         self.snapshots.insert(slot, blob);
         while self.snapshots.len() > SNAPSHOTS_KEPT {
             self.snapshots.pop_first();
         }
     }
 
-    /// Puts received bytes where they belong. The bytes of the whole, once they are all here; otherwise the offset
-    /// wanted next.
+    /// Puts received bytes where they belong. The bytes of the whole, once they are all here; otherwise the
+    /// offset wanted next.
     pub fn receive(&mut self, slot: Slot, offset: u64, total: u64, bytes: &[u8]) -> Result<Vec<u8>, u64> {
         if self.receiving.as_ref().is_none_or(|(known, _)| *known != slot) || offset == 0 {
             self.receiving = Some((slot, Vec::new()));

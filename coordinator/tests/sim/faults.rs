@@ -1,7 +1,7 @@
 //! Fault injection, and the operator who changes the membership meanwhile.
 //!
-//! Any number of servers may be down at once: memory survives that. Memory itself is lost or damaged only while
-//! every membership that matters keeps a majority of sound ones, since no algorithm survives more.
+//! Any number of servers may be down at once: memory survives that. Memory itself is lost or damaged only
+//! while every membership that matters keeps a majority of sound ones, since no algorithm survives more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -285,7 +285,7 @@ impl World {
         }
         self.judge.coverage.count(Seen::LiveRot);
         self.operator.last_loss = self.judge.facts.now;
-        self.run_server(id, Event::Damaged)
+        self.run_server(id, Event::CorruptionFound)
     }
 
     /// The disk is gone: its identity never starts again, and the machine asks to be let in under a new one.
@@ -296,7 +296,8 @@ impl World {
         self.kill(id)?;
         let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
         if self.plan.mutations.has(Mutation::RejoinAfterOneInstance) {
-            // The planted error of "Paxos Made Live": after a while it takes part again as if nothing had happened.
+            // The planted error of "Paxos Made Live": after a while it takes part again as if nothing had
+            // happened.
             server.disk = Disk::default();
             self.after(SECOND, Happening::Restart(id));
             return Ok(());
@@ -374,8 +375,8 @@ impl World {
         self.run_server_if_awake(leader, Event::Reconfigure { id, change })
     }
 
-    /// Everything is mended: links, clocks, disks; whoever is down or stands still comes back. Removed servers keep
-    /// running too: the others may need their logs.
+    /// Everything is mended: links, clocks, disks; whoever is down or stands still comes back. Removed
+    /// servers keep running too: the others may need their logs.
     ///
     /// # Errors
     /// A rule that is broken meanwhile.

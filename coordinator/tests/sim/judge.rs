@@ -109,7 +109,7 @@ impl Judge {
                     self.coverage.count(Seen::LeaseRead)
                 }
                 Action::ReadReady(_) => self.coverage.count(Seen::ReadIndexRead),
-                Action::ReadRefused(_) => self.coverage.count(Seen::ReadRefused),
+                Action::ReadRejected(_) => self.coverage.count(Seen::ReadRejected),
                 _ => {}
             }
         }

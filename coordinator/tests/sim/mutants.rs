@@ -1,5 +1,5 @@
-//! Errors planted on purpose (`paxos::mutation`): each must break a rule within a bounded number of seeds, or the
-//! simulation proves nothing.
+//! Errors planted on purpose (`paxos::mutation`): each must break a rule within a bounded number of seeds, or
+//! the simulation proves nothing.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,14 +23,14 @@ fn rules(mutation: Mutation) -> &'static [&'static str] {
         Mutation::PromiseInRecordOnly => &["I2 ", "I9 "],
         Mutation::CommitIndexIgnoresBallot => &["I8 ", "I10 "],
         Mutation::RecoveryPicksLowest => &["I4 ", "I5 ", "I6 "],
-        Mutation::DamageCountsAsEmpty => &["I13 ", "I4 "],
+        Mutation::CorruptionCountsAsEmpty => &["I13 ", "I4 "],
         Mutation::RejoinAfterOneInstance => &["I12 ", "I9 ", "I1 "],
         Mutation::NoPhaseOneAtNewVoters => &["I4 "],
         Mutation::LeaseFromReceipt => &["I14 ", "I16 "],
         Mutation::NoWaitAfterRestart => &["I15 ", "I14 "],
         Mutation::LeaseKeptDuringTransfer => &["I14 ", "I16 "],
         Mutation::AcceptBelowPromise => &["I2 "],
-        Mutation::NumberGivenTwice => &["I12 "],
+        Mutation::ServerIdReused => &["I12 "],
     }
 }
 
@@ -38,10 +38,10 @@ fn rules(mutation: Mutation) -> &'static [&'static str] {
 fn provoke(plan: &mut Plan, mutation: Mutation) {
     let more: &[Fault] = match mutation {
         Mutation::RecoveryPicksLowest => &[Fault::Ambush],
-        Mutation::DamageCountsAsEmpty => &[Fault::BitRot, Fault::Ambush],
+        Mutation::CorruptionCountsAsEmpty => &[Fault::BitRot, Fault::Ambush],
         Mutation::RejoinAfterOneInstance => &[Fault::DiskLoss],
         Mutation::NoPhaseOneAtNewVoters => &[Fault::Spare, Fault::Reconfigure, Fault::Ambush],
-        Mutation::NumberGivenTwice => &[Fault::Spare, Fault::Reconfigure],
+        Mutation::ServerIdReused => &[Fault::Spare, Fault::Reconfigure],
         Mutation::LeaseFromReceipt => &[Fault::Pause],
         Mutation::LeaseKeptDuringTransfer => &[Fault::Transfer],
         _ => &[Fault::Crash],

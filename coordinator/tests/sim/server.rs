@@ -1,9 +1,10 @@
-//! A simulated server: an identity, its disk and clock, and, while its process lives, engine, state and connections.
+//! A simulated server: an identity, its disk and clock, and, while its process lives, engine, state and
+//! connections.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use loggos_coordinator::paxos::ballot::{CellId, Incarnation, ServerId};
+use loggos_coordinator::paxos::ballot::{EnsembleId, Incarnation, ServerId};
 use loggos_coordinator::paxos::codec;
 use loggos_coordinator::paxos::engine::Engine;
 use loggos_coordinator::paxos::event::{Identity, Recovered, Status};
@@ -17,7 +18,7 @@ use crate::replica::Replica;
 use crate::world::Happening;
 
 /// The cell of every world.
-const CELL: CellId = CellId::new(0x51);
+const CELL: EnsembleId = EnsembleId::new(0x51);
 
 /// A process.
 pub struct Life {
@@ -117,7 +118,7 @@ impl Server {
     pub fn begin(&mut self, recovered: Recovered, replica: Replica, plan: &Plan, seed: u64) {
         self.lives += 1;
         let incarnation = Incarnation::new(self.lives);
-        let identity = Identity { cell: CELL, server: self.id, incarnation };
+        let identity = Identity { ensemble: CELL, server: self.id, incarnation };
         let engine = Engine::new(identity, recovered, plan.options.clone(), plan.mutations, seed);
         let status = engine.status();
         self.received.clear();

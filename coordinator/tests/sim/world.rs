@@ -1,5 +1,5 @@
-//! The world: one thread, one seed, virtual time. Servers, disks, links, clients and faults are events in one queue;
-//! the same seed gives the same run.
+//! The world: one thread, one seed, virtual time. Servers, disks, links, clients and faults are events in one
+//! queue; the same seed gives the same run.
 
 mod disks;
 mod links;
@@ -386,7 +386,7 @@ impl World {
             }
             Action::Leader(view) => life.host.leader(view, &life.replica, at),
             Action::ReadReady(read) => life.host.read_ready(read, &life.replica),
-            Action::ReadRefused(read) => life.host.read_refused(read),
+            Action::ReadRejected(read) => life.host.read_refused(read),
             Action::Touched { payload, .. } => life.host.touched(&payload, at),
             Action::TouchesRegistered { batch } => life.host.touches_registered(batch, &life.replica),
             Action::Reconfigured { id, outcome } => self.reconfigured(id, outcome),
@@ -417,10 +417,10 @@ impl World {
             }
             Action::Peers(_) => {}
             // Without space, a start finds the damage again.
-            Action::Mended { .. } if server.is_full(now) => {}
-            Action::Mended { upto } => {
+            Action::Repaired { .. } if server.is_full(now) => {}
+            Action::Repaired { upto } => {
                 server.disk.mended(upto);
-                self.judge.coverage.count(Seen::Mended);
+                self.judge.coverage.count(Seen::Repaired);
             }
             Action::StatesDiffer { slot } => {
                 return Err(Broken {

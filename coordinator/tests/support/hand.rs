@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use loggos_coordinator::paxos::ballot::{Ballot, CellId, Incarnation, ServerId, Slot};
+use loggos_coordinator::paxos::ballot::{Ballot, EnsembleId, Incarnation, ServerId, Slot};
 use loggos_coordinator::paxos::codec::decode_history;
 use loggos_coordinator::paxos::engine::Engine;
 use loggos_coordinator::paxos::event::{
-    Action, Actions, Event, Identity, LeaderView, Options, ReadId, Record, Recovered, SnapshotMark, Status,
+    Action, Actions, Event, Identity, LeaderView, Options, ReadId, Record, Recovered, SnapshotMeta, Status,
     Write,
 };
 use loggos_coordinator::paxos::membership::{Config, ConfigHistory, Member, Role};
@@ -199,13 +199,16 @@ impl Cell {
             chosen_upto: node.disk.chosen_upto,
             snapshot: snapshot
                 .as_ref()
-                .map(|(slot, state, _)| SnapshotMark { slot: *slot, bytes: size(state) }),
+                .map(|(slot, state, _)| SnapshotMeta { slot: *slot, bytes: size(state) }),
             configs,
             entry: Arc::clone(node.founding.latest().1),
             uncertain_above: node.disk.uncertain_above,
         };
-        let identity =
-            Identity { cell: CellId::new(7), server, incarnation: Incarnation::new(node.incarnation) };
+        let identity = Identity {
+            ensemble: EnsembleId::new(7),
+            server,
+            incarnation: Incarnation::new(node.incarnation),
+        };
         node.applied = snapshot.map(|(_, state, _)| state).unwrap_or_default();
         node.view = LeaderView::default();
         node.writes.clear();
@@ -270,7 +273,7 @@ impl Cell {
             Action::Apply { slot, value } => node.applied.push((slot, value)),
             Action::Leader(view) => node.view = view,
             Action::ReadReady(read) => assert!(node.reads.insert(read, true).is_none(), "answered twice"),
-            Action::ReadRefused(read) => assert!(node.reads.insert(read, false).is_none(), "answered twice"),
+            Action::ReadRejected(read) => assert!(node.reads.insert(read, false).is_none(), "answered twice"),
             Action::TakeSnapshot { slot, head } => {
                 assert_eq!(node.applied.last().unwrap().0, slot);
                 let bytes = size(&node.applied);

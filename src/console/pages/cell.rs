@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use futures::future::join_all;
-use loggos_coordinator::CellStatus;
+use loggos_coordinator::EnsembleStatus;
 use loggos_registry::Znode;
 use maud::{Markup, html};
 use serde::Serialize;
@@ -63,7 +63,7 @@ impl Server {
 }
 
 /// The members of this process' cell, or else the servers of the connection string.
-fn servers(status: Option<&CellStatus>, ensemble: &str) -> Vec<Server> {
+fn servers(status: Option<&EnsembleStatus>, ensemble: &str) -> Vec<Server> {
     let Some(status) = status else {
         let addresses = ensemble.split('/').next().unwrap_or_default().split_terminator(',');
         return addresses
@@ -128,7 +128,7 @@ pub async fn show(request: &Request) -> Result<Response> {
     Ok(layout::live(request, "Cell", &missing, body))
 }
 
-fn figures(request: &Request, status: &CellStatus) -> Markup {
+fn figures(request: &Request, status: &EnsembleStatus) -> Markup {
     let voters = status.members.iter().filter(|member| matches!(member.role, "voter" | "witness"));
     let voters = joined(&Vec::from_iter(voters.map(|member| member.server)));
     let field = widgets::field("Servers that vote", "servers", &voters, "");

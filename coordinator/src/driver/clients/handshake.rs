@@ -1,8 +1,8 @@
 //! The handshake, which creates a session or moves one to this connection.
 //!
-//! A session moves by an entry of the log. Once that is applied, everything sent on earlier connections has taken
-//! effect or never will. This server may lag: a client that has seen a newer zxid waits for a third of its time-out,
-//! and a session is refused as unknown, or as another cell's, only after a read barrier.
+//! A session moves by an entry of the log. Once that is applied, everything sent on earlier connections has
+//! taken effect or never will. This server may lag: a client that has seen a newer zxid waits for a third of
+//! its time-out, and a session is refused as unknown, or as another cell's, only after a read barrier.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -74,8 +74,8 @@ impl Clients {
         };
         let Some(client) = self.connections.get_mut(&connection) else { return };
         let Stage::Opening(Handshake { session, .. }) = client.stage else { return };
-        // A lone server may be a wiped member that was started without its list, while its cell lives on. A client of
-        // that cell finds another server within its timeout, or has expired there too.
+        // A lone server may be a wiped member that was started without its list, while its cell lives on. A
+        // client of that cell finds another server within its timeout, or has expired there too.
         if replica.config().members.len() == 1 {
             match self.foreign.iter().find(|known| (known.0, known.1) == (session, seen)) {
                 Some((.., since)) if since.elapsed() >= client.timeout => {}
@@ -87,7 +87,7 @@ impl Clients {
             }
         }
         self.ahead.retain(|(id, ..)| *id != connection);
-        self.log.report(client.peer, &Reason::OtherCell { seen: seen.raw() });
+        self.log.report(client.peer, &Reason::OtherEnsemble { seen: seen.raw() });
         client.refuse_session();
         self.dirty.insert(connection);
     }

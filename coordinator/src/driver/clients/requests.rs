@@ -1,5 +1,5 @@
-//! Each client's requests, answered in the order of their arrival. A read waits for the earlier writes of the same
-//! client, and for no others. Pings bypass the order.
+//! Each client's requests, answered in the order of their arrival. A read waits for the earlier writes of the
+//! same client, and for no others. Pings bypass the order.
 
 use std::time::Instant;
 
@@ -48,7 +48,7 @@ impl Clients {
             ),
             Err(reason) => {
                 self.log.report(client.peer, &reason);
-                Classified::Refused { code: ErrorCode::NO_AUTH, last: false }
+                Classified::Rejected { code: ErrorCode::NO_AUTH, last: false }
             }
         };
         let keeps_alive = client.login.keeps_session_alive(replica);
@@ -128,8 +128,8 @@ impl Clients {
                 self.log.report(client.peer, &Reason::Unreadable);
                 return self.disconnect(connection);
             }
-            Classified::Refused { code, last: false } => refuse(code),
-            Classified::Refused { code, last: true } => {
+            Classified::Rejected { code, last: false } => refuse(code),
+            Classified::Rejected { code, last: true } => {
                 self.log.report(client.peer, &Reason::Operation { code: call.op });
                 (Progress::Decided(Err(code)), true)
             }

@@ -4,9 +4,10 @@
 //! |---|---|
 //! | `server_list` | memberships as text: ZooKeeper's `server.N=…` lines |
 //!
-//! A server that was away during its removal never applies it, so a server without a leader polls its peers. Ids are
-//! assigned once and in ascending order: a membership that lacks this server and has assigned a higher id has removed
-//! it. If the peer that reports it also has a leader, the removal is complete and this server's engine stops.
+//! A server that was away during its removal never applies it, so a server without a leader polls its peers.
+//! Ids are assigned once and in ascending order: a membership that lacks this server and has assigned a
+//! higher id has removed it. If the peer that reports it also has a leader, the removal is complete and this
+//! server's engine stops.
 
 mod server_list;
 
@@ -89,21 +90,21 @@ impl Membership {
             // The listener and the driver answer these.
             Question::Announcement { .. } | Question::Policy { .. } | Question::Unauthenticated => None,
             _ if self.removed => {
-                respond(answer, Answer::Refused("this server was removed from its cell".to_owned()))
+                respond(answer, Answer::Rejected("this server was removed from its cell".to_owned()))
             }
             Question::Change(Change::Voters(ids))
                 if replica.view.leading && swaps_in_unready(replica, &ids) =>
             {
                 let why =
                     "the new voter doesn't answer or hasn't caught up; see `loggos coordinator status` there";
-                respond(answer, Answer::Refused(why.to_owned()))
+                respond(answer, Answer::Rejected(why.to_owned()))
             }
             Question::Change(change) => self.start_change(change, Requester { answer, is_client: false }),
             _ if !replica.view.leading => respond(answer, redirect(replica)),
             Question::Reconfig(request) => self.start_reconfig(replica, &request, answer),
             Question::Transfer(Some(target)) if !replica.config().may_lead(target) => {
                 let why = format!("server {target} can't lead: only a voter that holds the tree can");
-                respond(answer, Answer::Refused(why))
+                respond(answer, Answer::Rejected(why))
             }
             Question::Transfer(target) => {
                 respond(answer, Answer::Done);
@@ -112,7 +113,8 @@ impl Membership {
         }
     }
 
-    /// Takes a client's `reconfig` to the leader, which may be this server. The answer comes as a [`PeerReply`].
+    /// Takes a client's `reconfig` to the leader, which may be this server. The answer comes as a
+    /// [`PeerReply`].
     pub fn submit(
         &mut self,
         replica: &Replica,
@@ -149,7 +151,7 @@ impl Membership {
             Err(ChangeError::InProgress) if is_client => failed(ErrorCode::RECONFIG_IN_PROGRESS),
             Err(ChangeError::NoQuorum) if is_client => failed(ErrorCode::NEW_CONFIG_NO_QUORUM),
             Err(ChangeError::Invalid(why)) if is_client => failed(server_list::invalid(why)),
-            Err(error) => Answer::Refused(error.to_string()),
+            Err(error) => Answer::Rejected(error.to_string()),
         };
         respond(answer, result);
     }
@@ -186,7 +188,8 @@ impl Membership {
     pub fn retire_if_removed(&mut self, replica: &Replica, peer: &ServerInfo) -> bool {
         let own = replica.identity;
         // A peer without a leader may still need this server's vote to complete the removal.
-        let complete = peer.cell == own.cell && !peer.leader.is_none() && removes(&peer.config, own.server);
+        let complete =
+            peer.ensemble == own.ensemble && !peer.leader.is_none() && removes(&peer.config, own.server);
         if complete && replica.leaderless.is_some() {
             self.retired = true;
             self.mark_removed();
@@ -218,7 +221,7 @@ impl Membership {
 
     fn start_change(&mut self, change: Change, requester: Requester) -> Option<Event> {
         if self.changes.len() >= CHANGES_MAX {
-            return respond(requester.answer, Answer::Refused("too many changes are under way".to_owned()));
+            return respond(requester.answer, Answer::Rejected("too many changes are under way".to_owned()));
         }
         self.last_id.0 += 1;
         self.changes.insert(self.last_id, requester);

@@ -1,10 +1,11 @@
 //! Memberships as text: renders ZooKeeper's server lines, and parses those of a `reconfig`. Pure.
 //!
-//! A line names a server and where it is: `server.4=host:2888:3888:participant;host:2181`. ZooKeeper takes anybody by
-//! that name. Here a number stands for one memory and is given out when its server joins, so that a line can give a
-//! server that has joined another role, and nothing else: its addresses are the ones that it told. Source:
-//! `PrepRequestProcessor`, `QuorumPeer.QuorumServer` and `QuorumPeerConfig.parseDynamicConfig` of ZooKeeper 3.9, which
-//! error comes of what included. Called by `reconfig`.
+//! A line names a server and where it is: `server.4=host:2888:3888:participant;host:2181`. ZooKeeper takes
+//! anybody by that name. Here a number stands for one memory and is given out when its server joins, so that
+//! a line can give a server that has joined another role, and nothing else: its addresses are the ones that
+//! it told. Source: `PrepRequestProcessor`, `QuorumPeer.QuorumServer` and
+//! `QuorumPeerConfig.parseDynamicConfig` of ZooKeeper 3.9, which error comes of what included. Called by
+//! `reconfig`.
 
 use std::collections::BTreeMap;
 
@@ -36,8 +37,9 @@ pub(crate) fn summary(config: &Config) -> String {
 }
 
 /// The data of `/zookeeper/config`: a line per server, and the version. A server of its own shows nothing, as
-/// ZooKeeper's does: its clients keep to the addresses that they know. A witness stands there without a client address,
-/// as ZooKeeper's own configurations may have it: no client comes to think of it. Aspirants aren't shown.
+/// ZooKeeper's does: its clients keep to the addresses that they know. A witness stands there without a
+/// client address, as ZooKeeper's own configurations may have it: no client comes to think of it. Aspirants
+/// aren't shown.
 pub(crate) fn config_text(config: &Config, zxid: Zxid) -> Bytes {
     if config.members.len() <= 1 {
         return Bytes::new();
@@ -72,8 +74,8 @@ struct Line {
 /// The members that remain after the request, with their roles.
 ///
 /// # Errors
-/// As in ZooKeeper: `BAD_ARGUMENTS` for invalid lines or changed addresses, `MARSHALLING_ERROR` for malformed numbers,
-/// `NEW_CONFIG_NO_QUORUM` for servers that have not joined.
+/// As in ZooKeeper: `BAD_ARGUMENTS` for invalid lines or changed addresses, `MARSHALLING_ERROR` for malformed
+/// numbers, `NEW_CONFIG_NO_QUORUM` for servers that have not joined.
 pub(super) fn roles(request: &ReconfigRequest, now: &Config) -> Result<Vec<(ServerId, Role)>, ErrorCode> {
     let mut next: BTreeMap<i64, Option<Line>> = BTreeMap::new();
     if let Some(members) = &request.members {
@@ -261,7 +263,7 @@ mod tests {
         }
     }
 
-    fn cell() -> Config {
+    fn ensemble() -> Config {
         let [a, b, c] = [1, 2, 3].map(|id| member(id, Role::Voter));
         Config::founding(vec![a, b, c, member(7, Role::Learner)])
     }
@@ -275,7 +277,7 @@ mod tests {
             version: -1,
             identities: Vec::new(),
         };
-        let found = roles(&request, &cell())?;
+        let found = roles(&request, &ensemble())?;
         Ok(found.into_iter().map(|(id, role)| (id.raw(), role)).collect())
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::super::ballot::{CellId, Incarnation, SlotRange};
+use super::super::ballot::{EnsembleId, Incarnation, SlotRange};
 use super::super::digests::Digest;
 use super::super::message::{Envelope, Heartbeat, HeartbeatAck, Message, Promise, Report};
 use super::super::moment::Moment;
@@ -20,7 +20,7 @@ pub fn encode_envelope(envelope: &Envelope, out: &mut BytesMut) {
     let start = out.len();
     out.reserve(AROUND + weight(&envelope.message));
     out.put_u8(VERSION);
-    out.put_u128(envelope.cell.raw());
+    out.put_u128(envelope.ensemble.raw());
     out.put_u16(envelope.from.raw());
     out.put_u64(envelope.from_incarnation.raw());
     out.put_u16(envelope.to.raw());
@@ -46,7 +46,7 @@ pub fn decode_envelope(mut frame: Bytes) -> Result<Envelope, CodecError> {
     let mut reader = Reader::new(frame);
     reader.version()?;
     let envelope = Envelope {
-        cell: CellId::new(reader.u128()?),
+        ensemble: EnsembleId::new(reader.u128()?),
         from: reader.server()?,
         from_incarnation: Incarnation::new(reader.u64()?),
         to: reader.server()?,
@@ -389,9 +389,9 @@ mod tests {
 
     fn envelope() -> impl Strategy<Value = Envelope> {
         (any::<(u128, u16, u64, u16, u64, u64)>(), message()).prop_map(|(fields, message)| {
-            let (cell, from, from_incarnation, to, to_incarnation, config_slot) = fields;
+            let (ensemble, from, from_incarnation, to, to_incarnation, config_slot) = fields;
             Envelope {
-                cell: CellId::new(cell),
+                ensemble: EnsembleId::new(ensemble),
                 from: ServerId::new(from),
                 from_incarnation: Incarnation::new(from_incarnation),
                 to: ServerId::new(to),

@@ -10,8 +10,9 @@ use crate::paxos::message::{Envelope, Message};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
     /// Not for this server, or from or to a life that is over.
-    Refused,
-    /// A request to a former life of this server: not to be read, but its sender must hear of the present one.
+    Rejected,
+    /// A request to a former life of this server: not to be read, but its sender must hear of the present
+    /// one.
     StaleIncarnation,
     /// To be read.
     Admitted,
@@ -37,16 +38,16 @@ impl Addressing {
     /// Checks an envelope and remembers its sender's life.
     pub fn admit(&mut self, envelope: &Envelope) -> Admission {
         let me = &self.identity;
-        let mine = envelope.cell == me.cell && envelope.to == me.server && envelope.from != me.server;
+        let mine = envelope.ensemble == me.ensemble && envelope.to == me.server && envelope.from != me.server;
         let unaddressed = envelope.to_incarnation == Incarnation::UNKNOWN && !envelope.message.is_reply();
         let present = envelope.to_incarnation == me.incarnation || unaddressed;
         let known = self.incarnations.get(&envelope.from).copied();
         if !mine || known.is_some_and(|life| envelope.from_incarnation < life) {
-            return Admission::Refused;
+            return Admission::Rejected;
         }
         if !present {
             let former = envelope.to_incarnation < me.incarnation && !envelope.message.is_reply();
-            return if former { Admission::StaleIncarnation } else { Admission::Refused };
+            return if former { Admission::StaleIncarnation } else { Admission::Rejected };
         }
         self.incarnations.insert(envelope.from, envelope.from_incarnation);
         match known {
@@ -58,7 +59,7 @@ impl Addressing {
     /// An envelope around `message`.
     pub fn envelope(&self, to: ServerId, message: Message) -> Envelope {
         Envelope {
-            cell: self.identity.cell,
+            ensemble: self.identity.ensemble,
             from: self.identity.server,
             from_incarnation: self.identity.incarnation,
             to,
@@ -77,11 +78,11 @@ impl Addressing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::ballot::{Ballot, CellId};
+    use crate::paxos::ballot::{Ballot, EnsembleId};
 
     fn addressing(server: u16, incarnation: u64) -> Addressing {
         let identity = Identity {
-            cell: CellId::new(5),
+            ensemble: EnsembleId::new(5),
             server: ServerId::new(server),
             incarnation: Incarnation::new(incarnation),
         };
@@ -97,17 +98,17 @@ mod tests {
         assert_eq!(two.admit(&unaddressed), Admission::Admitted);
         assert_eq!(
             two.admit(&one.envelope(ServerId::new(2), answer())),
-            Admission::Refused,
+            Admission::Rejected,
             "a reply to nobody"
         );
         let reply = two.envelope(ServerId::new(1), answer());
         assert_eq!(one.admit(&reply), Admission::Admitted);
         let mut reborn = addressing(1, 5);
-        assert_eq!(reborn.admit(&reply), Admission::Refused, "meant for the former life");
+        assert_eq!(reborn.admit(&reply), Admission::Rejected, "meant for the former life");
         let late = two.envelope(ServerId::new(1), request());
         assert_eq!(reborn.admit(&late), Admission::StaleIncarnation, "its sender must hear of the new life");
         assert_eq!(two.admit(&reborn.envelope(ServerId::new(2), request())), Admission::NewIncarnation);
-        assert_eq!(two.admit(&unaddressed), Admission::Refused, "from the former life");
-        assert_eq!(two.admit(&two.envelope(ServerId::new(2), request())), Admission::Refused, "from itself");
+        assert_eq!(two.admit(&unaddressed), Admission::Rejected, "from the former life");
+        assert_eq!(two.admit(&two.envelope(ServerId::new(2), request())), Admission::Rejected, "from itself");
     }
 }

@@ -13,8 +13,8 @@ use crate::paxos::mutation::Mutation;
 use crate::paxos::outbox::Held;
 use crate::paxos::value::Value;
 
-/// How far beyond its chosen prefix a server accepts. A server that lags further catches up first. Not answering is
-/// always safe, and keeps its memory bounded.
+/// How far beyond its chosen prefix a server accepts. A server that lags further catches up first. Not
+/// answering is always safe, and keeps its memory bounded.
 const AHEAD_LIMIT: u64 = 16_384;
 /// The most that a witness keeps while a full voter is away: this many votes,
 const WITNESS_VOTES_LIMIT: usize = 1 << 20;
@@ -68,8 +68,8 @@ impl Engine {
             self.acceptor.accept(ballot, slot, value)?
         };
         match outcome {
-            Acceptance::Refused => return Ok(false),
-            Acceptance::Again => {}
+            Acceptance::Rejected => return Ok(false),
+            Acceptance::Duplicate => {}
             Acceptance::Accepted { new_promise } => {
                 let planted = self.mutations.has(Mutation::AcceptBelowPromise);
                 assert!(ballot == self.acceptor.promised() || planted, "I2: a vote is cast at the promise");
@@ -92,17 +92,18 @@ impl Engine {
     /// A vote for a slot whose value is known to be chosen: it needs no record, only the promise.
     fn vote_for_chosen(&mut self, ballot: Ballot, slot: Slot, value: &Value) -> Acceptance {
         if ballot < self.acceptor.promised() {
-            return Acceptance::Refused;
+            return Acceptance::Rejected;
         }
-        // It was chosen at a later ballot, of which this server heard through another's log and has promised nothing:
-        // who still proposes something else at an earlier one has been overtaken (P2b says nothing of it).
+        // It was chosen at a later ballot, of which this server heard through another's log and has promised
+        // nothing: who still proposes something else at an earlier one has been overtaken (P2b says nothing
+        // of it).
         if self.learner.value(slot).is_some_and(|known| known != value) {
-            return Acceptance::Refused;
+            return Acceptance::Rejected;
         }
         if self.acceptor.prepare(ballot) == Prepared::Promised {
             self.outbox.promise(ballot);
         }
-        Acceptance::Again
+        Acceptance::Duplicate
     }
 
     fn refuse(&mut self, step: &mut Step<'_>, to: ServerId, ballot: Ballot) {
@@ -138,8 +139,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Learns the announced slots in which this server voted at the announcing ballot. A vote at an older ballot may be
-    /// for something else: that slot must be fetched.
+    /// Learns the announced slots in which this server voted at the announcing ballot. A vote at an older
+    /// ballot may be for something else: that slot must be fetched.
     pub(super) fn confirm(&mut self, step: &mut Step<'_>) -> Outcome {
         let (ballot, upto) = self.announced;
         let mut slot = self.learner.chosen_upto().next();
@@ -157,7 +158,7 @@ impl Engine {
     fn forget_upto(&mut self, step: &mut Step<'_>, upto: Slot) {
         if upto > self.learner.chosen_upto() {
             self.learner.skip_to(upto);
-            self.configs.forget_below(upto);
+            self.configs.prune_below(upto);
             let before = self.acceptor.kept();
             self.acceptor.chosen(upto, &self.configs);
             // While both full voters answer there is nothing to let go.
@@ -214,8 +215,8 @@ impl Engine {
         Ok(())
     }
 
-    /// A leader at `ballot`, which may be this server, has proposed up to `last_proposed`: from there on nothing that
-    /// was lost here can be missed.
+    /// A leader at `ballot`, which may be this server, has proposed up to `last_proposed`: from there on
+    /// nothing that was lost here can be missed.
     pub(super) fn end_uncertainty(&mut self, ballot: Ballot, last_proposed: Slot) {
         if self.acceptor.is_uncertain() {
             self.acceptor.heard_leader(ballot, last_proposed);

@@ -1,6 +1,7 @@
 //! One server's Multi-Paxos, behind `step(now, event, actions)`.
 //!
-//! The roles of the papers are in `acceptor`, `proposer` and `learner`. This file dispatches events to their handlers:
+//! The roles of the papers are in `acceptor`, `proposer` and `learner`. This file dispatches events to their
+//! handlers:
 //!
 //! | file | job |
 //! |---|---|
@@ -332,7 +333,7 @@ impl Engine {
                 self.learner.snapshot_failed();
                 self.repair_snapshot_done(step, None);
             }
-            Event::Damaged => self.start_repair(step),
+            Event::CorruptionFound => self.start_repair(step),
             Event::Digest(digest) => return self.on_digest(step, digest),
             Event::Stalled(span) => self.stalled(step, span),
             Event::Transfer(target) => self.transfer(step, target),
@@ -377,7 +378,7 @@ impl Engine {
     fn receive(&mut self, step: &mut Step<'_>, envelope: Envelope) -> Outcome {
         let from = envelope.from;
         match self.addressing.admit(&envelope) {
-            Admission::Refused => return Ok(()),
+            Admission::Rejected => return Ok(()),
             Admission::StaleIncarnation => {
                 // It may be a member that this server's memberships don't name yet, and so never looked for.
                 self.probe(step, from);
@@ -426,8 +427,8 @@ impl Engine {
         Ok(())
     }
 
-    /// A peer has restarted: what its former life granted or acknowledged counts no more, and if it led, its lease
-    /// died with it.
+    /// A peer has restarted: what its former life granted or acknowledged counts no more, and if it led, its
+    /// lease died with it.
     fn on_peer_restart(&mut self, step: &mut Step<'_>, server: ServerId) {
         if let State::Leader(leading) = &mut self.state {
             leading.forget(server);

@@ -1,7 +1,7 @@
 //! The acceptor's side of elections: canvasses and prepares.
 //!
-//! P1b of the paper: a promise never to accept below the ballot again, with all that was accepted before. One promise
-//! covers every slot from the one asked about on; it leaves once it is durable, in parts.
+//! P1b of the paper: a promise never to accept below the ballot again, with all that was accepted before. One
+//! promise covers every slot from the one asked about on; it leaves once it is durable, in parts.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ const PART_BYTES: usize = 512 * 1024;
 const PART_ITEMS: usize = 4096;
 
 impl Engine {
-    /// Pre-vote. Changes nothing here: a server that comes back from a partition can't disturb a leader with it.
+    /// Pre-vote. Changes nothing here: a server that comes back from a partition can't disturb a leader with
+    /// it.
     pub(super) fn on_canvass(
         &mut self,
         step: &mut Step<'_>,
@@ -40,15 +41,15 @@ impl Engine {
         self.addressing.send(step.actions, from, answer);
     }
 
-    /// Whether this server can't say any more what it accepted in `slot`. A witness forgets what every full voter knows
-    /// for good: a candidate that asks about it was removed and doesn't know, or has lost its memory, and silence would
-    /// tell it that the slot is free.
+    /// Whether this server can't say any more what it accepted in `slot`. A witness forgets what every full
+    /// voter knows for good: a candidate that asks about it was removed and doesn't know, or has lost its
+    /// memory, and silence would tell it that the slot is free.
     fn has_forgotten(&self, slot: Slot) -> bool {
         slot <= self.learner.floor()
     }
 
-    /// Whether `candidate` may lead as far as is known here. A server that was removed finds out by the refusal,
-    /// which says how far this one is.
+    /// Whether `candidate` may lead as far as is known here. A server that was removed finds out by the
+    /// refusal, which says how far this one is.
     fn is_eligible_candidate(&self, candidate: ServerId) -> bool {
         self.is_witness()
             || self.configs.open(self.learner.chosen_upto()).any(|config| config.may_lead(candidate))
@@ -80,7 +81,7 @@ impl Engine {
             return self.addressing.send(step.actions, from, reject);
         }
         match self.acceptor.prepare(ballot) {
-            Prepared::Refused => {
+            Prepared::Rejected => {
                 let reject = Message::Reject { ballot, promised, lease_left: Duration::ZERO, chosen_upto };
                 return self.addressing.send(step.actions, from, reject);
             }
@@ -88,7 +89,7 @@ impl Engine {
                 self.outbox.promise(ballot);
                 self.yield_to(step, ballot);
             }
-            Prepared::Again => {}
+            Prepared::Duplicate => {}
         }
         for part in self.promise_parts(ballot, from_slot) {
             let envelope = self.addressing.envelope(from, Message::Promise(part));
@@ -105,8 +106,8 @@ impl Engine {
         }
     }
 
-    /// A higher ballot was promised to another server: whatever this one led or wanted to lead is over, and the new
-    /// candidate gets time before this one stands itself.
+    /// A higher ballot was promised to another server: whatever this one led or wanted to lead is over, and
+    /// the new candidate gets time before this one stands itself.
     fn yield_to(&mut self, step: &mut Step<'_>, ballot: Ballot) {
         if self.own_ballot().is_some_and(|mine| mine < ballot) {
             self.step_down(step);

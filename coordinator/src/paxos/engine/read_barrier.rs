@@ -1,8 +1,9 @@
-//! Read barriers: up to where must a read have applied that is to see all that was acknowledged before it began.
+//! Read barriers: up to where must a read have applied that is to see all that was acknowledged before it
+//! began.
 //!
-//! On the leader: at once while its lease holds, else after a round of heartbeats *begun after the read* has been
-//! acknowledged by majorities. Elsewhere: ask the leader, then wait until that much is applied. Many reads share one
-//! round and one question.
+//! On the leader: at once while its lease holds, else after a round of heartbeats *begun after the read* has
+//! been acknowledged by majorities. Elsewhere: ask the leader, then wait until that much is applied. Many
+//! reads share one round and one question.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +70,7 @@ impl Engine {
         if self.is_leader() {
             self.admit_reader(step, Reader::Here(id));
         } else if self.view.leader.is_none() || self.is_witness() || self.reads.waiting.len() >= READS_LIMIT {
-            step.act(Action::ReadRefused(id));
+            step.act(Action::ReadRejected(id));
         } else {
             self.reads.waiting.push(id);
             self.request_read_index(step);
@@ -100,8 +101,8 @@ impl Engine {
         }
     }
 
-    /// Reads at this leader that wait for a majority's word. Another server's question is one, however many reads it is
-    /// for.
+    /// Reads at this leader that wait for a majority's word. Another server's question is one, however many
+    /// reads it is for.
     pub fn reads_waiting(&self) -> usize {
         let State::Leader(leading) = &self.state else { return 0 };
         let asked = leading.barriers.asked.as_ref().map_or(0, |(_, _, readers)| readers.len());
@@ -152,7 +153,7 @@ impl Engine {
     pub(super) fn on_read_index_no(&mut self, step: &mut Step<'_>, id: u64) {
         let Some(request) = self.reads.asked.take_if(|request| request.id == id) else { return };
         for read in request.reads {
-            step.act(Action::ReadRefused(read));
+            step.act(Action::ReadRejected(read));
         }
         self.request_read_index(step);
     }
@@ -175,7 +176,7 @@ impl Engine {
         let asked = reads.asked.map(|request| request.reads).unwrap_or_default();
         let answered = reads.answered.into_values().flatten();
         for read in asked.into_iter().chain(reads.waiting).chain(answered) {
-            step.act(Action::ReadRefused(read));
+            step.act(Action::ReadRejected(read));
         }
     }
 
@@ -212,7 +213,7 @@ fn answer(reader: Reader, slot: Slot, actions: &mut Actions, addressing: &Addres
 
 fn refuse(reader: Reader, actions: &mut Actions, addressing: &Addressing) {
     match reader {
-        Reader::Here(id) => actions.push(Action::ReadRefused(id)),
+        Reader::Here(id) => actions.push(Action::ReadRejected(id)),
         Reader::There { server, id } => addressing.send(actions, server, Message::ReadIndexNo { id }),
     }
 }

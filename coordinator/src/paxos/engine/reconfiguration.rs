@@ -1,8 +1,8 @@
 //! Changes of the membership, as the leader makes them.
 //!
-//! One at a time: a membership chosen in slot `i` governs from `i + alpha` on, and an idle leader fills the slots
-//! between with no-ops. Before it proposes in a slot of the new membership it needs promises of that membership's
-//! majority, and until the change is through its lease and its reads need majorities of both.
+//! One at a time: a membership chosen in slot `i` governs from `i + alpha` on, and an idle leader fills the
+//! slots between with no-ops. Before it proposes in a slot of the new membership it needs promises of that
+//! membership's majority, and until the change is through its lease and its reads need majorities of both.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ impl Engine {
         if !has_live_majority(&config, &live) {
             return Err(ChangeError::NoQuorum);
         }
-        if self.mutations.has(Mutation::NumberGivenTwice) {
+        if self.mutations.has(Mutation::ServerIdReused) {
             config = Config::founding(config.members);
         }
         let config = Arc::new(config);
@@ -142,8 +142,8 @@ impl Engine {
         }
     }
 
-    /// Makes the automatic changes: growth from 1 to 3 to 5 voters, and the replacement of a voter that is long dead or
-    /// whose address a new server has taken.
+    /// Makes the automatic changes: growth from 1 to 3 to 5 voters, and the replacement of a voter that is
+    /// long dead or whose address a new server has taken.
     pub(super) fn change_automatically(&mut self, step: &mut Step<'_>) {
         let (_, latest) = self.configs.latest();
         let stand_by = latest.members.iter().any(|member| !member.role.votes());
@@ -180,8 +180,8 @@ impl Engine {
         }
     }
 
-    /// The memberships known here are older than this server's own entry, as its number wasn't given out yet: whom they
-    /// name may be gone.
+    /// The memberships known here are older than this server's own entry, as its number wasn't given out yet:
+    /// whom they name may be gone.
     fn is_before_entry(&self) -> bool {
         self.configs.latest().1.next_id <= self.identity.server
     }
@@ -194,7 +194,8 @@ impl Engine {
         self.configs.everyone(self.learner.chosen_upto())
     }
 
-    /// Tells the shell whom to be connected with, if that has changed: all members of memberships that still matter.
+    /// Tells the shell whom to be connected with, if that has changed: all members of memberships that still
+    /// matter.
     pub(super) fn tell_peers(&mut self, step: &mut Step<'_>) {
         let (_, latest) = self.configs.latest();
         let mut peers = latest.as_ref().clone();

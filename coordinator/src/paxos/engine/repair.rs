@@ -1,9 +1,9 @@
 //! Damage that is found on the disk while the server runs: what the disk holds no more, memory still does.
 //!
-//! Every vote that is open here, and every value known to be chosen that isn't in the prefix yet, is written once
-//! more; a new snapshot stands for the prefix. When all that is durable, whatever was written before the damage was
-//! found may go, and the damage with it. A crash before that finds the damage at the next start: the server is then
-//! uncertain, as ever.
+//! Every vote that is open here, and every value known to be chosen that isn't in the prefix yet, is written
+//! once more; a new snapshot stands for the prefix. When all that is durable, whatever was written before the
+//! damage was found may go, and the damage with it. A crash before that finds the damage at the next start:
+//! the server is then uncertain, as ever.
 
 use std::collections::VecDeque;
 
@@ -66,8 +66,8 @@ impl Engine {
             let accepted = self.acceptor.accepted(slot);
             let vote =
                 accepted.map(|(ballot, value)| Record::Accepted { ballot, slot, value: value.clone() });
-            // Behind the vote, which may be for another value: a start believes the last record of a slot that was
-            // chosen by then.
+            // Behind the vote, which may be for another value: a start believes the last record of a slot
+            // that was chosen by then.
             let chosen = self.learner.value(slot).map(|value| Record::Learned { slot, value: value.clone() });
             for record in vote.into_iter().chain(chosen) {
                 bytes += record.value().weight();
@@ -76,7 +76,7 @@ impl Engine {
         }
         let done = |repair: &mut Repair| repair.slots.is_empty() && repair.snapshot && bytes == 0;
         if let Some(Repair { covered, .. }) = self.repair.take_if(done) {
-            step.act(Action::Mended { upto: covered });
+            step.act(Action::Repaired { upto: covered });
         }
     }
 }

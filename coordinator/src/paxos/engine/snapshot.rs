@@ -1,5 +1,5 @@
-//! Snapshots: when one is taken, what it lets go, and how a server that lies below everybody's log gets one from
-//! another. The bytes never pass through the engine in whole.
+//! Snapshots: when one is taken, what it lets go, and how a server that lies below everybody's log gets one
+//! from another. The bytes never pass through the engine in whole.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{Engine, Outcome, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::codec::{decode_history, encode_history};
-use crate::paxos::event::{Action, SnapshotMark};
+use crate::paxos::event::{Action, SnapshotMeta};
 use crate::paxos::message::Message;
 use crate::paxos::moment::Moment;
 
@@ -22,16 +22,16 @@ const TRIES_LIMIT: u32 = 10;
 /// The snapshots stored here, the newest last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Stored {
-    marks: VecDeque<SnapshotMark>,
+    marks: VecDeque<SnapshotMeta>,
 }
 
 impl Stored {
     /// Only the one loaded at the start, if any.
-    pub fn new(loaded: Option<SnapshotMark>) -> Self {
+    pub fn new(loaded: Option<SnapshotMeta>) -> Self {
         Self { marks: loaded.into_iter().collect() }
     }
 
-    fn push(&mut self, mark: SnapshotMark) {
+    fn push(&mut self, mark: SnapshotMeta) {
         if self.marks.back().is_none_or(|newest| newest.slot < mark.slot) {
             self.marks.push_back(mark);
         }
@@ -40,11 +40,11 @@ impl Stored {
         }
     }
 
-    fn newest(&self) -> Option<SnapshotMark> {
+    fn newest(&self) -> Option<SnapshotMeta> {
         self.marks.back().copied()
     }
 
-    fn find(&self, slot: Slot) -> Option<SnapshotMark> {
+    fn find(&self, slot: Slot) -> Option<SnapshotMeta> {
         self.marks.iter().find(|mark| mark.slot == slot).copied()
     }
 }
@@ -66,19 +66,20 @@ impl Engine {
     pub(super) fn take_snapshot(&mut self, step: &mut Step<'_>) {
         let slot = self.learner.chosen_upto();
         let mut configs = self.configs.clone();
-        configs.forget_below(slot);
+        configs.prune_below(slot);
         step.act(Action::TakeSnapshot { slot, head: encode_history(&configs) });
     }
 
-    /// It is durable and was read back: what it covers may go, but for a tail kept for servers that lag a little.
+    /// It is durable and was read back: what it covers may go, but for a tail kept for servers that lag a
+    /// little.
     pub(super) fn snapshot_stored(&mut self, step: &mut Step<'_>, slot: Slot, bytes: u64) {
-        let mark = SnapshotMark { slot, bytes };
+        let mark = SnapshotMeta { slot, bytes };
         if slot <= self.learner.chosen_upto() {
             self.stored.push(mark);
         }
         if let Some(upto) = self.learner.snapshot_stored(mark, &self.options) {
             assert!(upto <= slot, "I17: only slots that a snapshot covers are released");
-            self.configs.forget_below(upto);
+            self.configs.prune_below(upto);
             step.act(Action::Release { upto });
         }
         self.repair_snapshot_done(step, Some(slot));
@@ -86,7 +87,7 @@ impl Engine {
 
     /// `to` is below the log.
     pub(super) fn offer_snapshot(&mut self, step: &mut Step<'_>, to: ServerId) {
-        if let Some(SnapshotMark { slot, bytes }) = self.stored.newest() {
+        if let Some(SnapshotMeta { slot, bytes }) = self.stored.newest() {
             self.addressing.send(step.actions, to, Message::SnapOffer { slot, bytes });
         }
     }
@@ -150,7 +151,8 @@ impl Engine {
         }
     }
 
-    /// It begins anew after a pause: a disk without space would refuse the same bytes as fast as they can come.
+    /// It begins anew after a pause: a disk without space would refuse the same bytes as fast as they can
+    /// come.
     pub(super) fn snapshot_broken(&mut self, step: &Step<'_>, slot: Slot) {
         if let Some(download) = self.download.as_mut().filter(|download| download.slot == slot) {
             (download.offset, download.storing) = (0, false);
@@ -176,7 +178,7 @@ impl Engine {
         self.step_down(step);
         self.configs = configs;
         self.addressing.config_slot = self.configs.latest().0;
-        let mark = SnapshotMark { slot, bytes };
+        let mark = SnapshotMeta { slot, bytes };
         self.learner.restored(mark);
         self.acceptor.chosen(slot, &self.configs);
         self.stored = Stored::new(Some(mark));

@@ -1,5 +1,6 @@
-//! The task that keeps a server's [`Trust`] in step with its cell: it runs the rounds of `rules`, and applies the policy
-//! that an operator writes to the tree. Once all servers have the secret and require TLS, only witnesses poll.
+//! The task that keeps a server's [`Trust`] in step with its cell: it runs the rounds of `rules`, and applies
+//! the policy that an operator writes to the tree. Once all servers have the secret and require TLS, only
+//! witnesses poll.
 
 mod rules;
 #[cfg(test)]
@@ -292,7 +293,7 @@ pub(crate) async fn announcement_of(address: &str, needs_secret: bool) -> io::Re
 pub(crate) async fn ask_data(trust: &Trust, address: &str, question: &Question) -> io::Result<Bytes> {
     match ask(trust, address, None, question).await?.0 {
         Answer::Data(data) => Ok(data),
-        Answer::Refused(why) => Err(io::Error::other(why)),
+        Answer::Rejected(why) => Err(io::Error::other(why)),
         _ => Err(io::ErrorKind::InvalidData.into()),
     }
 }

@@ -1,5 +1,5 @@
-//! A seeded simulation of the exchange: interleaved rounds, lost answers, crashes between steps, rolling updates and
-//! replaced disks. Encryption is modelled: a grant can be read by its recipient only.
+//! A seeded simulation of the exchange: interleaved rounds, lost answers, crashes between steps, rolling
+//! updates and replaced disks. Encryption is modelled: a grant can be read by its recipient only.
 
 use loggos_trust::{PeerTls, SecretOrigin};
 use rand::rngs::StdRng;
@@ -19,18 +19,18 @@ struct Server {
     answers: Vec<Option<Announcement>>,
 }
 
-struct Cell {
+struct Ensemble {
     seed: u64,
     rng: StdRng,
     servers: Vec<Server>,
     generated: usize,
 }
 
-impl Cell {
+impl Ensemble {
     fn new(seed: u64, is_required: bool) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let (count, witness) = (3 + 2 * rng.random_range(0..2), rng.random_range(0..6));
-        let mut cell = Self { seed, rng, servers: Vec::new(), generated: 0 };
+        let mut ensemble = Self { seed, rng, servers: Vec::new(), generated: 0 };
         for at in 0..count {
             let own = Announcement {
                 is_required,
@@ -38,10 +38,10 @@ impl Cell {
                 is_witness: at == witness,
                 ..Announcement::default()
             };
-            cell.servers.push(Server { own, is_old_version: !is_required, ..Server::default() });
-            cell.replace_disk(at);
+            ensemble.servers.push(Server { own, is_old_version: !is_required, ..Server::default() });
+            ensemble.replace_disk(at);
         }
-        cell
+        ensemble
     }
 
     fn restart(&mut self, at: usize) {
@@ -127,22 +127,22 @@ impl Cell {
 #[test]
 fn an_updated_cell_changes_to_tls_without_cutting_off_a_server_and_takes_back_an_empty_one() {
     for seed in 0..SEEDS {
-        let mut cell = Cell::new(seed, false);
-        cell.run(Cell::is_connected);
-        assert!(cell.is_settled(), "seed {seed}");
-        cell.replace_disk(seed as usize % 3);
-        cell.run(|_| true);
-        assert!(cell.is_settled(), "seed {seed}");
+        let mut ensemble = Ensemble::new(seed, false);
+        ensemble.run(Ensemble::is_connected);
+        assert!(ensemble.is_settled(), "seed {seed}");
+        ensemble.replace_disk(seed as usize % 3);
+        ensemble.run(|_| true);
+        assert!(ensemble.is_settled(), "seed {seed}");
     }
 }
 
 #[test]
 fn a_secured_cell_forms_with_one_secret_and_gives_it_to_nobody_afterwards() {
     for seed in 0..SEEDS {
-        let mut cell = Cell::new(seed, true);
-        cell.run(|_| true);
-        assert!(cell.is_settled(), "seed {seed}");
-        cell.replace_disk(seed as usize % 3);
-        cell.run(|cell| !cell.servers[cell.seed as usize % 3].own.has_secret());
+        let mut ensemble = Ensemble::new(seed, true);
+        ensemble.run(|_| true);
+        assert!(ensemble.is_settled(), "seed {seed}");
+        ensemble.replace_disk(seed as usize % 3);
+        ensemble.run(|ensemble| !ensemble.servers[ensemble.seed as usize % 3].own.has_secret());
     }
 }

@@ -1,8 +1,8 @@
 //! Writes, snapshots and received pieces on their way to the disks.
 //!
-//! A full disk is what the real ledger makes of ENOSPC. Promises go into a block that is there. Votes go on in the
-//! journal's present file; when the next one can't be made, they wait for space and nobody is told. Snapshots and pieces
-//! of them are refused, and nothing is let go: a note of that is a new file as well.
+//! A full disk is what the real ledger makes of ENOSPC. Promises go into a block that is there. Votes go on
+//! in the journal's present file; when the next one can't be made, they wait for space and nobody is told.
+//! Snapshots and pieces of them are refused, and nothing is let go: a note of that is a new file as well.
 
 use loggos_coordinator::paxos::ballot::{Incarnation, ServerId, Slot};
 use loggos_coordinator::paxos::event::Event;
@@ -77,7 +77,7 @@ impl World {
             return self.run_server(id, Event::SnapshotNotStored { slot });
         }
         let bytes = blob.encode().len() as u64;
-        server.disk.keep_snapshot(slot, blob);
+        server.disk.write_snapshot(slot, blob);
         self.judge.coverage.count(Seen::SnapshotTaken);
         self.run_server(id, Event::SnapshotStored { slot, bytes })
     }
@@ -119,7 +119,7 @@ impl World {
                     }
                     Some(blob) => {
                         let head = blob.head.clone();
-                        server.disk.keep_snapshot(slot, blob);
+                        server.disk.write_snapshot(slot, blob);
                         Event::SnapshotReceived { slot, bytes: whole.len() as u64, head }
                     }
                 }

@@ -1,18 +1,19 @@
-//! A model of choosing: real engines as acceptors, real promises and tallies in the proposers, and between them a
-//! network that delivers in any order, not at all, or twice.
+//! A model of choosing: real engines as acceptors, real promises and tallies in the proposers, and between
+//! them a network that delivers in any order, not at all, or twice.
 //!
-//! An answer reaches its proposer at once or never. That loses no behaviour that matters: a proposer acts on what it
-//! has heard only when it proposes or announces, which may be at any later time.
+//! An answer reaches its proposer at once or never. That loses no behaviour that matters: a proposer acts on
+//! what it has heard only when it proposes or announces, which may be at any later time.
 //!
-//! The engines' clock stands still and leases have no length, so that nothing but messages, disks and crashes moves
-//! them. Sent messages, issued proposals and applied values are recorded beside the state, for the properties.
+//! The engines' clock stands still and leases have no length, so that nothing but messages, disks and crashes
+//! moves them. Sent messages, issued proposals and applied values are recorded beside the state, for the
+//! properties.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use loggos_coordinator::paxos::ballot::{Ballot, CellId, Incarnation, ServerId, Slot};
+use loggos_coordinator::paxos::ballot::{Ballot, EnsembleId, Incarnation, ServerId, Slot};
 use loggos_coordinator::paxos::event::{Event, Options};
 use loggos_coordinator::paxos::membership::{Config, ConfigHistory, Member, Role};
 use loggos_coordinator::paxos::message::{Envelope, Heartbeat, Message};
@@ -34,7 +35,7 @@ pub const PROPOSERS: u16 = 100;
 
 /// The model's parameters.
 #[derive(Clone, Debug)]
-pub struct Cell {
+pub struct Ensemble {
     pub acceptors: u16,
     /// The rounds of the proposers, one each.
     pub rounds: Vec<u64>,
@@ -43,7 +44,8 @@ pub struct Cell {
     /// Slots that anything is proposed in.
     pub slots: u64,
     pub alpha: u64,
-    /// How far beyond its chosen prefix a proposer goes: no further than alpha, or it may not know who votes there.
+    /// How far beyond its chosen prefix a proposer goes: no further than alpha, or it may not know who votes
+    /// there.
     pub window: u64,
     /// A membership that the first proposer wants in the first slot.
     pub next_config: Option<Vec<u16>>,
@@ -62,7 +64,7 @@ pub struct Cell {
     pub script: Vec<Scene>,
 }
 
-impl Cell {
+impl Ensemble {
     /// Two proposers, nothing special.
     pub fn new(acceptors: u16) -> Self {
         Self {
@@ -144,10 +146,10 @@ pub enum Step {
     Rejoin(u16),
 }
 
-impl Cell {
+impl Ensemble {
     fn send(state: &mut State, proposer: usize, to: u16, message: Message) {
         let envelope = Envelope {
-            cell: CellId::new(1),
+            ensemble: EnsembleId::new(1),
             from: state.proposers[proposer].id(),
             from_incarnation: Incarnation::new(1),
             to: ServerId::new(to),
@@ -213,7 +215,7 @@ pub fn is_wish(entry: &Bytes, proposers: usize) -> bool {
     entry.len() == 1 && usize::from(entry[0]) < proposers
 }
 
-impl Model for Cell {
+impl Model for Ensemble {
     type State = State;
     type Action = Step;
 
