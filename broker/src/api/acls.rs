@@ -1,11 +1,11 @@
 //! DescribeAcls, CreateAcls and DeleteAcls.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
+use loggos_protocol::acl::Operation::{Alter, Describe};
 use loggos_protocol::acl::{
-    ANY_CODE, Acl, AclEntry, AclFilter, CLUSTER_NAME, Operation, PatternFilter, Permission, ResourcePattern,
-    ResourceType,
+    ANY_CODE, Acl, AclEntry, AclFilter, CLUSTER_NAME, Operation, PatternFilter, Permission, Resource,
+    ResourcePattern, ResourceType,
 };
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::create_acls_request::AclCreation;
@@ -18,16 +18,26 @@ use loggos_protocol::kafka::messages::{
     DescribeAclsResponse,
 };
 
-use super::{Context, invalid_request, names, told};
+use super::audit::{Audited, failure};
+use super::guard::{Check, Verdict};
+use super::{Context, RequestContext, invalid_request, names, told};
 use crate::controller::AdminError;
 use crate::security::AclChange;
-use crate::security::audit::Transitions;
 use crate::security::authorizer::why_ineffective;
 
 /// The longest name, principal or host.
 const TEXT_BYTES_MAX: usize = 4096;
 
-pub(super) async fn describe(context: Arc<Context>, request: DescribeAclsRequest) -> DescribeAclsResponse {
+pub(super) fn guard_describe(
+    _: &DescribeAclsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<DescribeAclsResponse> {
+    check.whole(Describe, Resource::CLUSTER, |denial| {
+        DescribeAclsResponse::default().with_error_code(denial.code).with_error_message(denial.message)
+    })
+}
+
+pub(super) async fn describe(context: &RequestContext, request: DescribeAclsRequest) -> DescribeAclsResponse {
     let filter = DeleteAclsFilter::default()
         .with_resource_type_filter(request.resource_type_filter)
         .with_resource_name_filter(request.resource_name_filter)
@@ -37,7 +47,7 @@ pub(super) async fn describe(context: Arc<Context>, request: DescribeAclsRequest
         .with_operation(request.operation)
         .with_permission_type(request.permission_type);
     context.security.store.catch_up().await;
-    let selected = select(&context, &filter);
+    let selected = select(context, &filter);
     let patterns = selected.as_deref().unwrap_or_default().chunk_by(|a, b| a.pattern == b.pattern);
     let resources = patterns.map(described).collect();
     let (code, message) = told(selected.map(drop));
@@ -64,11 +74,34 @@ fn described(acls: &[Acl]) -> DescribeAclsResource {
         .with_acls(entries.collect())
 }
 
-pub(super) async fn create(
-    context: Arc<Context>,
-    request: CreateAclsRequest,
-    log: Transitions,
-) -> CreateAclsResponse {
+pub(super) fn guard_create(
+    request: &CreateAclsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<CreateAclsResponse> {
+    check.whole(Alter, Resource::CLUSTER, |denial| {
+        let failed =
+            AclCreationResult::default().with_error_code(denial.code).with_error_message(denial.message);
+        CreateAclsResponse::default().with_results(vec![failed; request.creations.len()])
+    })
+}
+
+impl Audited for CreateAclsRequest {
+    fn actions(&self) -> Vec<String> {
+        let acls = self.creations.iter().map(acl_of);
+        acls.map(|acl| acl.map_or_else(|why| why, |acl| format!("create ACL: {acl}"))).collect()
+    }
+
+    fn errors(response: &CreateAclsResponse) -> Vec<String> {
+        response
+            .results
+            .iter()
+            .zip(1..)
+            .filter_map(|(result, number)| failure(&format!("action {number}"), result.error_code))
+            .collect()
+    }
+}
+
+pub(super) async fn create(context: &RequestContext, request: CreateAclsRequest) -> CreateAclsResponse {
     let acls: Vec<Result<Acl, String>> = request.creations.iter().map(acl_of).collect();
     let valid: Vec<Acl> = acls.iter().flatten().cloned().collect();
     if let Some((acl, why)) = valid.iter().find_map(|acl| Some((acl, why_ineffective(acl)?))) {
@@ -77,7 +110,7 @@ pub(super) async fn create(
     if !valid.is_empty() && !context.security.is_enforcing() {
         tracing::warn!("ACLs are stored but not enforced until `loggos security required`");
     }
-    let failures = context.security.store.alter_acls(AclChange::Create, valid, &log).await;
+    let failures = context.security.store.alter_acls(AclChange::Create, valid, &context.transitions()).await;
     let results = acls.into_iter().map(|acl| {
         let stored = |acl: Acl| failures.get(&acl.pattern).cloned().map_or(Ok(()), Err);
         let (code, message) = told(acl.map_err(invalid_request).and_then(stored));
@@ -86,18 +119,43 @@ pub(super) async fn create(
     CreateAclsResponse::default().with_results(results.collect())
 }
 
-pub(super) async fn delete(
-    context: Arc<Context>,
-    request: DeleteAclsRequest,
-    log: Transitions,
-) -> DeleteAclsResponse {
+pub(super) fn guard_delete(
+    request: &DeleteAclsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<DeleteAclsResponse> {
+    check.whole(Alter, Resource::CLUSTER, |denial| {
+        let failed =
+            DeleteAclsFilterResult::default().with_error_code(denial.code).with_error_message(denial.message);
+        DeleteAclsResponse::default().with_filter_results(vec![failed; request.filters.len()])
+    })
+}
+
+impl Audited for DeleteAclsRequest {
+    fn actions(&self) -> Vec<String> {
+        let filters = self.filters.iter().map(filter_of);
+        filters
+            .map(|filter| filter.map_or_else(|why| why, |filter| format!("delete ACLs: {filter}")))
+            .collect()
+    }
+
+    fn errors(response: &DeleteAclsResponse) -> Vec<String> {
+        response
+            .filter_results
+            .iter()
+            .zip(1..)
+            .filter_map(|(result, number)| failure(&format!("action {number}"), result.error_code))
+            .collect()
+    }
+}
+
+pub(super) async fn delete(context: &RequestContext, request: DeleteAclsRequest) -> DeleteAclsResponse {
     let is_current = context.security.store.catch_up().await;
     let mut doomed = BTreeSet::new();
     let mut selections = Vec::new();
     for filter in &request.filters {
         let timed_out =
             || Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "The coordinator doesn't answer."));
-        let mut selected = if is_current { select(&context, filter) } else { timed_out() };
+        let mut selected = if is_current { select(context, filter) } else { timed_out() };
         if let Ok(acls) = &mut selected {
             // An ACL is reported for the first filter that selects it.
             acls.retain(|acl| doomed.insert(acl.clone()));
@@ -105,8 +163,11 @@ pub(super) async fn delete(
         selections.push(selected);
         tokio::task::consume_budget().await;
     }
-    let failures =
-        context.security.store.alter_acls(AclChange::Delete, doomed.into_iter().collect(), &log).await;
+    let failures = context
+        .security
+        .store
+        .alter_acls(AclChange::Delete, doomed.into_iter().collect(), &context.transitions())
+        .await;
     let results = selections.into_iter().map(|selected| {
         let acls = || selected.iter().flatten();
         let matching = acls().filter(|acl| !failures.contains_key(&acl.pattern)).map(deleted).collect();

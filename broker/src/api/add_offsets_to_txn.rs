@@ -1,30 +1,47 @@
 //! AddOffsetsToTxn: makes a consumer group a participant of a transaction.
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::{Read, Write};
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 
-use super::Context;
-use super::transactional::ProducerCall;
+use super::RequestContext;
+use super::guard::{Check, Denial, Verdict};
 use crate::transaction::machine::Operation;
 use crate::transaction::{Participant, Producer, is_valid_name};
 
 /// The first version that knows `PRODUCER_FENCED`.
 const FENCED: i16 = 2;
 
+pub(super) fn guard(
+    request: &AddOffsetsToTxnRequest,
+    check: &mut Check<'_>,
+) -> Verdict<AddOffsetsToTxnResponse> {
+    match deny_offsets(check, &request.transactional_id, &request.group_id) {
+        Some(denial) => Verdict::Refuse(AddOffsetsToTxnResponse::default().with_error_code(denial.code)),
+        None => Verdict::Pass,
+    }
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
-    call: ProducerCall,
+    context: &RequestContext,
     request: AddOffsetsToTxnRequest,
 ) -> AddOffsetsToTxnResponse {
     let code = if is_valid_name(&request.group_id) {
         let producer = Producer::new(request.producer_id.0, request.producer_epoch);
         let add = Operation::Add(producer, vec![Participant::Group(GroupId::new(request.group_id.as_str()))]);
-        call.run(&context, &request.transactional_id, add, FENCED).await.err().unwrap_or_default()
+        context
+            .call_transaction_coordinator(&request.transactional_id, add, FENCED)
+            .await
+            .err()
+            .unwrap_or_default()
     } else {
         ErrorCode::INVALID_GROUP_ID
     };
     AddOffsetsToTxnResponse::default().with_error_code(code.raw())
+}
+
+pub(super) fn deny_offsets(check: &mut Check<'_>, id: &str, group: &str) -> Option<Denial> {
+    check.deny(Write, Resource::transactional_id(id)).or_else(|| check.deny(Read, Resource::group(group)))
 }

@@ -1,10 +1,11 @@
 //! AddPartitionsToTxn: makes partitions participants of a transaction. Producers send versions 0 to 3. Brokers send the later ones,
 //! for many transactions at once, and may only ask for verification (KIP-890). Results keep the order of the request.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use loggos_protocol::acl::Operation::{ClusterAction, Write};
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{PartitionId, TopicName, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::add_partitions_to_txn_request::{
@@ -15,8 +16,8 @@ use loggos_protocol::kafka::messages::add_partitions_to_txn_response::{
 };
 use loggos_protocol::kafka::messages::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
 
-use super::Context;
-use super::transactional::ProducerCall;
+use super::guard::{Check, Verdict};
+use super::{Context, RequestContext};
 use crate::transaction::machine::{Operation, Request};
 use crate::transaction::{Participant, Producer, is_valid_name};
 
@@ -27,25 +28,55 @@ const BROKERS: i16 = 4;
 /// How long a transaction that waits for markers may delay the others in a broker's request. That broker asks again.
 const BROKER_WAIT: Duration = Duration::from_millis(10);
 
+/// Partitions are added all or none.
+pub(super) fn guard(
+    request: &AddPartitionsToTxnRequest,
+    check: &mut Check<'_>,
+) -> Verdict<AddPartitionsToTxnResponse> {
+    let response = AddPartitionsToTxnResponse::default();
+    if check.version >= BROKERS {
+        return check.whole(ClusterAction, Resource::CLUSTER, |denial| response.with_error_code(denial.code));
+    }
+    let whole = check.deny(Write, Resource::transactional_id(&request.v3_and_below_transactional_id));
+    let topics = &request.v3_and_below_topics;
+    let denials: Vec<_> =
+        topics.iter().map(|topic| whole.clone().or_else(|| check.deny_topic(Write, &topic.name))).collect();
+    if whole.is_none() && denials.iter().all(Option::is_none) {
+        return Verdict::Pass;
+    }
+    let results = topics.iter().zip(denials).map(|(topic, denial)| {
+        let code = denial.map_or(ErrorCode::OPERATION_NOT_ATTEMPTED.raw(), |denial| denial.code);
+        let failed = AddPartitionsToTxnPartitionResult::default().with_partition_error_code(code);
+        let partitions = topic.partitions.iter().map(|index| failed.clone().with_partition_index(*index));
+        AddPartitionsToTxnTopicResult::default()
+            .with_name(topic.name.clone())
+            .with_results_by_partition(partitions.collect())
+    });
+    Verdict::Refuse(response.with_results_by_topic_v3_and_below(results.collect()))
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
-    call: ProducerCall,
+    context: &RequestContext,
     request: AddPartitionsToTxnRequest,
 ) -> AddPartitionsToTxnResponse {
-    if call.version >= BROKERS {
-        let results = join_all(request.transactions.iter().map(|asked| for_broker(&context, asked))).await;
+    if context.version() >= BROKERS {
+        let results = join_all(request.transactions.iter().map(|asked| for_broker(context, asked))).await;
         return AddPartitionsToTxnResponse::default().with_results_by_transaction(results);
     }
     let topics = &request.v3_and_below_topics;
     let added =
         participants(topics, |topic, id| Participant::Partition(TopicName::new(topic), PartitionId::new(id)));
-    let codes = if let Some(codes) = refuse_unknown(&context, &added) {
+    let codes = if let Some(codes) = refuse_unknown(context, &added) {
         codes
     } else {
         let producer = Producer::new(request.v3_and_below_producer_id.0, request.v3_and_below_producer_epoch);
         let (count, id) = (added.len(), &request.v3_and_below_transactional_id);
         vec![
-            call.run(&context, id, Operation::Add(producer, added), FENCED).await.err().unwrap_or_default();
+            context
+                .call_transaction_coordinator(id, Operation::Add(producer, added), FENCED)
+                .await
+                .err()
+                .unwrap_or_default();
             count
         ]
     };

@@ -1,23 +1,63 @@
 //! AlterConfigs: replaces all configs of a resource. Old; tools should use IncrementalAlterConfigs.
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::AlterConfigs;
 use loggos_protocol::kafka::messages::alter_configs_request::AlterConfigsResource;
 use loggos_protocol::kafka::messages::alter_configs_response::AlterConfigsResourceResponse;
 use loggos_protocol::kafka::messages::{AlterConfigsRequest, AlterConfigsResponse};
 
+use super::audit::{Audited, failure};
+use super::describe_configs::{config_owner, protected_by};
+use super::guard::{Check, Denial, Verdict, take_denied};
 use super::incremental_alter_configs::{check_names, check_once, entity};
-use super::{Context, names, told};
+use super::{Context, RequestContext, names, told};
 use crate::config::Configs;
 use crate::config::change::Change;
 use crate::controller::AdminError;
 
-pub(super) async fn handle(context: Arc<Context>, request: AlterConfigsRequest) -> AlterConfigsResponse {
+pub(super) fn guard(
+    request: &mut AlterConfigsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<AlterConfigsResponse> {
+    let denied = take_denied(&mut request.resources, |resource| {
+        let (kind, name) = (resource.resource_type, &resource.resource_name);
+        let Denial { code, message } = check.deny(AlterConfigs, protected_by(kind, name))?;
+        let result =
+            AlterConfigsResourceResponse::default().with_error_code(code).with_error_message(message);
+        Some(result.with_resource_type(kind).with_resource_name(name.clone()))
+    });
+    Verdict::append(denied, |response| &mut response.responses)
+}
+
+impl Audited for AlterConfigsRequest {
+    fn actions(&self) -> Vec<String> {
+        let resources = self.resources.iter().filter(|_| !self.validate_only);
+        resources
+            .map(|resource| {
+                let names: Vec<&str> = resource.configs.iter().map(|config| config.name.as_str()).collect();
+                format!(
+                    "replace configs of {}: {}",
+                    config_owner(resource.resource_type, &resource.resource_name),
+                    names.join(", ")
+                )
+            })
+            .collect()
+    }
+
+    fn errors(response: &AlterConfigsResponse) -> Vec<String> {
+        response
+            .responses
+            .iter()
+            .filter_map(|result| failure(&result.resource_name, result.error_code))
+            .collect()
+    }
+}
+
+pub(super) async fn handle(context: &RequestContext, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let mut responses = Vec::with_capacity(request.resources.len());
     let all: Vec<_> = request.resources.iter().map(|one| (one.resource_type, &one.resource_name)).collect();
     for resource in &request.resources {
         let done = match check_once(&all, &(resource.resource_type, &resource.resource_name)) {
-            Ok(()) => alter(&context, resource, request.validate_only).await,
+            Ok(()) => alter(context, resource, request.validate_only).await,
             refused => refused,
         };
         let (code, message) = told(done);

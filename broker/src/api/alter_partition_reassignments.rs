@@ -2,8 +2,9 @@
 //! registry has it; the controller sees it through.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use loggos_protocol::acl::Operation::Alter;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_partition_reassignments_request::ReassignableTopic;
@@ -16,16 +17,50 @@ use loggos_protocol::kafka::messages::{
 
 use tokio::time::Instant;
 
-use super::{Context, names, patience, told};
+use super::audit::{Audited, failure};
+use super::guard::{Check, Verdict};
+use super::{RequestContext, names, patience, told};
 use crate::controller::{AdminError, Target};
 use crate::metadata::View;
 
+pub(super) fn guard(
+    _: &AlterPartitionReassignmentsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<AlterPartitionReassignmentsResponse> {
+    check.whole(Alter, Resource::CLUSTER, |denial| {
+        AlterPartitionReassignmentsResponse::default()
+            .with_error_code(denial.code)
+            .with_error_message(denial.message)
+    })
+}
+
+impl Audited for AlterPartitionReassignmentsRequest {
+    fn actions(&self) -> Vec<String> {
+        let partitions = self
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|asked| (topic.name.as_str(), asked)));
+        partitions
+            .map(|(topic, asked)| match &asked.replicas {
+                Some(replicas) => format!("reassign {topic:.249}-{} to {replicas:?}", asked.partition_index),
+                None => format!("cancel the reassignment of {topic:.249}-{}", asked.partition_index),
+            })
+            .collect()
+    }
+
+    fn errors(response: &AlterPartitionReassignmentsResponse) -> Vec<String> {
+        let topics = response.responses.iter().filter_map(|topic| {
+            topic.partitions.iter().find_map(|partition| failure(topic.name.as_str(), partition.error_code))
+        });
+        topics.chain(failure("request", response.error_code)).collect()
+    }
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
-    version: i16,
+    context: &RequestContext,
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
-    let may_resize = version == 0 || request.allow_replication_factor_change;
+    let may_resize = context.version() == 0 || request.allow_replication_factor_change;
     let mut responses = Vec::with_capacity(request.topics.len());
     let deadline = Instant::now() + patience(request.timeout_ms);
     for topic in &request.topics {

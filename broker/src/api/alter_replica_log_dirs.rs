@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use loggos_protocol::acl::Operation::Alter;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::PartitionId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_replica_log_dirs_response::{
@@ -9,10 +11,50 @@ use loggos_protocol::kafka::messages::alter_replica_log_dirs_response::{
 };
 use loggos_protocol::kafka::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
 
+use super::audit::{Audited, failure};
+use super::guard::{Check, Verdict};
 use super::replicas::Topic;
-use super::{Context, names};
+use super::{RequestContext, names};
 
-pub(super) fn handle(context: &Context, request: AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse {
+pub(super) fn guard(
+    request: &AlterReplicaLogDirsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<AlterReplicaLogDirsResponse> {
+    check.whole(Alter, Resource::CLUSTER, |denial| {
+        let failed = AlterReplicaLogDirPartitionResult::default().with_error_code(denial.code);
+        let topics = request.dirs.iter().flat_map(|dir| &dir.topics).map(|topic| {
+            let partitions = topic.partitions.iter().map(|index| failed.clone().with_partition_index(*index));
+            AlterReplicaLogDirTopicResult::default()
+                .with_topic_name(topic.name.clone())
+                .with_partitions(partitions.collect())
+        });
+        AlterReplicaLogDirsResponse::default().with_results(topics.collect())
+    })
+}
+
+impl Audited for AlterReplicaLogDirsRequest {
+    fn actions(&self) -> Vec<String> {
+        let topics = self.dirs.iter().flat_map(|dir| &dir.topics);
+        topics
+            .map(|topic| format!("change the log directory of {} {:?}", topic.name.0, topic.partitions))
+            .collect()
+    }
+
+    fn errors(response: &AlterReplicaLogDirsResponse) -> Vec<String> {
+        let topics = response.results.iter().filter_map(|topic| {
+            topic
+                .partitions
+                .iter()
+                .find_map(|partition| failure(topic.topic_name.as_str(), partition.error_code))
+        });
+        topics.collect()
+    }
+}
+
+pub(super) fn handle(
+    context: &RequestContext,
+    request: AlterReplicaLogDirsRequest,
+) -> AlterReplicaLogDirsResponse {
     let mut results = Vec::new();
     for dir in request.dirs {
         let is_ours = Path::new(dir.path.as_str()) == context.log_dir();

@@ -1,21 +1,23 @@
 //! AlterUserScramCredentials: sets and deletes credentials, all of a user's changes or none (KIP-554). Deleting a
 //! user's last credential also revokes its certificates.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use loggos_protocol::acl::Operation::Alter;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use loggos_protocol::kafka::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
 use loggos_protocol::kafka::messages::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
 use loggos_trust::sasl::scram::{Credential, Hash, ITERATIONS};
 
-use super::{Context, names, told};
+use super::audit::{Audited, failure};
+use super::guard::{Check, Verdict};
+use super::{RequestContext, names, told};
 use crate::authentication::{NAME_BYTES_MAX, credential_in, revoke_certificates};
 use crate::config::Configs;
 use crate::controller::AdminError;
-use crate::security::audit::Transitions;
 
 /// The longest salt.
 const SALT_BYTES_MAX: usize = 1024;
@@ -29,10 +31,38 @@ struct Alteration<'a> {
 /// A user's new credentials; `None` deletes one.
 type Changes = BTreeMap<Hash, Option<Credential>>;
 
+pub(super) fn guard(
+    request: &AlterUserScramCredentialsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<AlterUserScramCredentialsResponse> {
+    check.whole(Alter, Resource::CLUSTER, |denial| {
+        let failed = AlterUserScramCredentialsResult::default()
+            .with_error_code(denial.code)
+            .with_error_message(denial.message);
+        let deleted = request.deletions.iter().map(|deletion| &deletion.name);
+        let users: BTreeSet<_> =
+            deleted.chain(request.upsertions.iter().map(|upsertion| &upsertion.name)).collect();
+        let results = users.into_iter().map(|user| failed.clone().with_user(user.clone()));
+        AlterUserScramCredentialsResponse::default().with_results(results.collect())
+    })
+}
+
+impl Audited for AlterUserScramCredentialsRequest {
+    fn actions(&self) -> Vec<String> {
+        let deleted = self.deletions.iter().map(|one| format!("delete a credential of user {}", one.name));
+        deleted
+            .chain(self.upsertions.iter().map(|one| format!("set a credential of user {}", one.name)))
+            .collect()
+    }
+
+    fn errors(response: &AlterUserScramCredentialsResponse) -> Vec<String> {
+        response.results.iter().filter_map(|result| failure(&result.user, result.error_code)).collect()
+    }
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
+    context: &RequestContext,
     request: AlterUserScramCredentialsRequest,
-    log: Transitions,
 ) -> AlterUserScramCredentialsResponse {
     let mut users: BTreeMap<&str, Vec<Alteration>> = BTreeMap::new();
     for one in &request.deletions {
@@ -47,7 +77,7 @@ pub(super) async fn handle(
     let (mut results, mut wait) = (Vec::new(), Duration::ZERO);
     for (user, alterations) in users {
         let (code, message) =
-            told(alter(&context, user, &alterations, &log).await.map(|until| wait = wait.max(until)));
+            told(alter(context, user, &alterations).await.map(|until| wait = wait.max(until)));
         let result = AlterUserScramCredentialsResult::default().with_user(names::text(user));
         results.push(result.with_error_code(code.raw()).with_error_message(names::optional(message)));
     }
@@ -58,10 +88,9 @@ pub(super) async fn handle(
 
 /// Gives the time during which a new certificate of the user would still be revoked.
 async fn alter(
-    context: &Context,
+    context: &RequestContext,
     user: &str,
     alterations: &[Alteration<'_>],
-    log: &Transitions,
 ) -> Result<Duration, AdminError> {
     let (store, changes) = (&context.security.store, validate(user, alterations)?);
     let mut wait = Duration::ZERO;
@@ -74,7 +103,7 @@ async fn alter(
             wait = revoke_certificates(&context.registry, user).await?;
         }
     }
-    store.alter_user(user, &|configs| apply(&changes, configs), log).await?;
+    store.alter_user(user, &|configs| apply(&changes, configs), &context.transitions()).await?;
     Ok(wait)
 }
 

@@ -1,14 +1,103 @@
-//! A request between its connection and its handler: decoding, authorization, the audit entry and the throttle time.
+//! A request's way from its connection to its handler and back: quotas, decoding, authorization and auditing.
 
+use std::pin::Pin;
 use std::sync::Arc;
 
-use loggos_protocol::kafka::{ApiKey, Request, RequestHeader};
+use bytes::Bytes;
+use loggos_protocol::error::WireError;
+use loggos_protocol::kafka::fetch_response::Part;
+use loggos_protocol::kafka::{ApiKey, Request, encode_response};
 
-use super::guard::{Amendment, Check, Guarded, Verdict};
-use super::{Context, Outcome, reply, throttling};
+use super::guard::{Amendment, Check, Verdict};
+use super::{Connection, Context, Handled, RequestContext, dispatch, leader_change, throttling};
+use crate::delegation;
+use crate::log::LogSlice;
 use crate::partition::Partition;
 use crate::security::audit::{Event, EventKind, Transitions};
 use crate::security::{Access, Enforcement, Principal, Throttle};
+
+/// The keys that get a response before a required login: a denial, except for ApiVersions.
+const BEFORE_LOGIN: [ApiKey; 4] =
+    [ApiKey::ApiVersions, ApiKey::Metadata, ApiKey::FindCoordinator, ApiKey::InitProducerId];
+
+/// An answer on its way.
+pub type Later = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+
+/// The result of a handler's first half.
+pub enum Answer {
+    /// Complete already.
+    Now(Outcome),
+    /// To be awaited.
+    Later(Later),
+}
+
+/// The final outcome of a request.
+#[derive(Debug)]
+pub enum Outcome {
+    /// An answer: its pieces in order.
+    Reply(Vec<Part<LogSlice>>),
+    /// No answer, as with `acks=0`.
+    Silence,
+    /// The connection is to be closed: the sentence is for the log.
+    Close(String),
+}
+
+impl Outcome {
+    fn of(frame: Result<Bytes, WireError>) -> Self {
+        match frame {
+            Ok(bytes) => Self::Reply(vec![Part::Bytes(bytes)]),
+            Err(error) => Self::Close(error.to_string()),
+        }
+    }
+}
+
+impl Answer {
+    pub(super) fn later(work: impl Future<Output = Outcome> + Send + 'static) -> Self {
+        Self::Later(Box::pin(work))
+    }
+}
+
+/// Runs the first phase of a request. A connection must call this in the order of its requests. It waits only
+/// if the client is throttled, for a leader change, or to refresh the ACLs before a denial.
+pub async fn begin(broker: &Arc<Context>, connection: &Arc<Connection>, request: Request) -> Answer {
+    let (security, header) = (&broker.security, &request.header);
+    let (identity, address) =
+        delegation::sender(connection.identity(), connection.peer, header.client_id.as_deref());
+    let access = Access::new(security, identity, address, header.client_id.clone());
+    broker.facts.clients.count(&connection.client, connection.peer.ip(), header);
+    let mut is_final = access.lacks_login();
+    if is_final && !BEFORE_LOGIN.contains(&header.key()) {
+        return Answer::Now(Outcome::Close("the client has not logged in".to_owned()));
+    }
+    // Clients that are about to log in send ApiVersions too.
+    let mut throttle = Throttle::default();
+    if header.key() != ApiKey::ApiVersions {
+        access.report_if_insecure();
+        throttle = security.quotas.throttle(&connection.throttle, access.principal(), access.client_id());
+        throttling::admit(&throttle, header, request.body.len()).await;
+    }
+    let context = RequestContext {
+        broker: Arc::clone(broker),
+        connection: Arc::clone(connection),
+        header: header.clone(),
+        access,
+        throttle,
+        transitions: None,
+    };
+    loop {
+        let call = Call { context: &context, request: &request, is_final };
+        match throttling::timed(&context.throttle, || dispatch(&call)) {
+            Ok(answer) => {
+                let answer = throttling::timed_answer(context.throttle, answer);
+                return connection.order.schedule(header.key(), answer);
+            }
+            Err(Stopped::With(outcome)) => return Answer::Now(outcome),
+            Err(Stopped::Recheck) => security.store.refresh().await,
+            Err(Stopped::MayLead(partitions)) => Box::pin(leader_change::wait(broker, partitions)).await,
+        }
+        is_final = true;
+    }
+}
 
 /// Why a request doesn't reach its handler.
 pub(super) enum Stopped {
@@ -22,45 +111,30 @@ pub(super) enum Stopped {
 
 /// A request, whose body a handler gets only through [`Call::admit`].
 pub(super) struct Call<'a> {
-    pub header: &'a RequestHeader,
-    pub access: &'a Access,
-    pub throttle: &'a Throttle,
+    pub context: &'a RequestContext,
     request: &'a Request,
-    context: &'a Context,
-    /// Whether a denial or a refusal stands.
+    /// Whether this is the last attempt, whose denial or error goes to the client.
     pub is_final: bool,
 }
 
 impl<'a> Call<'a> {
-    pub(super) const fn new(
-        context: &'a Context,
-        request: &'a Request,
-        access: &'a Access,
-        throttle: &'a Throttle,
-        is_final: bool,
-    ) -> Self {
-        Self { header: &request.header, access, throttle, request, context, is_final }
-    }
-
     /// Decodes the body, and returns the part of it that is authorized.
-    pub(super) fn admit<T: Guarded>(&self) -> Result<(T, Responder<T>), Stopped> {
-        let mut body: T =
-            self.request.decode().map_err(|error| Stopped::With(Outcome::Close(error.to_string())))?;
-        let mut responder = Responder {
-            header: self.header.clone(),
-            throttle: self.throttle.clone(),
-            amendment: None,
-            change: None,
-        };
-        let is_audited = T::IS_CHANGE && self.audits_change();
+    ///
+    /// This is compiled once per key, so whatever doesn't depend on `T` belongs in another function.
+    pub(super) fn admit<T: Handled>(&self) -> Result<(T, Responder<T>), Stopped> {
+        let mut body: T = self.request.decode().map_err(|error| Stopped::With(Outcome::of(Err(error))))?;
+        let mut responder = Responder { amendment: None, change: None };
+        let is_audited = T::IS_AUDITED && self.audits_change();
         let mut reasons = Vec::new();
         if let Some(mut check) = self.check(is_audited) {
             let verdict = body.guard(&mut check);
             reasons = self.report(check)?;
             match verdict {
                 Verdict::Pass => {}
-                Verdict::Amend(amendment) => responder.amendment = Some((amendment, self.access.clone())),
-                Verdict::Refuse(response) => return Err(Stopped::With(responder.reply(response))),
+                Verdict::Amend(amendment) => responder.amendment = Some(amendment),
+                Verdict::Refuse(response) => {
+                    return Err(Stopped::With(responder.reply(self.context, response)));
+                }
             }
         }
         if is_audited {
@@ -69,18 +143,22 @@ impl<'a> Call<'a> {
         Ok((body, responder))
     }
 
+    pub(super) fn handler_context(&self, transitions: Option<Transitions>) -> RequestContext {
+        RequestContext { transitions, ..self.context.clone() }
+    }
+
     /// The markers that servers send end ordinary transactions.
     fn audits_change(&self) -> bool {
-        let is_routine =
-            self.header.key() == ApiKey::WriteTxnMarkers && *self.access.principal() == Principal::Server;
+        let is_routine = self.context.header.key() == ApiKey::WriteTxnMarkers
+            && *self.context.access.principal() == Principal::Server;
         !is_routine && self.context.security.audit.records(EventKind::Change)
     }
 
     fn check(&self, is_audited: bool) -> Option<Check<'a>> {
-        (self.access.enforcement() != Enforcement::Off).then(|| Check {
+        (self.context.access.enforcement() != Enforcement::Off).then(|| Check {
             context: self.context,
-            access: self.access,
-            version: self.header.version,
+            access: &self.context.access,
+            version: self.context.header.version,
             denials: Vec::new(),
             grants: (is_audited || self.context.security.audit.records(EventKind::Allowed)).then(Vec::new),
         })
@@ -88,11 +166,11 @@ impl<'a> Call<'a> {
 
     /// Reports the decisions, unless they are to be made again. Returns the reasons of the grants.
     fn report(&self, Check { denials, grants, .. }: Check<'_>) -> Result<Vec<String>, Stopped> {
-        if !denials.is_empty() && !self.is_final && self.access.enforcement() == Enforcement::On {
+        if !denials.is_empty() && !self.is_final && self.context.access.enforcement() == Enforcement::On {
             return Err(Stopped::Recheck);
         }
         for ruling in denials.iter().chain(grants.iter().flatten()) {
-            self.access.report(self.header.api.name, ruling);
+            self.context.access.report(self.context.header.api.name, ruling);
         }
         let mut reasons: Vec<String> = grants.into_iter().flatten().map(|grant| grant.reason).collect();
         reasons.dedup();
@@ -106,10 +184,10 @@ impl<'a> Call<'a> {
                 actions,
                 reasons,
                 errors,
-                ..self.access.event(EventKind::Change, self.header.api.name)
+                ..self.context.access.event(EventKind::Change, self.context.header.api.name)
             };
             Box::new(PendingChange {
-                access: self.access.clone(),
+                access: self.context.access.clone(),
                 event,
                 transitions: Transitions::default(),
             })
@@ -131,32 +209,29 @@ impl Drop for PendingChange {
 }
 
 /// Completes and encodes a handler's response.
-pub(super) struct Responder<T: Guarded> {
-    header: RequestHeader,
-    throttle: Throttle,
-    amendment: Option<(Amendment<T::Response>, Access)>,
+pub(super) struct Responder<T: Handled> {
+    amendment: Option<Amendment<T::Response>>,
     change: Option<Box<PendingChange>>,
 }
 
-impl<T: Guarded> Responder<T> {
+impl<T: Handled> Responder<T> {
     /// Whether the guard has something to add to the response.
     pub(super) const fn is_amended(&self) -> bool {
         self.amendment.is_some()
     }
 
-    /// Where the handler notes the values that it changes.
-    pub(super) fn transitions(&self) -> Transitions {
-        self.change.as_ref().map(|change| change.transitions.clone()).unwrap_or_default()
+    pub(super) fn transitions(&self) -> Option<Transitions> {
+        self.change.as_ref().map(|change| change.transitions.clone())
     }
 
-    pub(super) fn reply(self, mut response: T::Response) -> Outcome {
+    pub(super) fn reply(self, context: &RequestContext, mut response: T::Response) -> Outcome {
         if let Some(mut change) = self.change {
             change.event.errors = T::errors(&response);
         }
-        if let Some((amendment, access)) = self.amendment {
-            amendment(&mut response, &access);
+        if let Some(amendment) = self.amendment {
+            amendment(&mut response, &context.access);
         }
-        T::set_throttle(&mut response, throttling::time_ms(&self.throttle, &self.header));
-        reply(&self.header, &response)
+        T::set_throttle_time(&mut response, throttling::time_ms(&context.throttle, &context.header));
+        Outcome::of(encode_response(&context.header, &response))
     }
 }

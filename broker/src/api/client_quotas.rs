@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
 
+use loggos_protocol::acl::Operation::{AlterConfigs, DescribeConfigs};
+use loggos_protocol::acl::Resource;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_client_quotas_request::{EntryData, OpData};
 use loggos_protocol::kafka::messages::describe_client_quotas_request::ComponentData;
@@ -14,10 +15,11 @@ use loggos_protocol::kafka::messages::{
 };
 use loggos_protocol::quota::{CLIENT_ID, ClientEntity, EntityName, IP, QuotaType, Throttled, USER};
 
-use super::{Context, invalid_request, names, told};
+use super::audit::{Audited, failure};
+use super::guard::{Check, Verdict};
+use super::{RequestContext, invalid_request, names, told};
 use crate::config::Configs;
 use crate::controller::AdminError;
-use crate::security::audit::Transitions;
 
 /// The match types of a filter: a name, the default, or either.
 const EXACT: i8 = 0;
@@ -26,8 +28,19 @@ const ANY: i8 = 2;
 /// How far a whole number may be from one.
 const EPSILON: f64 = 1e-6;
 
+pub(super) fn guard_describe(
+    _: &DescribeClientQuotasRequest,
+    check: &mut Check<'_>,
+) -> Verdict<DescribeClientQuotasResponse> {
+    check.whole(DescribeConfigs, Resource::CLUSTER, |denial| {
+        DescribeClientQuotasResponse::default()
+            .with_error_code(denial.code)
+            .with_error_message(denial.message)
+    })
+}
+
 pub(super) async fn describe(
-    context: Arc<Context>,
+    context: &RequestContext,
     request: DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
     let (code, message) = told(validate_filter(&request.components));
@@ -91,14 +104,47 @@ fn selects(request: &DescribeClientQuotasRequest, entity: &ClientEntity) -> bool
     request.components.iter().all(matches) && (!request.strict || parts.len() == request.components.len())
 }
 
+pub(super) fn guard_alter(
+    request: &AlterClientQuotasRequest,
+    check: &mut Check<'_>,
+) -> Verdict<AlterClientQuotasResponse> {
+    check.whole(AlterConfigs, Resource::CLUSTER, |denial| {
+        let entries = request.entries.iter().map(|entry| {
+            result_for(entry).with_error_code(denial.code).with_error_message(denial.message.clone())
+        });
+        AlterClientQuotasResponse::default().with_entries(entries.collect())
+    })
+}
+
+impl Audited for AlterClientQuotasRequest {
+    fn actions(&self) -> Vec<String> {
+        let entries = self.entries.iter().filter(|_| !self.validate_only);
+        entries
+            .map(|entry| {
+                let keys: Vec<&str> = entry.ops.iter().map(|op| op.key.as_str()).collect();
+                entity_of(entry)
+                    .map_or_else(|why| why, |entity| format!("alter quotas of {entity}: {}", keys.join(", ")))
+            })
+            .collect()
+    }
+
+    fn errors(response: &AlterClientQuotasResponse) -> Vec<String> {
+        response
+            .entries
+            .iter()
+            .zip(1..)
+            .filter_map(|(result, number)| failure(&format!("action {number}"), result.error_code))
+            .collect()
+    }
+}
+
 pub(super) async fn alter(
-    context: Arc<Context>,
+    context: &RequestContext,
     request: AlterClientQuotasRequest,
-    log: Transitions,
 ) -> AlterClientQuotasResponse {
     let mut results = Vec::new();
     for entry in &request.entries {
-        let (code, message) = told(alter_entity(&context, entry, request.validate_only, &log).await);
+        let (code, message) = told(alter_entity(context, entry, request.validate_only).await);
         results
             .push(result_for(entry).with_error_code(code.raw()).with_error_message(names::optional(message)));
     }
@@ -106,10 +152,9 @@ pub(super) async fn alter(
 }
 
 async fn alter_entity(
-    context: &Context,
+    context: &RequestContext,
     entry: &EntryData,
     validate_only: bool,
-    log: &Transitions,
 ) -> Result<(), AdminError> {
     let entity = entity_of(entry).map_err(invalid_request)?;
     let mut values = BTreeMap::new();
@@ -126,7 +171,7 @@ async fn alter_entity(
         configs.extend(values.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))));
         Ok(())
     };
-    context.security.store.alter_entity(&entity, &change, log).await
+    context.security.store.alter_entity(&entity, &change, &context.transitions()).await
 }
 
 /// The value as Kafka stores it, or `None` for a removal.

@@ -1,15 +1,16 @@
 //! ConsumerGroupDescribe: a consumer group's epochs and members, what each has and is to have (KIP-848).
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::Describe;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::consumer_group_describe_response::{
     Assignment, DescribedGroup, Member, TopicPartitions,
 };
-use loggos_protocol::kafka::messages::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
+use loggos_protocol::kafka::messages::{self, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
 
-use super::{Context, names, operations};
+use super::guard::{Check, Denial, TOPIC_DENIED, Verdict, restrict, take_denied};
+use super::{RequestContext, names, operations};
 use crate::group::assignor::{Held, Topics};
 use crate::group::consumer::member::ConsumerMember;
 use crate::group::consumer::state::ConsumerState;
@@ -18,9 +19,38 @@ use crate::group::machine::Machine;
 /// The first version that tells which protocol a member speaks.
 const MEMBER_TYPES: i16 = 1;
 
+pub(super) fn guard(
+    request: &mut ConsumerGroupDescribeRequest,
+    check: &mut Check<'_>,
+) -> Verdict<ConsumerGroupDescribeResponse> {
+    let answer = |group: &messages::GroupId, Denial { code, message }: Denial| {
+        DescribedGroup::default()
+            .with_group_id(group.clone())
+            .with_error_code(code)
+            .with_error_message(message)
+    };
+    let denied = take_denied(&mut request.group_ids, |group| {
+        Some(answer(group, check.deny(Describe, Resource::group(group))?))
+    });
+    Verdict::amend(move |response: &mut ConsumerGroupDescribeResponse, access| {
+        for group in &mut response.groups {
+            restrict(&mut group.authorized_operations, access, Resource::group(&group.group_id));
+            let assignments =
+                group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
+            if assignments
+                .flat_map(|assignment| &assignment.topic_partitions)
+                .any(|topic| !access.allows(Describe, Resource::topic(&topic.topic_name)))
+            {
+                let message = Some(names::text("The group reads a topic that the client may not describe."));
+                *group = answer(&group.group_id, Denial { code: TOPIC_DENIED, message });
+            }
+        }
+        response.groups.extend(denied);
+    })
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
-    version: i16,
+    context: &RequestContext,
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
     let authorized = operations::if_asked(request.include_authorized_operations, operations::GROUP);
@@ -30,7 +60,7 @@ pub(super) async fn handle(
         let found = context.groups.describe(&GroupId::new(id.0.as_str())).await;
         let described = match found {
             Ok(found) => match found.machine {
-                Machine::Consumer(state) => describe(answer, &state, version),
+                Machine::Consumer(state) => describe(answer, &state, context.version()),
                 Machine::Classic(_) => {
                     let message = format!("Group {} is not a consumer group.", id.0);
                     answer

@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::acl::{Operation, Resource};
+use loggos_protocol::acl::Operation::{Describe, Read};
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{GroupId, MemberId, PartitionId, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
 use loggos_protocol::kafka::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 
-use super::{Context, Origin, names};
+use super::guard::{Check, Denial, Verdict};
+use super::{RequestContext, names};
 use crate::group::assignor::Held;
 use crate::group::event::{
     AWAY, ConsumerHeartbeat, Event, HeartbeatReply, JOINING, Refusal, Reply, TopicFilter,
@@ -21,21 +23,34 @@ use crate::security::Enforcement;
 /// The first version whose members draw their ids themselves.
 const OWN_IDS: i16 = 1;
 
+/// The group matches a member's regular expression only against the topics that the member may describe.
+pub(super) fn guard(
+    request: &ConsumerGroupHeartbeatRequest,
+    check: &mut Check<'_>,
+) -> Verdict<ConsumerGroupHeartbeatResponse> {
+    let mut topics = request.subscribed_topic_names.iter().flatten();
+    let denial = check
+        .deny(Read, Resource::group(&request.group_id))
+        .or_else(|| topics.find_map(|topic| check.deny_topic(Describe, topic)));
+    let Some(Denial { code, message }) = denial else { return Verdict::Pass };
+    Verdict::Refuse(
+        ConsumerGroupHeartbeatResponse::default().with_error_code(code).with_error_message(message),
+    )
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
-    version: i16,
-    origin: Origin,
+    context: &RequestContext,
     request: ConsumerGroupHeartbeatRequest,
 ) -> ConsumerGroupHeartbeatResponse {
     let group = GroupId::new(request.group_id.0.as_str());
-    if let Err(message) = check(&request, version) {
+    if let Err(message) = check(&request, context.version()) {
         return refused((ErrorCode::INVALID_REQUEST, message.to_owned()));
     }
-    let beat = beat(request, &origin);
+    let beat = beat(request, context);
     match context.groups.ask(&group, |waiting| Event::ConsumerHeartbeat(beat, waiting)).await {
         Ok(Reply::ConsumerHeartbeat(Ok(reply))) => answer(reply),
         Ok(Reply::ConsumerHeartbeat(Err((code, message)))) => {
-            origin.answered(code, format_args!("a member of group {:?} ({message})", group.as_str()));
+            context.log_error(code, format_args!("a member of group {:?} ({message})", group.as_str()));
             refused((code, message))
         }
         Ok(_) => refused((ErrorCode::UNKNOWN_SERVER_ERROR, "The group answered something else.".to_owned())),
@@ -89,13 +104,11 @@ fn check(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), &'
     }
 }
 
-fn beat(request: ConsumerGroupHeartbeatRequest, origin: &Origin) -> ConsumerHeartbeat {
-    let (client_id, client_host) = origin.id_and_host();
-    let authorized = (origin.access.enforcement() == Enforcement::On).then(|| {
-        let access = origin.access.clone();
-        TopicFilter(Arc::new(move |topic| {
-            access.allows(Operation::Describe, Resource::topic(topic.as_str()))
-        }))
+fn beat(request: ConsumerGroupHeartbeatRequest, context: &RequestContext) -> ConsumerHeartbeat {
+    let (client_id, client_host) = context.client_id_and_host();
+    let authorized = (context.access.enforcement() == Enforcement::On).then(|| {
+        let access = context.access.clone();
+        TopicFilter(Arc::new(move |topic| access.allows(Describe, Resource::topic(topic.as_str()))))
     });
     let member = match request.member_id.as_str() {
         "" => MemberId::new(uuid::Uuid::new_v4().to_string()),

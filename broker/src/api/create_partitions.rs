@@ -1,19 +1,46 @@
 //! CreatePartitions: adds partitions to a topic (KIP-195).
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::Alter;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::create_partitions_request::CreatePartitionsTopic;
 use loggos_protocol::kafka::messages::create_partitions_response::CreatePartitionsTopicResult;
 use loggos_protocol::kafka::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
 
-use super::{Context, MutationQuota, names, patience, told};
+use super::audit::{Audited, failure};
+use super::guard::{Check, Denial, Verdict, take_denied};
+use super::{RequestContext, names, patience, told};
 use crate::controller::AdminError;
 
+pub(super) fn guard(
+    request: &mut CreatePartitionsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<CreatePartitionsResponse> {
+    let denied = take_denied(&mut request.topics, |topic| {
+        let Denial { code, message } = check.deny_topic(Alter, &topic.name)?;
+        Some(
+            CreatePartitionsTopicResult::default()
+                .with_name(topic.name.clone())
+                .with_error_code(code)
+                .with_error_message(message),
+        )
+    });
+    Verdict::append(denied, |response| &mut response.results)
+}
+
+impl Audited for CreatePartitionsRequest {
+    fn actions(&self) -> Vec<String> {
+        let topics = self.topics.iter().filter(|_| !self.validate_only);
+        topics.map(|topic| format!("grow topic {} to {} partitions", topic.name.0, topic.count)).collect()
+    }
+
+    fn errors(response: &CreatePartitionsResponse) -> Vec<String> {
+        response.results.iter().filter_map(|result| failure(&result.name, result.error_code)).collect()
+    }
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
-    quota: MutationQuota,
+    context: &RequestContext,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
     let mut results = Vec::with_capacity(request.topics.len());
@@ -30,7 +57,7 @@ pub(super) async fn handle(
         let before = context.metadata.view().topics.get(&name).map_or(0, |known| known.partitions.len());
         let done = if request.topics[at + 1..].iter().any(is_same) {
             Err(AdminError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."))
-        } else if let Err(error) = quota.check() {
+        } else if let Err(error) = context.check_mutation_quota() {
             Err(error)
         } else {
             context.admin.create_partitions(&name, topic.count, assigned, request.validate_only).await
@@ -38,7 +65,7 @@ pub(super) async fn handle(
         let (code, message) = told(done);
         if code.is_none() && !request.validate_only {
             let count = usize::try_from(topic.count).unwrap_or(0);
-            quota.charge(count.saturating_sub(before));
+            context.charge_mutations(count.saturating_sub(before));
             grown.push((name, count));
         }
         results.push(

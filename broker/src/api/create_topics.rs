@@ -1,8 +1,9 @@
 //! CreateTopics: written to the registry; answered when this broker's own view and partitions show it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use loggos_protocol::acl::Operation::{Create, DescribeConfigs};
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::create_topics_request::CreatableTopic;
@@ -10,19 +11,52 @@ use loggos_protocol::kafka::messages::create_topics_response::{CreatableTopicCon
 use loggos_protocol::kafka::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use loggos_registry::NewTopic;
 
-use super::{Context, MutationQuota, names, patience};
+use super::audit::{Audited, failure};
+use super::guard::{Check, Denial, TOPIC_DENIED, Verdict, take_denied};
+use super::{Context, RequestContext, names, patience};
 use crate::config::{Configs, TOPIC_KEYS};
 use crate::controller::{AdminError, Placement, TopicSpec};
 
 /// The first version that tells the new topic's configs.
 const CONFIGS: i16 = 5;
 
-pub(super) async fn handle(
-    context: Arc<Context>,
-    quota: MutationQuota,
-    version: i16,
-    request: CreateTopicsRequest,
-) -> CreateTopicsResponse {
+pub(super) fn guard(
+    request: &mut CreateTopicsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<CreateTopicsResponse> {
+    let denied = take_denied(&mut request.topics, |topic| {
+        let Denial { code, message } = check.deny_topic_and_cluster(Create, &topic.name)?;
+        Some(
+            CreatableTopicResult::default()
+                .with_name(topic.name.clone())
+                .with_error_code(code)
+                .with_error_message(message),
+        )
+    });
+    let has_configs = check.version >= CONFIGS;
+    Verdict::amend(move |response: &mut CreateTopicsResponse, access| {
+        for topic in &mut response.topics {
+            if has_configs && !access.allows(DescribeConfigs, Resource::topic(&topic.name)) {
+                (topic.configs, topic.topic_config_error_code) = (Some(Vec::new()), TOPIC_DENIED);
+                (topic.num_partitions, topic.replication_factor) = (-1, -1);
+            }
+        }
+        response.topics.extend(denied);
+    })
+}
+
+impl Audited for CreateTopicsRequest {
+    fn actions(&self) -> Vec<String> {
+        let topics = self.topics.iter().filter(|_| !self.validate_only);
+        topics.map(|topic| format!("create topic {}", topic.name.0)).collect()
+    }
+
+    fn errors(response: &CreateTopicsResponse) -> Vec<String> {
+        response.topics.iter().filter_map(|result| failure(&result.name, result.error_code)).collect()
+    }
+}
+
+pub(super) async fn handle(context: &RequestContext, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let mut results = Vec::with_capacity(request.topics.len());
     let mut made = Vec::new();
     let mut mentions: BTreeMap<&str, usize> = BTreeMap::new();
@@ -32,13 +66,13 @@ pub(super) async fn handle(
         let result = if mentioned > 1 {
             Err(AdminError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."))
         } else {
-            create(&context, &quota, topic, request.validate_only).await
+            create(context, topic, request.validate_only).await
         };
         if result.is_ok() && !request.validate_only {
             made.push(names::topic(&topic.name));
         }
-        let described = described(&context, topic, result);
-        results.push(if version >= CONFIGS { described } else { described.with_configs(None) });
+        let described = described(context, topic, result);
+        results.push(if context.version() >= CONFIGS { described } else { described.with_configs(None) });
     }
     let all = |view: &crate::metadata::View| made.iter().all(|name| view.topics.contains_key(name));
     if !made.is_empty() && !context.settled(patience(request.timeout_ms), all).await {
@@ -51,8 +85,7 @@ pub(super) async fn handle(
 }
 
 async fn create(
-    context: &Context,
-    quota: &MutationQuota,
+    context: &RequestContext,
     topic: &CreatableTopic,
     validate_only: bool,
 ) -> Result<NewTopic, AdminError> {
@@ -87,9 +120,9 @@ async fn create(
     let spec = TopicSpec { name: names::topic(&topic.name), placement, configs, is_internal: false };
     let checked = context.admin.check_topic(&spec).await?;
     if !validate_only {
-        quota.check()?;
+        context.check_mutation_quota()?;
         context.admin.create_topic(&checked).await?;
-        quota.charge(checked.replicas.len());
+        context.charge_mutations(checked.replicas.len());
         tracing::info!(topic = %checked.name, partitions = checked.replicas.len(), "topic created");
     }
     Ok(checked)

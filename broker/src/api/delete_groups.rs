@@ -1,14 +1,37 @@
 //! DeleteGroups: groups without members go, with their offsets.
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::Delete;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::messages::delete_groups_response::DeletableGroupResult;
 use loggos_protocol::kafka::messages::{DeleteGroupsRequest, DeleteGroupsResponse};
 
-use super::Context;
+use super::RequestContext;
+use super::audit::{Audited, failure};
+use super::guard::{Check, Verdict, take_denied};
 
-pub(super) async fn handle(context: Arc<Context>, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
+pub(super) fn guard(
+    request: &mut DeleteGroupsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<DeleteGroupsResponse> {
+    let denied = take_denied(&mut request.groups_names, |group| {
+        let code = check.deny(Delete, Resource::group(group))?.code;
+        Some(DeletableGroupResult::default().with_group_id(group.clone()).with_error_code(code))
+    });
+    Verdict::append(denied, |response| &mut response.results)
+}
+
+impl Audited for DeleteGroupsRequest {
+    fn actions(&self) -> Vec<String> {
+        self.groups_names.iter().map(|group| format!("delete group {}", group.0)).collect()
+    }
+
+    fn errors(response: &DeleteGroupsResponse) -> Vec<String> {
+        response.results.iter().filter_map(|result| failure(&result.group_id, result.error_code)).collect()
+    }
+}
+
+pub(super) async fn handle(context: &RequestContext, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
     let mut results = Vec::with_capacity(request.groups_names.len());
     for name in request.groups_names {
         let deleted = context.groups.delete(&GroupId::new(name.0.as_str())).await;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_protocol::acl::Operation::Delete;
 use loggos_protocol::ids::{Offset, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
@@ -13,8 +14,10 @@ use loggos_protocol::kafka::messages::delete_records_response::{
 use loggos_protocol::kafka::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use tokio::time::Instant;
 
+use super::audit::{Audited, failure};
+use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
-use super::{Context, names, patience};
+use super::{Context, RequestContext, names, patience};
 use crate::partition::Partition;
 
 /// Between two looks at the followers' log starts.
@@ -23,9 +26,49 @@ const POLL: Duration = Duration::from_millis(10);
 /// A partition with its leader's new log start.
 type Deleted = Result<(Arc<Partition>, Offset), ErrorCode>;
 
-pub(super) async fn handle(context: Arc<Context>, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
+pub(super) fn guard(
+    request: &mut DeleteRecordsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<DeleteRecordsResponse> {
+    let denied = take_denied(&mut request.topics, |topic| {
+        let code = check.deny_topic(Delete, &topic.name)?.code;
+        let failed = DeleteRecordsPartitionResult::default().with_error_code(code).with_low_watermark(-1);
+        let partitions =
+            topic.partitions.iter().map(|asked| failed.clone().with_partition_index(asked.partition_index));
+        Some(
+            DeleteRecordsTopicResult::default()
+                .with_name(topic.name.clone())
+                .with_partitions(partitions.collect()),
+        )
+    });
+    Verdict::append(denied, |response| &mut response.topics)
+}
+
+impl Audited for DeleteRecordsRequest {
+    fn actions(&self) -> Vec<String> {
+        let partitions = self
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|asked| (topic.name.as_str(), asked)));
+        partitions
+            .map(|(topic, asked)| {
+                format!("delete records of {topic:.249}-{} before {}", asked.partition_index, asked.offset)
+            })
+            .collect()
+    }
+
+    fn errors(response: &DeleteRecordsResponse) -> Vec<String> {
+        let topics = response.topics.iter().filter_map(|topic| {
+            topic.partitions.iter().find_map(|partition| failure(topic.name.as_str(), partition.error_code))
+        });
+        topics.collect()
+    }
+}
+
+pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
     let deadline = Instant::now() + patience(request.timeout_ms);
     // Each waits for the disk.
+    let context = Arc::clone(&context.broker);
     let work = move || {
         let topics = request.topics.into_iter().map(|topic| {
             let deleted: Vec<_> =

@@ -1,20 +1,59 @@
 //! DeleteTopics, by name or by id (KIP-516).
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::Delete;
 use loggos_protocol::ids::{TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::delete_topics_response::DeletableTopicResult;
-use loggos_protocol::kafka::messages::{DeleteTopicsRequest, DeleteTopicsResponse};
+use loggos_protocol::kafka::messages::{self, DeleteTopicsRequest, DeleteTopicsResponse};
 
-use super::{Context, MutationQuota, names, no_topic, patience, told};
+use super::audit::{Audited, failure};
+use super::guard::{Check, Denial, Verdict, take_denied};
+use super::{RequestContext, names, no_topic, patience, told};
 use crate::controller::AdminError;
 
-pub(super) async fn handle(
-    context: Arc<Context>,
-    quota: MutationQuota,
-    request: DeleteTopicsRequest,
-) -> DeleteTopicsResponse {
+pub(super) fn guard(
+    request: &mut DeleteTopicsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<DeleteTopicsResponse> {
+    let answer = |denial: Denial| {
+        DeletableTopicResult::default().with_error_code(denial.code).with_error_message(denial.message)
+    };
+    let mut denied = take_denied(&mut request.topic_names, |name| {
+        Some(answer(check.deny_topic_and_cluster(Delete, name)?).with_name(Some(name.clone())))
+    });
+    denied.extend(take_denied(&mut request.topics, |topic| {
+        let denial = match (&topic.name, check.topic_name(topic.topic_id)) {
+            (Some(name), _) => check.deny_topic_and_cluster(Delete, name)?,
+            // The message would reveal the name.
+            (None, Some(name)) => {
+                Denial { message: None, ..check.deny_topic_and_cluster(Delete, name.as_str())? }
+            }
+            (None, None) => Denial::UNKNOWN_ID,
+        };
+        Some(answer(denial).with_name(topic.name.clone()).with_topic_id(topic.topic_id))
+    }));
+    Verdict::append(denied, |response| &mut response.responses)
+}
+
+impl Audited for DeleteTopicsRequest {
+    fn actions(&self) -> Vec<String> {
+        let topics = self.topics.iter().map(|topic| name_or_id(topic.name.as_ref(), topic.topic_id));
+        let names = self.topic_names.iter().map(|name| name.to_string());
+        topics.chain(names).map(|topic| format!("delete topic {topic}")).collect()
+    }
+
+    fn errors(response: &DeleteTopicsResponse) -> Vec<String> {
+        response
+            .responses
+            .iter()
+            .filter_map(|result| {
+                failure(&name_or_id(result.name.as_ref(), result.topic_id), result.error_code)
+            })
+            .collect()
+    }
+}
+
+pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let view = context.metadata.view();
     let by_name = request.topic_names.iter().map(|name| (Some(names::topic(name)), None));
     let by_either = request.topics.iter().map(|topic| {
@@ -28,7 +67,7 @@ pub(super) async fn handle(
     for (name, id) in asked {
         let (code, message) = match &name {
             None => (ErrorCode::UNKNOWN_TOPIC_ID, None),
-            Some(name) => told(delete(&context, &quota, name, id).await),
+            Some(name) => told(delete(context, name, id).await),
         };
         let known = id.or_else(|| Some(view.topics.get(name.as_ref()?)?.id)).unwrap_or_default();
         results.push(
@@ -47,20 +86,19 @@ pub(super) async fn handle(
     DeleteTopicsResponse::default().with_responses(results)
 }
 
-async fn delete(
-    context: &Context,
-    quota: &MutationQuota,
-    name: &TopicName,
-    id: Option<TopicId>,
-) -> Result<(), AdminError> {
+async fn delete(context: &RequestContext, name: &TopicName, id: Option<TopicId>) -> Result<(), AdminError> {
     if !context.table.configs().flag("delete.topic.enable") {
         let message = "Topic deletion is disabled (delete.topic.enable=false).";
         return Err(AdminError::new(ErrorCode::TOPIC_DELETION_DISABLED, message));
     }
     let partitions = context.metadata.view().topics.get(name).ok_or_else(|| no_topic(name))?.partitions.len();
-    quota.check()?;
+    context.check_mutation_quota()?;
     context.admin.delete_topic(name, id).await?;
-    quota.charge(partitions);
+    context.charge_mutations(partitions);
     tracing::info!(topic = %name, "topic deleted");
     Ok(())
+}
+
+fn name_or_id(name: Option<&messages::TopicName>, id: uuid::Uuid) -> String {
+    name.map_or_else(|| format!("with id {}", TopicId::new(id)), |name| name.to_string())
 }

@@ -9,30 +9,35 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_cluster_response::DescribeClusterBroker;
 use loggos_protocol::kafka::messages::{DescribeClusterRequest, DescribeClusterResponse};
 
-use super::{Context, Origin, Reached, names, operations};
+use super::guard::{Check, Verdict, restrict};
+use super::{RequestContext, names, operations};
 
 /// The endpoints of brokers; those of controllers (2) are none of a client's business here.
 const BROKERS: i8 = 1;
 
+pub(super) fn guard(_: &DescribeClusterRequest, _: &mut Check<'_>) -> Verdict<DescribeClusterResponse> {
+    Verdict::amend(|response: &mut DescribeClusterResponse, access| {
+        restrict(&mut response.cluster_authorized_operations, access, Resource::CLUSTER);
+    })
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
-    client: Reached,
-    origin: Origin,
+    context: &RequestContext,
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
     let query = request.unknown_tagged_fields.get(&facts::TAG).and_then(|bytes| Query::from_bytes(bytes));
     let is_unsecured = request.unknown_tagged_fields.contains_key(&facts::UNSECURED_TAG)
         && context.trust.is_open_despite_flag();
-    let mut response = describe(&context, client, request);
+    let mut response = describe(context, request);
     response.unknown_tagged_fields.extend(is_unsecured.then(|| (facts::UNSECURED_TAG, bytes::Bytes::new())));
     let Some(query) = query else { return response };
-    let may_describe =
-        Box::new(move |resource: Resource<'_>| origin.access.allows(Operation::Describe, resource));
+    let access = context.access.clone();
+    let may_describe = Box::new(move |resource: Resource<'_>| access.allows(Operation::Describe, resource));
     let facts = Arc::clone(&context.facts).answer(query, may_describe).await;
     response.with_unknown_tagged_field(facts::TAG, facts.to_bytes())
 }
 
-fn describe(context: &Context, client: Reached, request: DescribeClusterRequest) -> DescribeClusterResponse {
+fn describe(context: &RequestContext, request: DescribeClusterRequest) -> DescribeClusterResponse {
     let view = context.metadata.view();
     let answer = DescribeClusterResponse::default()
         .with_endpoint_type(request.endpoint_type)
@@ -47,8 +52,11 @@ fn describe(context: &Context, client: Reached, request: DescribeClusterRequest)
             .with_error_code(ErrorCode::UNSUPPORTED_ENDPOINT_TYPE.raw())
             .with_error_message(Some(names::text("There are no endpoints but those of brokers.")));
     }
-    let brokers =
-        view.brokers.iter().filter_map(|(id, broker)| context.tell(client, *id, broker)).map(|told| {
+    let brokers = view
+        .brokers
+        .iter()
+        .filter_map(|(id, broker)| context.tell(context.connection.reached, *id, broker))
+        .map(|told| {
             DescribeClusterBroker::default()
                 .with_broker_id(told.id)
                 .with_host(told.host)

@@ -1,7 +1,7 @@
 //! DescribeConfigs: each config with its value in force, where it comes from, and what else was said (KIP-226).
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::DescribeConfigs;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
@@ -10,14 +10,14 @@ use loggos_protocol::kafka::messages::describe_configs_response::{
 };
 use loggos_protocol::kafka::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
-use super::{Context, Reached, names, no_topic};
+use super::guard::{Check, Denial, Verdict, take_denied};
+use super::{Context, Reached, RequestContext, names, no_topic};
 use crate::config::{
     BROKER_KEYS, BrokerConfigs, Candidate, Configs, KEPT_KEYS, Key, LISTENER_KEYS, PLACE_KEYS, Set, Source,
     TOPIC_KEYS, TopicConfig, broker_key, is_sensitive, scope,
 };
 use crate::controller::AdminError;
 use crate::listeners::ListenerSpec;
-use crate::listeners::address::shown;
 use crate::security::{AUTHORIZER_CONFIG, STANDARD_AUTHORIZER};
 
 /// The resource is a topic.
@@ -40,9 +40,21 @@ const GROUP_CONFIGS: [(&str, &str); 2] = [
     ("consumer.session.timeout.ms", "group.consumer.session.timeout.ms"),
 ];
 
+pub(super) fn guard(
+    request: &mut DescribeConfigsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<DescribeConfigsResponse> {
+    let denied = take_denied(&mut request.resources, |resource| {
+        let (kind, name) = (resource.resource_type, &resource.resource_name);
+        let Denial { code, message } = check.deny(DescribeConfigs, protected_by(kind, name))?;
+        let result = DescribeConfigsResult::default().with_error_code(code).with_error_message(message);
+        Some(result.with_resource_type(kind).with_resource_name(name.clone()))
+    });
+    Verdict::append(denied, |response| &mut response.results)
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
-    client: Reached,
+    context: &RequestContext,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
     let mut results = Vec::new();
@@ -52,9 +64,9 @@ pub(super) async fn handle(
             .with_resource_name(resource.resource_name.clone());
         let entries = match resource.resource_type {
             CLIENT_METRICS => {
-                super::telemetry::describe(&context, &resource.resource_name).await.map(of_subscription)
+                super::telemetry::describe(context, &resource.resource_name).await.map(of_subscription)
             }
-            _ => describe(&context, client, resource),
+            _ => describe(context, resource),
         };
         results.push(match entries {
             Ok(told) => {
@@ -83,8 +95,7 @@ struct ConfigEntry {
 }
 
 fn describe(
-    context: &Context,
-    client: Reached,
+    context: &RequestContext,
     resource: &DescribeConfigsResource,
 ) -> Result<Vec<ConfigEntry>, AdminError> {
     let name = resource.resource_name.as_str();
@@ -111,7 +122,7 @@ fn describe(
         )),
         BROKER => {
             let mut brokers = BrokerConfigs::clone(&brokers);
-            brokers.start.extend(place(context, client));
+            brokers.start.extend(place(context));
             if context.security.is_enforcing() && brokers.text(AUTHORIZER_CONFIG).is_empty() {
                 // Tools read this to learn whether ACLs count.
                 brokers.start.insert(AUTHORIZER_CONFIG.to_owned(), STANDARD_AUTHORIZER.to_owned());
@@ -208,7 +219,8 @@ fn place(context: &Context, client: Reached) -> Configs {
     say("listener.security.protocol.map", list(|one| Some(format!("{}:{}", one.name, one.protocol_name()))));
     if let Some(me) = view.brokers.get(&context.me) {
         let advertised = context.listeners.iter().enumerate().filter_map(|(listener, spec)| {
-            let address = client.address.filter(|_| listener == client.listener);
+            let local = context.connection.reached;
+            let address = local.address.filter(|_| listener == local.listener);
             let told = context.tell(Reached { address, listener }, context.me, me)?;
             Some(format!("{}://{}", spec.name, shown(&told.host, told.port.try_into().ok()?)))
         });
@@ -249,5 +261,25 @@ impl ConfigEntry {
             result.documentation = Some(names::text(self.key.doc));
         }
         result
+    }
+}
+
+/// Names a config resource in the audit log.
+pub(super) fn config_owner(resource_type: i8, name: &str) -> String {
+    match resource_type {
+        TOPIC => format!("topic {name}"),
+        GROUP => format!("group {name}"),
+        BROKER if name.is_empty() => "all brokers".to_owned(),
+        BROKER => format!("broker {name}"),
+        other => format!("{name} (resource type {other})"),
+    }
+}
+
+/// The resource whose ACLs protect a config resource: the cluster's for brokers, loggers and client metrics.
+pub(super) fn protected_by(resource_type: i8, name: &str) -> Resource<'_> {
+    match resource_type {
+        TOPIC => Resource::topic(name),
+        GROUP => Resource::group(name),
+        _ => Resource::CLUSTER,
     }
 }

@@ -1,14 +1,15 @@
 //! DescribeGroups: a classic group's state, its members, what each was given.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
+use loggos_protocol::acl::Operation::Describe;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use loggos_protocol::kafka::messages::{DescribeGroupsRequest, DescribeGroupsResponse};
 
-use super::{Context, names, operations};
+use super::guard::{Check, Verdict, restrict, take_denied};
+use super::{RequestContext, names, operations};
 use crate::group::classic::state::{Phase, State};
 use crate::group::machine::Machine;
 
@@ -17,11 +18,27 @@ const STATIC: i16 = 4;
 /// The first version that says what it didn't find (KIP-1043).
 const NOT_FOUND: i16 = 6;
 
+pub(super) fn guard(
+    request: &mut DescribeGroupsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<DescribeGroupsResponse> {
+    let denied = take_denied(&mut request.groups, |group| {
+        let code = check.deny(Describe, Resource::group(group))?.code;
+        Some(DescribedGroup::default().with_group_id(group.clone()).with_error_code(code))
+    });
+    Verdict::amend(move |response: &mut DescribeGroupsResponse, access| {
+        for group in &mut response.groups {
+            restrict(&mut group.authorized_operations, access, Resource::group(&group.group_id));
+        }
+        response.groups.extend(denied);
+    })
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
-    version: i16,
+    context: &RequestContext,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
+    let version = context.version();
     let authorized = operations::if_asked(request.include_authorized_operations, operations::GROUP);
     let mut groups = Vec::with_capacity(request.groups.len());
     for id in request.groups {

@@ -1,14 +1,32 @@
 //! DescribeProducers (KIP-664): the producers that a replica knows, with their open transactions.
 
+use loggos_protocol::acl::Operation::Read;
 use loggos_protocol::ids::{Offset, PartitionId, ProducerId};
 use loggos_protocol::kafka::messages::describe_producers_response::{self, PartitionResponse, TopicResponse};
 use loggos_protocol::kafka::messages::{DescribeProducersRequest, DescribeProducersResponse};
 
+use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
-use super::{Context, names};
+use super::{RequestContext, names};
 use crate::log::ProducerState;
 
-pub(super) fn handle(context: &Context, request: DescribeProducersRequest) -> DescribeProducersResponse {
+pub(super) fn guard(
+    request: &mut DescribeProducersRequest,
+    check: &mut Check<'_>,
+) -> Verdict<DescribeProducersResponse> {
+    let denied = take_denied(&mut request.topics, |topic| {
+        let failed = PartitionResponse::default().with_error_code(check.deny_topic(Read, &topic.name)?.code);
+        let partitions =
+            topic.partition_indexes.iter().map(|index| failed.clone().with_partition_index(*index));
+        Some(TopicResponse::default().with_name(topic.name.clone()).with_partitions(partitions.collect()))
+    });
+    Verdict::append(denied, |response| &mut response.topics)
+}
+
+pub(super) fn handle(
+    context: &RequestContext,
+    request: DescribeProducersRequest,
+) -> DescribeProducersResponse {
     let topics = request.topics.into_iter().map(|mut topic| {
         let name = names::topic(&topic.name);
         topic.partition_indexes.sort_unstable();

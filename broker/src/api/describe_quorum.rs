@@ -1,8 +1,8 @@
 //! DescribeQuorum (KIP-595): the coordination servers, in the place of KRaft's controllers. Ids are those of the ensemble,
 //! not of brokers; offsets are zxids; what a server doesn't tell is -1.
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::Describe;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::Zxid;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_quorum_response::{
@@ -12,16 +12,22 @@ use loggos_protocol::kafka::messages::{BrokerId, DescribeQuorumRequest, Describe
 use loggos_registry::clock;
 use loggos_registry::{Ensemble, EnsembleServer};
 
-use super::{Context, names};
+use super::guard::{Check, Verdict};
+use super::{RequestContext, names};
 
 /// The one topic that can be asked for, with partition 0.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 /// The first version that tells addresses.
 const NODES: i16 = 2;
 
+pub(super) fn guard(_: &DescribeQuorumRequest, check: &mut Check<'_>) -> Verdict<DescribeQuorumResponse> {
+    check.whole(Describe, Resource::CLUSTER, |denial| {
+        DescribeQuorumResponse::default().with_error_code(denial.code).with_error_message(denial.message)
+    })
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
-    version: i16,
+    context: &RequestContext,
     request: DescribeQuorumRequest,
 ) -> DescribeQuorumResponse {
     let Ok(ensemble) = context.registry.ensemble().await else {
@@ -35,7 +41,7 @@ pub(super) async fn handle(
             });
         TopicData::default().with_topic_name(topic.topic_name.clone()).with_partitions(partitions.collect())
     });
-    let nodes = ensemble.servers.iter().filter(|_| version >= NODES).map(|server| {
+    let nodes = ensemble.servers.iter().filter(|_| context.version() >= NODES).map(|server| {
         let listeners = server.address.iter().map(|(host, port)| {
             Listener::default()
                 .with_name(names::text("COORDINATOR"))

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use loggos_protocol::acl::{Operation, Resource};
+use loggos_protocol::acl::Operation::Describe;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_topic_partitions_response::{
@@ -10,16 +11,32 @@ use loggos_protocol::kafka::messages::describe_topic_partitions_response::{
 };
 use loggos_protocol::kafka::messages::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
 
-use super::{Context, metadata, names, operations};
+use super::guard::{Check, Verdict, restrict};
+use super::{RequestContext, metadata, names, operations};
 use crate::metadata::{PartitionView, View};
-use crate::security::{Access, audit};
+use crate::security::audit;
 
 /// Partitions in one answer at most: Kafka's default for `max.request.partition.size.limit`.
 const PAGE_MAX: i32 = 2000;
 
+/// The handler leaves denied topics out itself, because they must not count towards a page or become its cursor.
+pub(super) fn guard(
+    request: &DescribeTopicPartitionsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<DescribeTopicPartitionsResponse> {
+    for topic in &request.topics {
+        check.deny_topic(Describe, &topic.name);
+    }
+    Verdict::amend(|response: &mut DescribeTopicPartitionsResponse, access| {
+        for topic in &mut response.topics {
+            let Some(name) = &topic.name else { continue };
+            restrict(&mut topic.topic_authorized_operations, access, Resource::topic(name));
+        }
+    })
+}
+
 pub(super) fn handle(
-    context: &Context,
-    access: &Access,
+    context: &RequestContext,
     request: DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
     let view = context.metadata.view();
@@ -34,7 +51,7 @@ pub(super) fn handle(
         return response
             .with_topics(wanted.iter().map(|name| entry(name, ErrorCode::INVALID_REQUEST)).collect());
     }
-    let is_visible = |name: &&TopicName| access.allows(Operation::Describe, Resource::topic(name.as_str()));
+    let is_visible = |name: &&TopicName| context.access.allows(Describe, Resource::topic(name.as_str()));
     if wanted.is_empty() {
         wanted.extend(view.topics.keys().filter(is_visible).cloned());
     }

@@ -1,22 +1,39 @@
 //! DescribeTransactions: the state of transactional ids, with the partitions that have no marker yet (KIP-664).
 
-use std::sync::Arc;
-
 use futures::StreamExt;
+use loggos_protocol::acl::Operation::Describe;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::kafka::messages::describe_transactions_response::{TopicData, TransactionState};
 use loggos_protocol::kafka::messages::{self, DescribeTransactionsRequest, DescribeTransactionsResponse};
 
-use super::{Context, names};
+use super::guard::{Check, Verdict, take_denied};
+use super::{Context, RequestContext, names};
 
 /// Ids that are looked up at the same time.
 const AT_ONCE: usize = 256;
 
+pub(super) fn guard(
+    request: &mut DescribeTransactionsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<DescribeTransactionsResponse> {
+    let denied = take_denied(&mut request.transactional_ids, |id| {
+        let code = check.deny(Describe, Resource::transactional_id(id))?.code;
+        Some(TransactionState::default().with_transactional_id(id.clone()).with_error_code(code))
+    });
+    Verdict::amend(move |response: &mut DescribeTransactionsResponse, access| {
+        for state in &mut response.transaction_states {
+            state.topics.retain(|topic| access.allows(Describe, Resource::topic(&topic.topic)));
+        }
+        response.transaction_states.extend(denied);
+    })
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
+    context: &RequestContext,
     request: DescribeTransactionsRequest,
 ) -> DescribeTransactionsResponse {
-    let states = futures::stream::iter(request.transactional_ids).map(|id| describe(&context, id));
+    let states = futures::stream::iter(request.transactional_ids).map(|id| describe(context, id));
     DescribeTransactionsResponse::default().with_transaction_states(states.buffered(AT_ONCE).collect().await)
 }
 

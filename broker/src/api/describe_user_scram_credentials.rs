@@ -1,8 +1,9 @@
 //! DescribeUserScramCredentials: each user's mechanisms and iteration counts (KIP-554).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use loggos_protocol::acl::Operation::Describe;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_user_scram_credentials_response::{
     CredentialInfo, DescribeUserScramCredentialsResult as UserResult,
@@ -12,12 +13,24 @@ use loggos_protocol::kafka::messages::{
 };
 use loggos_trust::sasl::scram::Hash;
 
-use super::{Context, names};
+use super::guard::{Check, Verdict};
+use super::{RequestContext, names};
 use crate::authentication::credential_in;
 use crate::config::Configs;
 
+pub(super) fn guard(
+    _: &DescribeUserScramCredentialsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<DescribeUserScramCredentialsResponse> {
+    check.whole(Describe, Resource::CLUSTER, |denial| {
+        DescribeUserScramCredentialsResponse::default()
+            .with_error_code(denial.code)
+            .with_error_message(denial.message)
+    })
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
+    context: &RequestContext,
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
     let store = &context.security.store;

@@ -1,27 +1,65 @@
 //! ElectLeaders (KIP-183, KIP-460): preferred replicas lead again, or any replica where none in sync is left.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use loggos_protocol::acl::Operation::Alter;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::PartitionId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use loggos_protocol::kafka::messages::{ElectLeadersRequest, ElectLeadersResponse};
 
-use super::{Context, names, told};
+use super::audit::{Audited, failure};
+use super::guard::{Check, Verdict};
+use super::{RequestContext, names, told};
 use crate::controller::Named;
 
 /// Kafka's numbers of the kinds of elections.
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
-pub(super) async fn handle(
-    context: Arc<Context>,
-    version: i16,
-    request: ElectLeadersRequest,
-) -> ElectLeadersResponse {
+pub(super) fn guard(request: &ElectLeadersRequest, check: &mut Check<'_>) -> Verdict<ElectLeadersResponse> {
+    let has_code = check.version > 0;
+    check.whole(Alter, Resource::CLUSTER, |denial| {
+        let failed = PartitionResult::default().with_error_code(denial.code);
+        let topics = request.topic_partitions.iter().flatten().map(|topic| {
+            let partitions = topic.partitions.iter().map(|index| failed.clone().with_partition_id(*index));
+            ReplicaElectionResult::default()
+                .with_topic(topic.topic.clone())
+                .with_partition_result(partitions.collect())
+        });
+        ElectLeadersResponse::default()
+            .with_error_code(if has_code { denial.code } else { 0 })
+            .with_replica_election_results(topics.collect())
+    })
+}
+
+impl Audited for ElectLeadersRequest {
+    fn actions(&self) -> Vec<String> {
+        let kind = if self.election_type == 0 { "preferred" } else { "unclean" };
+        let Some(topics) = &self.topic_partitions else {
+            return vec![format!("elect {kind} leaders of all partitions")];
+        };
+        topics
+            .iter()
+            .map(|topic| format!("elect {kind} leaders of {} {:?}", topic.topic.0, topic.partitions))
+            .collect()
+    }
+
+    fn errors(response: &ElectLeadersResponse) -> Vec<String> {
+        let topics = response.replica_election_results.iter().filter_map(|topic| {
+            topic
+                .partition_result
+                .iter()
+                .find_map(|partition| failure(topic.topic.as_str(), partition.error_code))
+        });
+        topics.chain(failure("request", response.error_code)).collect()
+    }
+}
+
+pub(super) async fn handle(context: &RequestContext, request: ElectLeadersRequest) -> ElectLeadersResponse {
     // Before version 1 there was one kind.
-    let kind = if version == 0 { PREFERRED } else { request.election_type };
+    let kind = if context.version() == 0 { PREFERRED } else { request.election_type };
     if !matches!(kind, PREFERRED | UNCLEAN) {
         return ElectLeadersResponse::default().with_error_code(ErrorCode::INVALID_REQUEST.raw());
     }

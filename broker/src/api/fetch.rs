@@ -5,21 +5,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_protocol::acl::{Operation, Resource};
+use loggos_protocol::acl::Operation::{ClusterAction, Read};
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::corruption::REPAIR_TAG;
 use loggos_protocol::kafka::fetch_response::{
     FetchAnswer, FetchedPartition, FetchedTopic, Transactions, encode_fetch_with_transactions,
 };
-use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_response::NodeEndpoint;
+use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 use loggos_protocol::kafka::{ErrorCode, RequestHeader};
 use loggos_protocol::quota::QuotaType;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::fetch_session::{Member, MemberKey, Session, Sessions, Wanted};
-use super::{Answer, Call, Context, Outcome, READ_COMMITTED, Stopped, leader_hints, names, throttling};
+use super::fetch_session::{FetchSessions, Member, MemberKey, Session, Wanted};
+use super::guard::{Check, Verdict};
+use super::{
+    Answer, Call, Context, Outcome, READ_COMMITTED, RequestContext, Stopped, leader_hints, names, throttling,
+};
 use crate::log::LogSlice;
 use crate::partition::{self, Asker, Partition};
 use crate::refusal_log::{self, Kind, Reason};
@@ -58,39 +62,40 @@ struct Found {
     records: Option<LogSlice>,
 }
 
-pub(super) fn begin(
-    context: Arc<Context>,
-    sessions: Arc<Sessions>,
-    request: Call<'_>,
-) -> Result<Answer, Stopped> {
+/// Only reports. A session outlives the request that names its topics, so `fetch` authorizes each read itself.
+pub(super) fn guard(request: &FetchRequest, check: &mut Check<'_>) -> Verdict<FetchResponse> {
+    if request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0 {
+        check.deny(ClusterAction, Resource::CLUSTER);
+        return Verdict::Pass;
+    }
+    for topic in &request.topics {
+        if check.version < TOPIC_IDS {
+            check.deny_topic(Read, &topic.topic);
+        } else if let Some(name) = check.topic_name(topic.topic_id) {
+            check.deny_topic(Read, name.as_str());
+        }
+    }
+    Verdict::Pass
+}
+
+pub(super) fn begin(call: &Call<'_>) -> Result<Answer, Stopped> {
     let arrived = Instant::now();
-    let (body, _) = request.admit::<FetchRequest>()?;
-    let header = request.header.clone();
-    let is_broker = matches!(asker_of(&header, &body, false), Asker::Follower(..) | Asker::Repairer);
-    let throttle = if is_broker { Throttle::default() } else { request.throttle.clone() };
-    let client = Client { sessions, access: request.access.clone(), throttle };
+    let (body, _) = call.admit::<FetchRequest>()?;
+    let mut context = call.context.clone();
+    let is_broker = matches!(asker_of(&context.header, &body, false), Asker::Follower(..) | Asker::Repairer);
+    if is_broker {
+        context.throttle = Throttle::default();
+    }
     Ok(Answer::later(async move {
-        let outcome = handle(&context, &client, &header, body, arrived).await;
-        throttling::stamp_fetch(&client.throttle, &header, outcome)
+        let outcome = handle(&context, body, arrived).await;
+        throttling::stamp_fetch(&context.throttle, &context.header, outcome)
     }))
 }
 
-/// The sender's connection, rights and quotas.
-struct Client {
-    sessions: Arc<Sessions>,
-    access: Access,
-    throttle: Throttle,
-}
-
-async fn handle(
-    context: &Context,
-    Client { sessions, access, throttle }: &Client,
-    header: &RequestHeader,
-    body: FetchRequest,
-    arrived: Instant,
-) -> Outcome {
-    let session = match check_replica(context, sessions, header, &body) {
-        Ok(()) => session_for(sessions, header, &body).await,
+async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) -> Outcome {
+    let RequestContext { connection, header, access, throttle, .. } = context;
+    let session = match check_replica(context, &body) {
+        Ok(()) => session_for(&connection.fetch_sessions, header, &body).await,
         Err(error) if header.version < TOP_LEVEL_ERROR => return Outcome::Close(error.to_string()),
         Err(error) => Err(error),
     };
@@ -111,7 +116,7 @@ async fn handle(
         context.table.fencing().follower_fetched(follower, loggos_registry::clock::moment());
         session.repeat(follower, arrived.into_std());
     } else {
-        sessions.client.fetches(
+        connection.client.fetches(
             arrived.into_std(),
             body.isolation_level == READ_COMMITTED,
             session.due_positions(),
@@ -152,7 +157,7 @@ async fn handle(
     }
     count_traffic(&session, &found);
     let leaders = found.values().filter_map(|one| Some(one.leader?.0));
-    let endpoints = leader_hints::endpoints(context, sessions.reached(), leaders, |told| {
+    let endpoints = leader_hints::endpoints(context, leaders, |told| {
         NodeEndpoint::default()
             .with_node_id(told.id)
             .with_host(told.host)
@@ -185,7 +190,7 @@ struct Limits {
 }
 
 async fn session_for(
-    sessions: &Sessions,
+    sessions: &FetchSessions,
     header: &RequestHeader,
     body: &FetchRequest,
 ) -> Result<Arc<Mutex<Session>>, ErrorCode> {
@@ -254,13 +259,8 @@ fn look_up(context: &Context, session: &mut Session, wanted: Wanted) {
 
 /// A replica's fetch passes and moves the high watermark, so only a broker may send one. The exception is a live broker of a
 /// version that can't prove it.
-fn check_replica(
-    context: &Context,
-    sessions: &Sessions,
-    header: &RequestHeader,
-    body: &FetchRequest,
-) -> Result<(), ErrorCode> {
-    let id = match asker_of(header, body, false) {
+fn check_replica(context: &RequestContext, body: &FetchRequest) -> Result<(), ErrorCode> {
+    let id = match asker_of(&context.header, body, false) {
         Asker::Follower(id, _) => id,
         Asker::Repairer => BrokerId::new(DEBUGGER),
         Asker::Consumer | Asker::NearConsumer => return Ok(()),
@@ -268,14 +268,14 @@ fn check_replica(
     let is_older = || {
         context.metadata.view().brokers.get(&id).is_some_and(|broker| broker.endpoints.token_digest.is_none())
     };
-    if sessions.identity().principal == Principal::Server || is_older() {
+    if context.connection.identity().principal == Principal::Server || is_older() {
         return Ok(());
     }
     let (code, remedy) =
         (ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "only live brokers may; a consumer's replica id is -1");
     let reason =
         Reason::new(Kind::Answer(code.raw()), format_args!("{code} for a fetch as replica {id}"), remedy);
-    refusal_log::tell(sessions.peer(), header.client_id.as_deref(), &reason);
+    refusal_log::tell(context.connection.peer, context.header.client_id.as_deref(), &reason);
     Err(code)
 }
 
@@ -507,11 +507,9 @@ fn keep_whole_batches(session: &Session, found: &mut BTreeMap<MemberKey, Found>)
 
 /// Authorizes one read, so that a revoked ACL also stops a session or a fetch that is waiting.
 fn may_read(context: &Context, wanted: &Wanted, partition: Option<&Partition>, limits: &Limits) -> bool {
-    let allows = |topic: &TopicName| limits.access.allows(Operation::Read, Resource::topic(topic.as_str()));
+    let allows = |topic: &TopicName| limits.access.allows(Read, Resource::topic(topic.as_str()));
     match (limits.asker, partition) {
-        (Asker::Follower(..) | Asker::Repairer, _) => {
-            limits.access.allows(Operation::ClusterAction, Resource::CLUSTER)
-        }
+        (Asker::Follower(..) | Asker::Repairer, _) => limits.access.allows(ClusterAction, Resource::CLUSTER),
         (_, Some(partition)) => allows(partition.topic()),
         _ if wanted.topic_id == TopicId::NONE => allows(&wanted.topic),
         _ => context.metadata.view().names.get(&wanted.topic_id).is_none_or(allows),

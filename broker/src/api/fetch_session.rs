@@ -5,7 +5,6 @@
 //! moved, not what there is. Called by `fetch`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::SocketAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,15 +13,9 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, 
 use loggos_protocol::kafka::ErrorCode;
 use tokio::sync::Mutex;
 
-use super::Reached;
-use super::early_batches::EarlyBatches;
 use super::replicas::Topic;
-use super::request_order::RequestOrder;
-use crate::facts::clients::Client;
-use crate::group::Presence;
 use crate::partition::Partition;
 use crate::partition::waiters::FetchWatch;
-use crate::security::{Identity, Throttle};
 
 /// Sessions of one connection: clients have one.
 const SESSIONS_MAX: usize = 4;
@@ -239,72 +232,13 @@ impl Session {
     }
 }
 
-/// A connection's sessions, and who is at its other end.
-pub struct Sessions {
+/// The fetch sessions of one connection.
+#[derive(Default)]
+pub(super) struct FetchSessions {
     open: Mutex<Vec<Arc<Mutex<Session>>>>,
-    peer: SocketAddr,
-    reached: Reached,
-    presence: Presence,
-    identity: parking_lot::Mutex<Arc<Identity>>,
-    pub(super) throttle: parking_lot::Mutex<Throttle>,
-    pub(super) client: Arc<Client>,
-    pub(super) order: RequestOrder,
-    pub(super) early_batches: parking_lot::Mutex<EarlyBatches>,
 }
 
-impl Drop for Sessions {
-    fn drop(&mut self) {
-        self.hang_up();
-    }
-}
-
-impl Sessions {
-    /// No sessions yet of a client at this address, that reached us by that one of ours.
-    pub fn of(peer: SocketAddr, reached: Reached) -> Self {
-        Self {
-            open: Mutex::default(),
-            peer,
-            reached,
-            presence: Presence::default(),
-            identity: parking_lot::Mutex::default(),
-            throttle: parking_lot::Mutex::default(),
-            client: Arc::default(),
-            order: RequestOrder::default(),
-            early_batches: parking_lot::Mutex::default(),
-        }
-    }
-
-    /// Who the client is.
-    pub fn identity(&self) -> Arc<Identity> {
-        Arc::clone(&self.identity.lock())
-    }
-
-    /// Sets who the client is, for the requests that begin from now on.
-    pub fn set_identity(&self, identity: Identity) {
-        self.client.set_user(identity.principal.to_string());
-        *self.identity.lock() = Arc::new(identity);
-    }
-
-    /// Where the client is.
-    pub(super) const fn peer(&self) -> SocketAddr {
-        self.peer
-    }
-
-    /// By which of our addresses it reached us.
-    pub(super) const fn reached(&self) -> Reached {
-        self.reached
-    }
-
-    /// The client has closed the connection.
-    pub fn hang_up(&self) {
-        self.presence.hang_up();
-    }
-
-    /// Whether it still waits for answers.
-    pub(super) fn presence(&self) -> Presence {
-        self.presence.clone()
-    }
-
+impl FetchSessions {
     /// Begins a session, whose id is the caller's draw; the oldest gives way.
     pub(super) async fn begin(&self, id: i32) -> Arc<Mutex<Session>> {
         let session = Arc::new(Mutex::new(Session::new(id)));

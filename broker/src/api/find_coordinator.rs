@@ -1,12 +1,15 @@
 //! FindCoordinator: which broker answers for a group or a transactional id. Their state is in the registry, so any can; all
 //! name the same one.
 
+use loggos_protocol::acl::Operation::{ClusterAction, Describe};
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{BrokerId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::find_coordinator_response::Coordinator;
 use loggos_protocol::kafka::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 
-use super::{Context, Origin, Reached, names};
+use super::guard::{Check, Denial, Verdict, take_denied};
+use super::{Context, RequestContext, names};
 use crate::group::ownership::runner::runner;
 
 /// The first version that asks for many at once.
@@ -16,21 +19,39 @@ const GROUP: i8 = 0;
 /// The key is a transactional id.
 const TRANSACTION: i8 = 1;
 
-pub(super) fn handle(
-    context: &Context,
-    (client, origin): (Reached, &Origin),
-    version: i16,
-    request: FindCoordinatorRequest,
-) -> FindCoordinatorResponse {
-    if let Some((code, reason)) = refusal(context, request.key_type) {
-        origin.refused(code, "the lookup of a coordinator", reason);
+pub(super) fn guard(
+    request: &mut FindCoordinatorRequest,
+    check: &mut Check<'_>,
+) -> Verdict<FindCoordinatorResponse> {
+    let (key_type, version) = (request.key_type, check.version);
+    let mut deny = |key: &str| match key_type {
+        GROUP => check.deny(Describe, Resource::group(key)),
+        TRANSACTION => check.deny(Describe, Resource::transactional_id(key)),
+        _ => check.deny(ClusterAction, Resource::CLUSTER),
+    };
+    if version < MANY {
+        let Some(Denial { code, message }) = deny(&request.key) else { return Verdict::Pass };
+        let nobody =
+            FindCoordinatorResponse::default().with_node_id(names::broker(BrokerId::NONE)).with_port(-1);
+        return Verdict::Refuse(nobody.with_error_code(code).with_error_message(message));
     }
-    if version >= MANY {
-        let found =
-            request.coordinator_keys.iter().map(|key| find(context, client, key.as_str(), request.key_type));
+    let denied = take_denied(&mut request.coordinator_keys, |key| {
+        let Denial { code, message } = deny(key)?;
+        let nobody = Coordinator::default().with_node_id(names::broker(BrokerId::NONE)).with_port(-1);
+        Some(nobody.with_key(key.clone()).with_error_code(code).with_error_message(message))
+    });
+    Verdict::append(denied, |response| &mut response.coordinators)
+}
+
+pub(super) fn handle(context: &RequestContext, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
+    if let Some((code, reason)) = refusal(context, request.key_type) {
+        context.log_error_with(code, "the lookup of a coordinator", reason);
+    }
+    if context.version() >= MANY {
+        let found = request.coordinator_keys.iter().map(|key| find(context, key.as_str(), request.key_type));
         return FindCoordinatorResponse::default().with_coordinators(found.collect());
     }
-    let found = find(context, client, request.key.as_str(), request.key_type);
+    let found = find(context, request.key.as_str(), request.key_type);
     FindCoordinatorResponse::default()
         .with_error_code(found.error_code)
         .with_error_message(found.error_message)
@@ -51,7 +72,7 @@ fn refusal(context: &Context, key_type: i8) -> Option<(ErrorCode, &'static str)>
     }
 }
 
-fn find(context: &Context, client: Reached, key: &str, key_type: i8) -> Coordinator {
+fn find(context: &RequestContext, key: &str, key_type: i8) -> Coordinator {
     let answer = Coordinator::default()
         .with_key(names::text(key))
         .with_node_id(names::broker(BrokerId::NONE))
@@ -65,7 +86,7 @@ fn find(context: &Context, client: Reached, key: &str, key_type: i8) -> Coordina
         _ => runner(view.brokers.keys().copied(), key),
     };
     let chosen = coordinator.and_then(|id| view.brokers.get_key_value(&id));
-    match chosen.and_then(|(id, broker)| context.tell(client, *id, broker)) {
+    match chosen.and_then(|(id, broker)| context.tell(context.connection.reached, *id, broker)) {
         Some(told) => answer.with_node_id(told.id).with_host(told.host).with_port(told.port),
         None => answer.with_error_code(ErrorCode::COORDINATOR_NOT_AVAILABLE.raw()),
     }

@@ -1,19 +1,22 @@
 //! Heartbeat: a member is alive, and hears whether the group is rebalancing.
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::Read;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{Generation, GroupId, MemberId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{HeartbeatRequest, HeartbeatResponse};
 
-use super::{Context, Origin};
+use super::RequestContext;
+use super::guard::{Check, Verdict};
 use crate::group::event::{Caller, Event, Reply};
 
-pub(super) async fn handle(
-    context: Arc<Context>,
-    origin: Origin,
-    request: HeartbeatRequest,
-) -> HeartbeatResponse {
+pub(super) fn guard(request: &HeartbeatRequest, check: &mut Check<'_>) -> Verdict<HeartbeatResponse> {
+    check.whole(Read, Resource::group(&request.group_id), |denial| {
+        HeartbeatResponse::default().with_error_code(denial.code)
+    })
+}
+
+pub(super) async fn handle(context: &RequestContext, request: HeartbeatRequest) -> HeartbeatResponse {
     let group = GroupId::new(request.group_id.0.as_str());
     let caller = Caller {
         member: MemberId::new(request.member_id.as_str()),
@@ -24,6 +27,6 @@ pub(super) async fn handle(
         Ok(Reply::Heartbeat(code)) | Err(code) => code,
         Ok(_) => ErrorCode::UNKNOWN_SERVER_ERROR,
     };
-    origin.answered(code, format_args!("a member of group {:?}", group.as_str()));
+    context.log_error(code, format_args!("a member of group {:?}", group.as_str()));
     HeartbeatResponse::default().with_error_code(code.raw())
 }

@@ -1,7 +1,6 @@
 //! IncrementalAlterConfigs: sets, deletes, appends to and takes from single configs (KIP-339).
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::AlterConfigs;
 use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
@@ -10,23 +9,63 @@ use loggos_protocol::kafka::messages::incremental_alter_configs_response::AlterC
 use loggos_protocol::kafka::messages::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
-use super::describe_configs::{BROKER, CLIENT_METRICS, TOPIC, without_configs};
-use super::{Context, names, told};
+use super::audit::{Audited, failure};
+use super::describe_configs::{BROKER, CLIENT_METRICS, TOPIC, config_owner, protected_by, without_configs};
+use super::guard::{Check, Denial, Verdict, take_denied};
+use super::{Context, RequestContext, names, told};
 use crate::config::change::Change;
 use crate::controller::{AdminError, Entity};
 
 /// The operation that needs no value.
 const DELETE: i8 = 1;
 
+pub(super) fn guard(
+    request: &mut IncrementalAlterConfigsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<IncrementalAlterConfigsResponse> {
+    let denied = take_denied(&mut request.resources, |resource| {
+        let (kind, name) = (resource.resource_type, &resource.resource_name);
+        let Denial { code, message } = check.deny(AlterConfigs, protected_by(kind, name))?;
+        let result =
+            AlterConfigsResourceResponse::default().with_error_code(code).with_error_message(message);
+        Some(result.with_resource_type(kind).with_resource_name(name.clone()))
+    });
+    Verdict::append(denied, |response| &mut response.responses)
+}
+
+impl Audited for IncrementalAlterConfigsRequest {
+    fn actions(&self) -> Vec<String> {
+        let resources = self.resources.iter().filter(|_| !self.validate_only);
+        resources
+            .map(|resource| {
+                let names: Vec<&str> = resource.configs.iter().map(|config| config.name.as_str()).collect();
+                format!(
+                    "alter configs of {}: {}",
+                    config_owner(resource.resource_type, &resource.resource_name),
+                    names.join(", ")
+                )
+            })
+            .collect()
+    }
+
+    fn errors(response: &IncrementalAlterConfigsResponse) -> Vec<String> {
+        response
+            .responses
+            .iter()
+            .filter_map(|result| failure(&result.resource_name, result.error_code))
+            .collect()
+    }
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
+    context: &RequestContext,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
     let mut responses = Vec::with_capacity(request.resources.len());
     let all: Vec<_> = request.resources.iter().map(|one| (one.resource_type, &one.resource_name)).collect();
     for resource in &request.resources {
         let done = match check_once(&all, &(resource.resource_type, &resource.resource_name)) {
-            Ok(()) => alter(&context, resource, request.validate_only).await,
+            Ok(()) => alter(context, resource, request.validate_only).await,
             refused => refused,
         };
         let (code, message) = told(done);

@@ -1,24 +1,37 @@
 //! InitProducerId: an id for an idempotent producer, or the next epoch of a transactional one (KIP-98, KIP-360).
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::{IdempotentWrite, Write};
+use loggos_protocol::acl::Resource;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{self, InitProducerIdRequest, InitProducerIdResponse};
 
-use super::Context;
-use super::transactional::ProducerCall;
+use super::guard::{Check, Denial, Verdict};
+use super::{Context, RequestContext};
 use crate::transaction::Producer;
 use crate::transaction::machine::{Init, Operation};
 
 /// The first version that knows `PRODUCER_FENCED`.
 const FENCED: i16 = 4;
 
+pub(super) fn guard(
+    request: &InitProducerIdRequest,
+    check: &mut Check<'_>,
+) -> Verdict<InitProducerIdResponse> {
+    let refusal = |denial: Denial| {
+        InitProducerIdResponse::default().with_error_code(denial.code).with_producer_epoch(-1)
+    };
+    match &request.transactional_id {
+        Some(id) => check.whole(Write, Resource::transactional_id(id), refusal),
+        None if check.access.is_granted_any_topic(Write) => Verdict::Pass,
+        None => check.whole(IdempotentWrite, Resource::CLUSTER, refusal),
+    }
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
-    call: ProducerCall,
+    context: &RequestContext,
     request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
-    let result = init(&context, &call, &request).await;
+    let result = init(context, &request).await;
     let producer = result.unwrap_or(Producer::NONE);
     InitProducerIdResponse::default()
         .with_error_code(result.err().unwrap_or_default().raw())
@@ -26,11 +39,7 @@ pub(super) async fn handle(
         .with_producer_epoch(producer.epoch.raw())
 }
 
-async fn init(
-    context: &Context,
-    call: &ProducerCall,
-    request: &InitProducerIdRequest,
-) -> Result<Producer, ErrorCode> {
+async fn init(context: &RequestContext, request: &InitProducerIdRequest) -> Result<Producer, ErrorCode> {
     let expected = match (request.producer_id.0, request.producer_epoch) {
         (-1, -1) => None,
         (-1, _) | (_, -1) => return Err(ErrorCode::INVALID_REQUEST),
@@ -40,10 +49,10 @@ async fn init(
     let timeout_ms = request.transaction_timeout_ms;
     let allowed = 1..=context.table.configs().number("transaction.max.timeout.ms");
     if !id.is_empty() && !allowed.contains(&i64::from(timeout_ms)) {
-        return Err(call.refuse(id, ErrorCode::INVALID_TRANSACTION_TIMEOUT));
+        return Err(context.log_transaction_error(id, ErrorCode::INVALID_TRANSACTION_TIMEOUT));
     }
     let init = Init { timeout_ms, expected, may_create: context.transactions.has_room() };
-    call.run(context, id, Operation::Init(init), FENCED).await
+    context.call_transaction_coordinator(id, Operation::Init(init), FENCED).await
 }
 
 /// A producer that numbers its batches anew gets a new id: its old one needs no fencing.

@@ -1,14 +1,16 @@
 //! JoinGroup: a member wants in, or comes again for a rebalance; answered when all have come (KIP-62, KIP-394).
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_protocol::acl::Operation::Read;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{GroupId, MemberId};
 use loggos_protocol::kafka::messages::join_group_response::JoinGroupResponseMember;
 use loggos_protocol::kafka::messages::{JoinGroupRequest, JoinGroupResponse};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
-use super::{Context, Origin, names};
+use super::guard::{Check, Verdict};
+use super::{RequestContext, names};
 use crate::group::event::{Event, Join, Joined, MemberInfo, Protocol, Reply};
 use crate::group::ownership::table::Groups;
 
@@ -21,13 +23,15 @@ const TYPES: i16 = 7;
 /// The first version whose leader may be told to leave the assignments as they are.
 const SKIPS: i16 = 9;
 
-pub(super) async fn handle(
-    context: Arc<Context>,
-    version: i16,
-    origin: Origin,
-    request: JoinGroupRequest,
-) -> JoinGroupResponse {
-    let (client_id, client_host) = origin.id_and_host();
+pub(super) fn guard(request: &JoinGroupRequest, check: &mut Check<'_>) -> Verdict<JoinGroupResponse> {
+    check.whole(Read, Resource::group(&request.group_id), |denial| {
+        JoinGroupResponse::default().with_error_code(denial.code)
+    })
+}
+
+pub(super) async fn handle(context: &RequestContext, request: JoinGroupRequest) -> JoinGroupResponse {
+    let version = context.version();
+    let (client_id, client_host) = context.client_id_and_host();
     let group = GroupId::new(request.group_id.0.as_str());
     let member = Some(request.member_id.as_str()).filter(|id| !id.is_empty()).map(MemberId::new);
     let session_timeout = millis(request.session_timeout_ms);
@@ -62,7 +66,7 @@ pub(super) async fn handle(
     };
     let offered: Vec<&str> = request.protocols.iter().map(|offered| offered.name.as_str()).collect();
     let (group, kind) = (group.as_str(), request.protocol_type.as_str());
-    origin.answered(
+    context.log_error(
         ErrorCode::new(response.error_code),
         format_args!("a member of group {group:?} ({kind}, strategies {offered:?}, session timeout {session_timeout:?})"),
     );

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch};
 
+use super::RequestContext;
 use super::addresses::Advertised;
-use super::{Context, Reached};
 use crate::partition::Partition;
 
 /// The leader, if it isn't `me`. Read from the partition's role, which can be newer than the view.
@@ -17,8 +17,7 @@ pub(super) fn successor(partition: &Partition, me: BrokerId) -> Option<(BrokerId
 
 /// The live ones of these leaders, each once, sorted by id; `endpoint` builds the response's own type.
 pub(super) fn endpoints<E>(
-    context: &Context,
-    client: Reached,
+    context: &RequestContext,
     successors: impl Iterator<Item = BrokerId>,
     endpoint: impl Fn(Advertised) -> E,
 ) -> Vec<E> {
@@ -29,6 +28,8 @@ pub(super) fn endpoints<E>(
     let view = context.metadata.view();
     named
         .into_iter()
-        .filter_map(|id| Some(endpoint(context.tell(client, id, view.brokers.get(&id)?)?)))
+        .filter_map(|id| {
+            Some(endpoint(context.tell(context.connection.reached, id, view.brokers.get(&id)?)?))
+        })
         .collect()
 }

@@ -1,23 +1,27 @@
 //! LeaveGroup: members go, one or many (KIP-345).
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::Read;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::leave_group_response::MemberResponse;
 use loggos_protocol::kafka::messages::{LeaveGroupRequest, LeaveGroupResponse};
 
-use super::{Context, names};
+use super::guard::{Check, Verdict};
+use super::{RequestContext, names};
 use crate::group::event::{Event, Leaver, Reply};
 
 /// The first version that names many.
 const MANY: i16 = 3;
 
-pub(super) async fn handle(
-    context: Arc<Context>,
-    version: i16,
-    request: LeaveGroupRequest,
-) -> LeaveGroupResponse {
+pub(super) fn guard(request: &LeaveGroupRequest, check: &mut Check<'_>) -> Verdict<LeaveGroupResponse> {
+    check.whole(Read, Resource::group(&request.group_id), |denial| {
+        LeaveGroupResponse::default().with_error_code(denial.code)
+    })
+}
+
+pub(super) async fn handle(context: &RequestContext, request: LeaveGroupRequest) -> LeaveGroupResponse {
+    let version = context.version();
     let group = GroupId::new(request.group_id.0.as_str());
     let leavers: Vec<Leaver> = if version >= MANY {
         let members = request.members.iter();

@@ -1,24 +1,33 @@
 //! ListConfigResources: topics, brokers and client metrics subscriptions (KIP-1142).
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::DescribeConfigs;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::list_config_resources_response::ConfigResource;
 use loggos_protocol::kafka::messages::{ListConfigResourcesRequest, ListConfigResourcesResponse};
 
 use super::describe_configs::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
-use super::{Context, names};
+use super::guard::{Check, Verdict};
+use super::{RequestContext, names};
 
 const TYPES: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
 
+pub(super) fn guard(
+    _: &ListConfigResourcesRequest,
+    check: &mut Check<'_>,
+) -> Verdict<ListConfigResourcesResponse> {
+    check.whole(DescribeConfigs, Resource::CLUSTER, |denial| {
+        ListConfigResourcesResponse::default().with_error_code(denial.code)
+    })
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
-    version: i16,
+    context: &RequestContext,
     request: ListConfigResourcesRequest,
 ) -> ListConfigResourcesResponse {
     let response = ListConfigResourcesResponse::default();
     let wanted: &[i8] = match request.resource_types.as_slice() {
-        _ if version == 0 => &[CLIENT_METRICS],
+        _ if context.version() == 0 => &[CLIENT_METRICS],
         [] => &TYPES,
         some => some,
     };

@@ -1,24 +1,31 @@
 //! ListGroups: the groups that this broker runs.
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::Describe;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::kafka::messages::list_groups_response::ListedGroup;
 use loggos_protocol::kafka::messages::{self, ListGroupsRequest, ListGroupsResponse};
 
 use loggos_protocol::kafka::StrBytes;
 
-use super::{Context, names};
+use super::guard::{Check, Verdict};
+use super::{RequestContext, names};
 use crate::group::record::Kind;
 
 /// The first version that tells states, and the first that tells types.
 const STATES: i16 = 4;
 const TYPES: i16 = 5;
 
-pub(super) async fn handle(
-    context: Arc<Context>,
-    version: i16,
-    request: ListGroupsRequest,
-) -> ListGroupsResponse {
+pub(super) fn guard(_: &ListGroupsRequest, check: &mut Check<'_>) -> Verdict<ListGroupsResponse> {
+    if check.access.allows(Describe, Resource::CLUSTER) {
+        return Verdict::Pass;
+    }
+    Verdict::amend(|response: &mut ListGroupsResponse, access| {
+        response.groups.retain(|group| access.allows(Describe, Resource::group(&group.group_id)));
+    })
+}
+
+pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest) -> ListGroupsResponse {
+    let version = context.version();
     let ids = match context.groups.ids().await {
         Ok(ids) => ids,
         Err(code) => return ListGroupsResponse::default().with_error_code(code.raw()),

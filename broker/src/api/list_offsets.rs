@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::list_offsets_request::ListOffsetsPartition;
@@ -10,8 +11,9 @@ use loggos_protocol::kafka::messages::list_offsets_response::{
 };
 use loggos_protocol::kafka::messages::{ListOffsetsRequest, ListOffsetsResponse};
 
+use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
-use super::{Context, READ_COMMITTED, names};
+use super::{READ_COMMITTED, RequestContext, names};
 use crate::log::{Log, LogError, TimedOffset};
 use crate::partition::{Partition, code_of};
 
@@ -30,13 +32,26 @@ const EARLIEST_LOCAL: i64 = -4;
 /// The last offset that was moved to another tier (KIP-1005): there is none.
 const LATEST_TIERED: i64 = -5;
 
-pub(super) async fn handle(
-    context: Arc<Context>,
-    version: i16,
-    request: ListOffsetsRequest,
-) -> ListOffsetsResponse {
+pub(super) fn guard(request: &mut ListOffsetsRequest, check: &mut Check<'_>) -> Verdict<ListOffsetsResponse> {
+    let denied = take_denied(&mut request.topics, |topic| {
+        let failed = ListOffsetsPartitionResponse::default()
+            .with_error_code(check.deny_topic(Describe, &topic.name)?.code);
+        let partitions =
+            topic.partitions.iter().map(|asked| failed.clone().with_partition_index(asked.partition_index));
+        Some(
+            ListOffsetsTopicResponse::default()
+                .with_name(topic.name.clone())
+                .with_partitions(partitions.collect()),
+        )
+    });
+    Verdict::append(denied, |response| &mut response.topics)
+}
+
+pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
+    let version = context.version();
     let read_committed = request.isolation_level == READ_COMMITTED;
     // A time is looked up in files: not on a thread of the network.
+    let context = Arc::clone(&context.broker);
     let work = move || {
         let topics = request.topics.iter().map(|topic| {
             let name = names::topic(&topic.name);

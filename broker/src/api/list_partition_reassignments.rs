@@ -1,5 +1,7 @@
 //! ListPartitionReassignments (KIP-455): the partitions that are moving.
 
+use loggos_protocol::acl::Operation::Describe;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 use loggos_protocol::kafka::messages::list_partition_reassignments_response::{
     OngoingPartitionReassignment, OngoingTopicReassignment,
@@ -8,10 +10,22 @@ use loggos_protocol::kafka::messages::{
     self, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
 
-use super::{Context, names};
+use super::guard::{Check, Verdict};
+use super::{RequestContext, names};
+
+pub(super) fn guard(
+    _: &ListPartitionReassignmentsRequest,
+    check: &mut Check<'_>,
+) -> Verdict<ListPartitionReassignmentsResponse> {
+    check.whole(Describe, Resource::CLUSTER, |denial| {
+        ListPartitionReassignmentsResponse::default()
+            .with_error_code(denial.code)
+            .with_error_message(denial.message)
+    })
+}
 
 pub(super) fn handle(
-    context: &Context,
+    context: &RequestContext,
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
     let wanted = |name: &TopicName, id: PartitionId| match &request.topics {

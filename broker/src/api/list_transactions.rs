@@ -2,8 +2,9 @@
 //! KIP-1152).
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
+use loggos_protocol::acl::Operation::Describe;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::list_transactions_response::TransactionState;
@@ -11,7 +12,8 @@ use loggos_protocol::kafka::messages::{self, ListTransactionsRequest, ListTransa
 use loggos_protocol::registry::transaction::TransactionRecord;
 use loggos_registry::clock;
 
-use super::{Context, names};
+use super::guard::{Check, Verdict};
+use super::{Context, RequestContext, names};
 use crate::group::consumer::state::whole_name_regex;
 
 /// The states that Kafka knows. No id here is ever in one of the last two.
@@ -26,14 +28,22 @@ const STATES: [&str; 8] = [
     "PrepareEpochFence",
 ];
 
+pub(super) fn guard(_: &ListTransactionsRequest, _: &mut Check<'_>) -> Verdict<ListTransactionsResponse> {
+    Verdict::amend(|response: &mut ListTransactionsResponse, access| {
+        response
+            .transaction_states
+            .retain(|state| access.allows(Describe, Resource::transactional_id(&state.transactional_id)));
+    })
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
+    context: &RequestContext,
     request: ListTransactionsRequest,
 ) -> ListTransactionsResponse {
     let unknown =
         request.state_filters.iter().filter(|state| !STATES.contains(&state.as_str())).cloned().collect();
     let answer = ListTransactionsResponse::default().with_unknown_state_filters(unknown);
-    match list(&context, &request).await {
+    match list(context, &request).await {
         Ok(states) => answer.with_transaction_states(states),
         // The only error after which Java's admin client asks again.
         Err(code) if code.retriable() => {

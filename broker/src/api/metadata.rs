@@ -1,35 +1,98 @@
 //! Metadata: brokers, topics, leaders; makes an unknown topic when that is allowed.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use loggos_protocol::acl::Operation;
+use loggos_protocol::acl::Operation::{Create, Describe};
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use loggos_protocol::kafka::messages::{MetadataRequest, MetadataResponse};
+use loggos_protocol::kafka::messages::{self, MetadataRequest, MetadataResponse};
 
-use super::{Context, Origin, Reached, departed, names, operations};
+use super::guard::{Check, Denial, Verdict, restrict, take_denied};
+use super::{RequestContext, departed, names, operations};
 use crate::config::Configs;
 use crate::controller::{Placement, TopicSpec};
 use crate::metadata::{BrokerView, PartitionView, TopicView, View};
 use crate::security::audit::{self, Event, EventKind};
 
+/// The first version in which a topic's name may be null.
+const NULL_NAMES: i16 = 12;
 /// How long a request waits for a topic that it has made.
 const CREATION_DEADLINE: Duration = Duration::from_secs(5);
 
-pub(super) async fn handle(
-    context: Arc<Context>,
-    (client, origin, software): (Reached, Origin, String),
-    version: i16,
-    request: MetadataRequest,
-) -> MetadataResponse {
+pub(super) fn guard(request: &mut MetadataRequest, check: &mut Check<'_>) -> Verdict<MetadataResponse> {
+    let auto_creates = request.allow_auto_topic_creation;
+    let denied = match &mut request.topics {
+        Some(asked) => take_denied(asked, |topic| metadata_refusal(topic, auto_creates, check)),
+        None => Vec::new(),
+    };
+    if check.access.lacks_login() {
+        return before_login(request, names::broker(check.context.me), denied);
+    }
+    // In version 0, the handler takes an emptied list for "all topics".
+    let is_emptied = !denied.is_empty() && request.topics.as_ref().is_some_and(Vec::is_empty);
+    Verdict::amend(move |response: &mut MetadataResponse, access| {
+        response.topics.retain_mut(|topic| {
+            let Some(name) = &topic.name else { return true };
+            restrict(&mut topic.topic_authorized_operations, access, Resource::topic(name));
+            !is_emptied && access.allows(Describe, Resource::topic(name))
+        });
+        response.topics.extend(denied);
+        restrict(&mut response.cluster_authorized_operations, access, Resource::CLUSTER);
+    })
+}
+
+/// Only the denials and this broker: Java's and Python's clients ignore a response without brokers.
+fn before_login(
+    request: &mut MetadataRequest,
+    me: messages::BrokerId,
+    denied: Vec<MetadataResponseTopic>,
+) -> Verdict<MetadataResponse> {
+    // A topic without a name or id costs the handler nothing, in any version.
+    request.topics = Some(vec![MetadataRequestTopic::default().with_name(None)]);
+    Verdict::amend(move |response: &mut MetadataResponse, _| {
+        let brokers = response
+            .brokers
+            .drain(..)
+            .filter(|broker| broker.node_id == me)
+            .map(|broker| broker.with_rack(None))
+            .collect();
+        *response = MetadataResponse::default().with_brokers(brokers).with_topics(denied);
+    })
+}
+
+fn metadata_refusal(
+    topic: &MetadataRequestTopic,
+    auto_creates: bool,
+    check: &mut Check<'_>,
+) -> Option<MetadataResponseTopic> {
+    let answer = |denial: Denial| MetadataResponseTopic::default().with_error_code(denial.code);
+    let Some(name) = topic.name.as_ref().filter(|_| topic.topic_id.is_nil()) else {
+        let denial = match check.topic_name(topic.topic_id).filter(|_| !check.access.lacks_login()) {
+            Some(name) => check.deny_topic(Describe, name.as_str())?,
+            None => Denial::UNKNOWN_ID,
+        };
+        let no_name = (check.version < NULL_NAMES).then(messages::TopicName::default);
+        return Some(answer(denial).with_topic_id(topic.topic_id).with_name(no_name));
+    };
+    let denial = check.deny_topic(Describe, name).or_else(|| {
+        let creates = auto_creates
+            && !check.context.metadata.view().topics.contains_key(&names::topic(name))
+            && check.context.table.configs().flag("auto.create.topics.enable");
+        if creates { check.deny_topic_and_cluster(Create, name) } else { None }
+    })?;
+    Some(answer(denial).with_name(Some(name.clone())))
+}
+
+pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -> MetadataResponse {
     let mut view = context.metadata.view();
     let mut topics = Vec::new();
     // Version 0 has no null list: an empty one asks for all.
-    match request.topics.as_ref().filter(|asked| version > 0 || !asked.is_empty()) {
+    match request.topics.as_ref().filter(|asked| context.version() > 0 || !asked.is_empty()) {
         None => topics.extend(view.topics.values().map(|topic| described(topic, &view))),
         Some(asked) => {
             for topic in asked {
@@ -42,7 +105,7 @@ pub(super) async fn handle(
                     && context.table.configs().flag("auto.create.topics.enable")
                     && TopicName::is_valid(name.as_str())
                 {
-                    make(&context, &origin, name).await;
+                    make(context, name).await;
                     view = context.metadata.view();
                 }
                 topics.push(match by_name {
@@ -66,7 +129,7 @@ pub(super) async fn handle(
             operations::if_asked(request.include_topic_authorized_operations, operations::TOPIC);
     }
     let listed = |id: BrokerId, broker: &BrokerView| {
-        context.tell(client, id, broker).map(|told| {
+        context.tell(context.connection.reached, id, broker).map(|told| {
             MetadataResponseBroker::default()
                 .with_node_id(told.id)
                 .with_host(told.host)
@@ -76,9 +139,9 @@ pub(super) async fn handle(
     };
     let mut brokers: Vec<_> = view.brokers.iter().filter_map(|(id, broker)| listed(*id, broker)).collect();
     if brokers.len() < view.brokers.len() {
-        hide_unreachable_leaders(&mut topics, &brokers, &origin);
+        hide_unreachable_leaders(&mut topics, &brokers, context);
     }
-    if departed::are_listed_for(&software, &request) {
+    if departed::are_listed_for(&context.connection.client.software().0, &request) {
         let departed = context.departed.missing_from(&view, Instant::now());
         brokers.extend(departed.iter().filter_map(|(id, broker)| listed(*id, broker)));
     }
@@ -97,14 +160,14 @@ pub(super) async fn handle(
 fn hide_unreachable_leaders(
     topics: &mut [MetadataResponseTopic],
     brokers: &[MetadataResponseBroker],
-    origin: &Origin,
+    context: &RequestContext,
 ) {
     for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
         if partition.error_code == 0 && brokers.iter().all(|broker| broker.node_id != partition.leader_id) {
             let leader = std::mem::replace(&mut partition.leader_id, names::broker(BrokerId::NONE)).0;
             partition.error_code = ErrorCode::LISTENER_NOT_FOUND.raw();
             let remedy = "give all brokers the same listener names";
-            origin.refused(
+            context.log_error_with(
                 ErrorCode::LISTENER_NOT_FOUND,
                 format_args!("a partition on broker {leader}"),
                 remedy,
@@ -114,10 +177,10 @@ fn hide_unreachable_leaders(
 }
 
 /// Auto-creates a topic with the defaults. The client's next request finds it.
-async fn make(context: &Context, origin: &Origin, name: &TopicName) {
+async fn make(context: &RequestContext, name: &TopicName) {
     // The guard has checked this, unless the topic was deleted since.
-    let access = &origin.access;
-    if !access.allows(Operation::Create, access.cluster_or_topic(Operation::Create, name.as_str())) {
+    let access = &context.access;
+    if !access.allows(Create, access.cluster_or_topic(Create, name.as_str())) {
         return;
     }
     let placement = Placement::Automatic { partitions: -1, factor: -1 };
@@ -134,9 +197,11 @@ async fn make(context: &Context, origin: &Origin, name: &TopicName) {
             context.settled(CREATION_DEADLINE, |view| view.topics.contains_key(name)).await;
         }
         Err(error) if error.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}
-        Err(error) => {
-            origin.refused(error.code, format_args!("the automatic creation of topic {name}"), error.message)
-        }
+        Err(error) => context.log_error_with(
+            error.code,
+            format_args!("the automatic creation of topic {name}"),
+            error.message,
+        ),
     }
 }
 

@@ -1,8 +1,9 @@
 //! OffsetCommit: where a group goes on reading. The answer comes when the registry has it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use loggos_protocol::acl::Operation::Read;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{Generation, GroupId, LeaderEpoch, MemberId, Offset, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::offset_commit_request::OffsetCommitRequestPartition;
@@ -12,20 +13,39 @@ use loggos_protocol::kafka::messages::offset_commit_response::{
 use loggos_protocol::kafka::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use loggos_protocol::registry::group::OffsetRecord;
 
-use super::request_order::Turn;
-use super::{Context, Origin, names};
+use super::guard::{Check, Verdict, take_denied};
+use super::{Context, RequestContext, names};
+use crate::group::Offsets;
 use crate::group::event::Caller;
 use crate::group::ownership::table::Groups;
-use crate::group::{Offsets, Presence};
 use crate::metadata::TopicView;
 
-pub(super) async fn handle(
-    context: Arc<Context>,
-    origin: Origin,
-    presence: Presence,
-    turn: Turn,
-    request: OffsetCommitRequest,
-) -> OffsetCommitResponse {
+pub(super) fn guard(
+    request: &mut OffsetCommitRequest,
+    check: &mut Check<'_>,
+) -> Verdict<OffsetCommitResponse> {
+    let whole = check.deny(Read, Resource::group(&request.group_id));
+    let denied = take_denied(&mut request.topics, |topic| {
+        let code = whole.clone().or_else(|| check.deny_topic(Read, &topic.name))?.code;
+        let failed = OffsetCommitResponsePartition::default().with_error_code(code);
+        let partitions =
+            topic.partitions.iter().map(|asked| failed.clone().with_partition_index(asked.partition_index));
+        Some(
+            OffsetCommitResponseTopic::default()
+                .with_name(topic.name.clone())
+                .with_partitions(partitions.collect()),
+        )
+    });
+    if request.topics.is_empty() {
+        return Verdict::Refuse(OffsetCommitResponse::default().with_topics(denied));
+    }
+    Verdict::append(denied, |response| &mut response.topics)
+}
+
+pub(super) async fn handle(context: &RequestContext, request: OffsetCommitRequest) -> OffsetCommitResponse {
+    // The first poll happens in the order of the requests: see `RequestOrder::schedule`.
+    let turn = context.connection.order.take_turn();
+    let presence = context.connection.presence.clone();
     let group = GroupId::new(request.group_id.0.as_str());
     let caller = Caller {
         member: MemberId::new(request.member_id.as_str()),
@@ -34,7 +54,7 @@ pub(super) async fn handle(
     };
     let mut refused = Refusals::new();
     let accepting = || {
-        let offsets = valid_offsets(&context, &request, &mut refused);
+        let offsets = valid_offsets(context, &request, &mut refused);
         context.groups.accept_commit(&group, &caller, presence, offsets)
     };
     let done = match turn.run(accepting).await.unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT)) {
@@ -50,7 +70,7 @@ pub(super) async fn handle(
                 Ok(_) => ErrorCode::NONE,
                 Err(code) => *code,
             });
-            origin.answered(code, format_args!("a commit of group {:?}", group.as_str()));
+            context.log_error(code, format_args!("a commit of group {:?}", group.as_str()));
             OffsetCommitResponsePartition::default()
                 .with_partition_index(partition.partition_index)
                 .with_error_code(code.raw())

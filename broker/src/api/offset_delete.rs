@@ -1,7 +1,7 @@
 //! OffsetDelete: a group forgets where it was, in topics that nobody of it reads (KIP-496).
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::{Delete, Read};
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{GroupId, PartitionId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::offset_delete_response::{
@@ -9,9 +9,49 @@ use loggos_protocol::kafka::messages::offset_delete_response::{
 };
 use loggos_protocol::kafka::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
 
-use super::{Context, names};
+use super::audit::{Audited, failure};
+use super::guard::{Check, Verdict, take_denied};
+use super::{RequestContext, names};
 
-pub(super) async fn handle(context: Arc<Context>, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
+pub(super) fn guard(
+    request: &mut OffsetDeleteRequest,
+    check: &mut Check<'_>,
+) -> Verdict<OffsetDeleteResponse> {
+    if let Some(denial) = check.deny(Delete, Resource::group(&request.group_id)) {
+        return Verdict::Refuse(OffsetDeleteResponse::default().with_error_code(denial.code));
+    }
+    let denied = take_denied(&mut request.topics, |topic| {
+        let failed = OffsetDeleteResponsePartition::default()
+            .with_error_code(check.deny_topic(Read, &topic.name)?.code);
+        let partitions =
+            topic.partitions.iter().map(|asked| failed.clone().with_partition_index(asked.partition_index));
+        Some(
+            OffsetDeleteResponseTopic::default()
+                .with_name(topic.name.clone())
+                .with_partitions(partitions.collect()),
+        )
+    });
+    Verdict::append(denied, |response| &mut response.topics)
+}
+
+impl Audited for OffsetDeleteRequest {
+    fn actions(&self) -> Vec<String> {
+        let group = self.group_id.as_str();
+        self.topics
+            .iter()
+            .map(|topic| format!("delete offsets of group {group:.249} in topic {}", topic.name.0))
+            .collect()
+    }
+
+    fn errors(response: &OffsetDeleteResponse) -> Vec<String> {
+        let topics = response.topics.iter().filter_map(|topic| {
+            topic.partitions.iter().find_map(|partition| failure(topic.name.as_str(), partition.error_code))
+        });
+        topics.chain(failure("request", response.error_code)).collect()
+    }
+}
+
+pub(super) async fn handle(context: &RequestContext, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
     let group = GroupId::new(request.group_id.0.as_str());
     let view = context.metadata.view();
     let asked = request.topics.iter().flat_map(|topic| {

@@ -1,8 +1,9 @@
 //! OffsetFetch: what groups have committed. With `require_stable`, a partition whose offset stays pending gets an error (KIP-447).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
+use loggos_protocol::acl::Operation::Describe;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{Generation, GroupId, MemberId, PartitionId, TopicName};
 use loggos_protocol::kafka::messages::offset_fetch_response::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
@@ -13,7 +14,8 @@ use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_registry::Place;
 
-use super::{Context, names};
+use super::guard::{Check, Verdict, take_denied};
+use super::{RequestContext, names};
 use crate::transaction::FetchedOffsets;
 
 /// The first version that has an error of its own.
@@ -26,11 +28,66 @@ const MANY: i16 = 8;
 /// Topics and partitions that are asked for.
 type Asked = Vec<(TopicName, Vec<i32>)>;
 
-pub(super) async fn handle(
-    context: Arc<Context>,
-    version: i16,
-    request: OffsetFetchRequest,
-) -> OffsetFetchResponse {
+pub(super) fn guard(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Verdict<OffsetFetchResponse> {
+    if check.version >= MANY {
+        return guard_many(request, check);
+    }
+    let whole = check.deny(Describe, Resource::group(&request.group_id));
+    let denied = take_denied(request.topics.as_mut().unwrap_or(&mut Vec::new()), |topic| {
+        let code = whole.clone().or_else(|| check.deny_topic(Describe, &topic.name))?.code;
+        let failed = OffsetFetchResponsePartition::default().with_error_code(code).with_committed_offset(-1);
+        let partitions =
+            topic.partition_indexes.iter().map(|index| failed.clone().with_partition_index(*index));
+        Some(
+            OffsetFetchResponseTopic::default()
+                .with_name(topic.name.clone())
+                .with_partitions(partitions.collect()),
+        )
+    });
+    match whole {
+        Some(denial) if check.version >= ERRORS => {
+            Verdict::Refuse(OffsetFetchResponse::default().with_error_code(denial.code))
+        }
+        Some(_) => Verdict::Refuse(OffsetFetchResponse::default().with_topics(denied)),
+        None => Verdict::amend(move |response: &mut OffsetFetchResponse, access| {
+            response.topics.retain(|topic| access.allows(Describe, Resource::topic(&topic.name)));
+            response.topics.extend(denied);
+        }),
+    }
+}
+
+fn guard_many(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Verdict<OffsetFetchResponse> {
+    let denied_groups = take_denied(&mut request.groups, |group| {
+        let code = check.deny(Describe, Resource::group(&group.group_id))?.code;
+        Some(OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone()).with_error_code(code))
+    });
+    let mut denied_topics = Vec::new();
+    for group in &mut request.groups {
+        denied_topics.push(take_denied(group.topics.as_mut().unwrap_or(&mut Vec::new()), |topic| {
+            let code = check.deny_topic(Describe, &topic.name)?.code;
+            let failed =
+                OffsetFetchResponsePartitions::default().with_error_code(code).with_committed_offset(-1);
+            let partitions =
+                topic.partition_indexes.iter().map(|index| failed.clone().with_partition_index(*index));
+            Some(
+                OffsetFetchResponseTopics::default()
+                    .with_name(topic.name.clone())
+                    .with_partitions(partitions.collect()),
+            )
+        }));
+    }
+    Verdict::amend(move |response: &mut OffsetFetchResponse, access| {
+        // The handler answers the groups in the request's order.
+        for (group, denied) in response.groups.iter_mut().zip(denied_topics) {
+            group.topics.retain(|topic| access.allows(Describe, Resource::topic(&topic.name)));
+            group.topics.extend(denied);
+        }
+        response.groups.extend(denied_groups);
+    })
+}
+
+pub(super) async fn handle(context: &RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse {
+    let version = context.version();
     if version >= MANY {
         let mut groups = Vec::with_capacity(request.groups.len());
         for asked in request.groups {

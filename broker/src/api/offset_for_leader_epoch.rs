@@ -1,5 +1,7 @@
 //! OffsetForLeaderEpoch: where an epoch ends, so that a client can detect truncation (KIP-101, KIP-320).
 
+use loggos_protocol::acl::Operation::{ClusterAction, Describe};
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition;
@@ -8,11 +10,32 @@ use loggos_protocol::kafka::messages::offset_for_leader_epoch_response::{
 };
 use loggos_protocol::kafka::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
 
+use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
-use super::{Context, names};
+use super::{Context, RequestContext, names};
+
+pub(super) fn guard(
+    request: &mut OffsetForLeaderEpochRequest,
+    check: &mut Check<'_>,
+) -> Verdict<OffsetForLeaderEpochResponse> {
+    if check.access.is_granted(ClusterAction, Resource::CLUSTER) {
+        return Verdict::Pass;
+    }
+    let denied = take_denied(&mut request.topics, |topic| {
+        let failed =
+            EpochEndOffset::default().with_error_code(check.deny_topic(Describe, &topic.topic)?.code);
+        let partitions = topic.partitions.iter().map(|asked| failed.clone().with_partition(asked.partition));
+        Some(
+            OffsetForLeaderTopicResult::default()
+                .with_topic(topic.topic.clone())
+                .with_partitions(partitions.collect()),
+        )
+    });
+    Verdict::append(denied, |response| &mut response.topics)
+}
 
 pub(super) fn handle(
-    context: &Context,
+    context: &RequestContext,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
     let topics = request.topics.iter().map(|topic| {

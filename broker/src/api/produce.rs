@@ -5,25 +5,25 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use loggos_protocol::acl::Operation::Write;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::batch::{self, BatchError, BatchHeader, InvalidBatch, Limits};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, Timestamp, TopicId};
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use loggos_protocol::kafka::messages::produce_response::{
     LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
 };
 use loggos_protocol::kafka::messages::{ProduceRequest, ProduceResponse};
-use loggos_protocol::kafka::{ErrorCode, RequestHeader};
 use loggos_registry::clock;
-use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::early_batches::EarlyBatches;
-use super::fetch_session::Sessions;
+use super::guard::{Check, Denial, Verdict, take_denied};
 use super::produce_transaction::{Transaction, explain};
 use super::replicas::Topic;
-use super::{Answer, Call, Context, Origin, Outcome, Reached, Stopped, leader_change, leader_hints, names};
+use super::{Answer, Call, Outcome, RequestContext, Stopped, leader_change, leader_hints, names};
 use crate::partition::{Acks, Partition, RETRY_BATCH, Ticket};
 
 /// The first version that names topics by their ids.
@@ -41,7 +41,6 @@ struct Terms<'a> {
     acks: Acks,
     now: Timestamp,
     transaction: Option<&'a Transaction>,
-    early: &'a Mutex<EarlyBatches>,
 }
 
 /// A batch that was not refused at once.
@@ -71,28 +70,46 @@ impl Appended {
     }
 }
 
-pub(super) fn begin(
-    context: &Arc<Context>,
-    sessions: &Sessions,
-    origin: &Origin,
-    request: &Call<'_>,
-) -> Result<Answer, Stopped> {
-    let (body, responder) = request.admit::<ProduceRequest>()?;
+pub(super) fn guard(request: &mut ProduceRequest, check: &mut Check<'_>) -> Verdict<ProduceResponse> {
+    let id = request.transactional_id.as_ref().filter(|id| !id.is_empty());
+    let whole = id.and_then(|id| check.deny(Write, Resource::transactional_id(id)));
+    let denied = take_denied(&mut request.topic_data, |topic| {
+        let denial = match &whole {
+            Some(denial) => denial.clone(),
+            None if check.version < TOPIC_IDS => check.deny_topic(Write, &topic.name)?,
+            None => match check.topic_name(topic.topic_id) {
+                Some(name) => check.deny_topic(Write, name.as_str())?,
+                None => Denial::UNKNOWN_ID,
+            },
+        };
+        let failed = PartitionProduceResponse::default().with_error_code(denial.code).with_base_offset(-1);
+        let partitions = topic.partition_data.iter().map(|data| failed.clone().with_index(data.index));
+        Some(
+            TopicProduceResponse::default()
+                .with_name(topic.name.clone())
+                .with_topic_id(topic.topic_id)
+                .with_partition_responses(partitions.collect()),
+        )
+    });
+    Verdict::append(denied, |response| &mut response.responses)
+}
+
+pub(super) fn begin(call: &Call<'_>) -> Result<Answer, Stopped> {
+    let context = call.context;
+    let (body, responder) = call.admit::<ProduceRequest>()?;
     let candidates = leader_change::candidates(context, &body);
-    if !candidates.is_empty() && !request.is_final {
+    if !candidates.is_empty() && !call.is_final {
         return Err(Stopped::MayLead(candidates));
     }
-    let (client, header) = (sessions.reached(), request.header.clone());
     let acks = Acks::from_wire(body.acks);
-    let transaction = Transaction::of(&body, header.version);
+    let transaction = Transaction::of(&body, context.version());
     let refusal = match acks {
         None => Some(ErrorCode::INVALID_REQUIRED_ACKS),
         Some(_) => transaction.as_ref().err().copied(),
     };
     let acks = acks.unwrap_or(Acks::All);
     let transaction = transaction.unwrap_or_default();
-    let terms =
-        Terms { acks, now: clock::now(), transaction: transaction.as_ref(), early: &sessions.early_batches };
+    let terms = Terms { acks, now: clock::now(), transaction: transaction.as_ref() };
     let mut topics = Vec::with_capacity(body.topic_data.len());
     let width = body.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
     blocking_if_wide(width, || {
@@ -103,10 +120,10 @@ pub(super) fn begin(
                     Some(code) => {
                         Appended { index: data.index, result: Err(code), message: None, partition: None }
                     }
-                    None => append(context, &header, &topic, data, terms),
+                    None => append(context, &topic, data, terms),
                 };
                 if let Err(code) = appended.result {
-                    origin.answered(code, fmt::from_fn(|f| appended.describe(f)));
+                    context.log_error(code, fmt::from_fn(|f| appended.describe(f)));
                 }
                 partitions.push(appended);
             }
@@ -127,21 +144,24 @@ pub(super) fn begin(
     }
     let deadline =
         Instant::now() + Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)).min(MAX_WAIT);
-    let context = Arc::clone(context);
+    let context = context.clone();
     Ok(Answer::later(async move {
         let mut responses = Vec::with_capacity(topics.len());
         for (topic, partitions) in topics {
             let mut answered = Vec::with_capacity(partitions.len());
             for appended in partitions {
-                answered.push(settle(appended, deadline, (header.version, context.me)).await);
+                answered.push(settle(&context, appended, deadline).await);
             }
             let mut response = TopicProduceResponse::default().with_partition_responses(answered);
             (response.name, response.topic_id) = (topic.name, topic.topic_id);
             responses.push(response);
         }
         let endpoints =
-            if header.version >= LEADER_HINTS { endpoints(&context, client, &responses) } else { Vec::new() };
-        responder.reply(ProduceResponse::default().with_responses(responses).with_node_endpoints(endpoints))
+            if context.version() >= LEADER_HINTS { endpoints(&context, &responses) } else { Vec::new() };
+        responder.reply(
+            &context,
+            ProduceResponse::default().with_responses(responses).with_node_endpoints(endpoints),
+        )
     }))
 }
 
@@ -155,14 +175,14 @@ fn blocking_if_wide(partitions: usize, appends: impl FnOnce()) {
 }
 
 fn append(
-    context: &Arc<Context>,
-    header: &RequestHeader,
+    context: &RequestContext,
     topic: &TopicProduceData,
     data: &PartitionProduceData,
-    Terms { acks, now, transaction, early }: Terms<'_>,
+    Terms { acks, now, transaction }: Terms<'_>,
 ) -> Appended {
+    let early = &context.connection.early_batches;
     let id = PartitionId::new(data.index);
-    let found = if header.version >= TOPIC_IDS {
+    let found = if context.version() >= TOPIC_IDS {
         context.replica(Topic::Id(TopicId::new(topic.topic_id)), id)
     } else {
         context.replica(Topic::Name(&names::topic(&topic.name)), id)
@@ -247,10 +267,10 @@ fn check_keys(batch: &batch::Batch) -> Result<(), String> {
 }
 
 /// The endpoints of the leaders that a response hints at.
-fn endpoints(context: &Context, client: Reached, topics: &[TopicProduceResponse]) -> Vec<NodeEndpoint> {
+fn endpoints(context: &RequestContext, topics: &[TopicProduceResponse]) -> Vec<NodeEndpoint> {
     let partitions = topics.iter().flat_map(|topic| &topic.partition_responses);
     let successors = partitions.map(|partition| BrokerId::new(partition.current_leader.leader_id.0));
-    leader_hints::endpoints(context, client, successors.filter(|id| *id != BrokerId::NONE), |told| {
+    leader_hints::endpoints(context, successors.filter(|id| *id != BrokerId::NONE), |told| {
         NodeEndpoint::default()
             .with_node_id(told.id)
             .with_host(told.host)
@@ -260,11 +280,7 @@ fn endpoints(context: &Context, client: Reached, topics: &[TopicProduceResponse]
 }
 
 /// Awaits the flush or replication that a ticket needs.
-async fn settle(
-    appended: Appended,
-    deadline: Instant,
-    (version, me): (i16, BrokerId),
-) -> PartitionProduceResponse {
+async fn settle(context: &RequestContext, appended: Appended, deadline: Instant) -> PartitionProduceResponse {
     let mut response = PartitionProduceResponse::default()
         .with_index(appended.index)
         .with_base_offset(-1)
@@ -293,8 +309,9 @@ async fn settle(
     };
     response.error_code = code.raw();
     response.error_message = names::optional(message);
-    if version >= LEADER_HINTS && code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
-        let successor = appended.partition.and_then(|partition| leader_hints::successor(&partition, me));
+    if context.version() >= LEADER_HINTS && code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
+        let successor =
+            appended.partition.and_then(|partition| leader_hints::successor(&partition, context.me));
         let said = |(leader, epoch): (BrokerId, LeaderEpoch)| {
             LeaderIdAndEpoch::default().with_leader_id(names::broker(leader)).with_leader_epoch(epoch.raw())
         };

@@ -40,7 +40,7 @@ impl Transaction {
     /// Prepares a transactional batch for [`Partition::append_transactional`].
     pub(super) fn batch(
         &self,
-        context: &Arc<Context>,
+        context: &Context,
         partition: &Partition,
         batch: Batch,
         acks: Acks,
@@ -49,7 +49,7 @@ impl Transaction {
         TransactionalBatch { batch, acks, restarts_sequence: self.version >= ADDS_PARTITIONS, verify }
     }
 
-    fn verifier(&self, context: &Arc<Context>, partition: &Partition, header: &BatchHeader) -> Verify {
+    fn verifier(&self, context: &Context, partition: &Partition, header: &BatchHeader) -> Verify {
         let (transactions, id, version) = (Arc::clone(&context.transactions), self.id.clone(), self.version);
         let producer = Producer { id: header.producer_id, epoch: header.producer_epoch };
         let participant = Participant::Partition(partition.topic().clone(), partition.id());

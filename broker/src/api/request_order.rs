@@ -44,7 +44,7 @@ impl RequestOrder {
         Turn { previous: self.newest.lock().replace(newest), ended }
     }
 
-    /// Starts a commit, whose handler has taken a turn. Any other request gets a turn that later commits wait for.
+    /// Polls a commit once, so that it takes its turn. Any other request gets a turn that later commits wait for.
     pub(super) fn schedule(&self, key: ApiKey, answer: Answer) -> Answer {
         match (key, answer) {
             (ApiKey::Produce | ApiKey::Fetch, answer) | (_, answer @ Answer::Now(_)) => answer,

@@ -1,22 +1,25 @@
 //! SyncGroup: the leader hands out assignments, everybody takes theirs.
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::Read;
+use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::{Generation, GroupId, MemberId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{SyncGroupRequest, SyncGroupResponse};
 
-use super::{Context, names};
+use super::guard::{Check, Verdict};
+use super::{RequestContext, names};
 use crate::group::event::{Caller, Event, Reply, Sync};
 
 /// The first version that tells the protocol (KIP-559).
 const PROTOCOLS: i16 = 5;
 
-pub(super) async fn handle(
-    context: Arc<Context>,
-    version: i16,
-    request: SyncGroupRequest,
-) -> SyncGroupResponse {
+pub(super) fn guard(request: &SyncGroupRequest, check: &mut Check<'_>) -> Verdict<SyncGroupResponse> {
+    check.whole(Read, Resource::group(&request.group_id), |denial| {
+        SyncGroupResponse::default().with_error_code(denial.code)
+    })
+}
+
+pub(super) async fn handle(context: &RequestContext, request: SyncGroupRequest) -> SyncGroupResponse {
     let group = GroupId::new(request.group_id.0.as_str());
     let assignments = request
         .assignments
@@ -38,7 +41,7 @@ pub(super) async fn handle(
     match context.groups.ask(&group, |waiting| Event::Sync(sync, waiting)).await {
         Ok(Reply::Synced(kind, protocol, assignment)) => {
             let answer = SyncGroupResponse::default().with_assignment(assignment);
-            if version < PROTOCOLS {
+            if context.version() < PROTOCOLS {
                 return answer;
             }
             answer

@@ -1,7 +1,5 @@
 //! GetTelemetrySubscriptions and PushTelemetry (KIP-714), and changes to subscriptions.
 
-use std::sync::Arc;
-
 use loggos_protocol::batch::{BatchError, Compression, decompress};
 use loggos_protocol::kafka::messages::{
     ApiVersionsRequest, GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse,
@@ -11,18 +9,18 @@ use loggos_protocol::kafka::{ApiKey, ErrorCode};
 use loggos_protocol::registry::path;
 use uuid::Uuid;
 
-use super::{Context, Origin, Sessions, names};
+pub(super) use super::guard::allow;
+use super::{Context, RequestContext, names};
 use crate::client_metrics::subscription::{self, Client, Terms};
 use crate::client_metrics::{self, Push};
 use crate::config::Configs;
 use crate::config::change::Change;
 use crate::controller::AdminError;
 
-/// The sender of a request; the body supplies its instance id.
-pub(super) fn client(sessions: &Sessions, origin: &Origin) -> Client {
-    let (software_name, software_version) = sessions.client.software();
-    let client_id = origin.client_id.as_deref().unwrap_or_default().to_owned();
-    Client { instance_id: Uuid::nil(), client_id, software_name, software_version, address: origin.address }
+fn client(context: &RequestContext, instance_id: Uuid) -> Client {
+    let (software_name, software_version) = context.connection.client.software();
+    let client_id = context.access.client_id().to_owned();
+    Client { instance_id, client_id, software_name, software_version, address: context.connection.peer }
 }
 
 /// Whether ApiVersions offers `key` to the client that sent `request`.
@@ -37,31 +35,26 @@ fn max_bytes(context: &Context) -> i32 {
 }
 
 pub(super) async fn subscriptions(
-    context: Arc<Context>,
-    client: Client,
+    context: &RequestContext,
     request: GetTelemetrySubscriptionsRequest,
 ) -> GetTelemetrySubscriptionsResponse {
     let instance_id = Some(request.client_instance_id).filter(|id| !id.is_nil()).unwrap_or_else(Uuid::new_v4);
-    let terms = Terms::of(&Client { instance_id, ..client }, &context.facts.pushed.subscriptions().await);
+    let terms = Terms::of(&client(context, instance_id), &context.facts.pushed.subscriptions().await);
     GetTelemetrySubscriptionsResponse::default()
         .with_client_instance_id(instance_id)
         .with_subscription_id(terms.id())
         // The other codecs would make a Java client load a native library that it may not have.
         .with_accepted_compression_types(vec![Compression::Gzip.code().cast_signed()])
         .with_push_interval_ms(i32::try_from(terms.interval.as_millis()).unwrap_or(i32::MAX))
-        .with_telemetry_max_bytes(max_bytes(&context))
+        .with_telemetry_max_bytes(max_bytes(context))
         .with_delta_temporality(false)
         .with_requested_metrics(terms.metrics.iter().map(|prefix| names::text(prefix)).collect())
 }
 
-pub(super) async fn push(
-    context: Arc<Context>,
-    client: Client,
-    request: PushTelemetryRequest,
-) -> PushTelemetryResponse {
-    let client = Client { instance_id: request.client_instance_id, ..client };
+pub(super) async fn push(context: &RequestContext, request: PushTelemetryRequest) -> PushTelemetryResponse {
+    let client = client(context, request.client_instance_id);
     let terms = Terms::of(&client, &context.facts.pushed.subscriptions().await);
-    let code = accept(&context, &client, &terms, &request).err().unwrap_or(ErrorCode::NONE);
+    let code = accept(context, &client, &terms, &request).err().unwrap_or(ErrorCode::NONE);
     PushTelemetryResponse::default().with_error_code(code.raw())
 }
 

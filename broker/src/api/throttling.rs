@@ -8,7 +8,7 @@ use loggos_protocol::kafka::fetch_response::Part;
 use loggos_protocol::kafka::{ApiKey, ErrorCode, RequestHeader};
 use loggos_protocol::quota::QuotaType;
 
-use super::{Answer, Outcome};
+use super::{Answer, Outcome, RequestContext};
 use crate::controller::AdminError;
 use crate::security::Throttle;
 
@@ -99,20 +99,10 @@ pub(super) fn stamp_fetch(throttle: &Throttle, header: &RequestHeader, mut outco
     outcome
 }
 
-/// A request's `controller_mutation_rate`.
-pub(super) struct MutationQuota {
-    throttle: Throttle,
-    rejects: bool,
-}
-
-impl MutationQuota {
-    pub(super) fn new(throttle: &Throttle, header: &RequestHeader) -> Self {
-        Self { throttle: throttle.clone(), rejects: can_be_rejected(header) }
-    }
-
+impl RequestContext {
     /// Fails while the client is throttled, if it can be told so.
-    pub(super) fn check(&self) -> Result<(), AdminError> {
-        if self.rejects && !self.throttle.remaining(QuotaType::Mutation).is_zero() {
+    pub(super) fn check_mutation_quota(&self) -> Result<(), AdminError> {
+        if can_be_rejected(&self.header) && !self.throttle.remaining(QuotaType::Mutation).is_zero() {
             let message = "The quota controller_mutation_rate is exceeded; retry later.";
             return Err(AdminError::new(ErrorCode::THROTTLING_QUOTA_EXCEEDED, message));
         }
@@ -120,7 +110,7 @@ impl MutationQuota {
     }
 
     /// Charges partitions that were created or deleted.
-    pub(super) fn charge(&self, partitions: usize) {
+    pub(super) fn charge_mutations(&self, partitions: usize) {
         self.throttle.charge(QuotaType::Mutation, partitions as f64);
     }
 }

@@ -3,23 +3,15 @@
 use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::kafka::{ErrorCode, messages};
 
-use super::{Context, Origin};
-use crate::group::Presence;
+use super::RequestContext;
 use crate::transaction::machine::{Operation, Request};
 use crate::transaction::{CLIENT_WAIT, Producer};
 
-/// The circumstances of a producer's request.
-pub(super) struct ProducerCall {
-    pub origin: Origin,
-    pub presence: Presence,
-    pub version: i16,
-}
-
-impl ProducerCall {
+impl RequestContext {
     /// Passes an operation to the coordinator. Versions before `fenced_from` don't know `PRODUCER_FENCED`.
-    pub(super) async fn run(
+    pub(super) async fn call_transaction_coordinator(
         &self,
-        context: &Context,
+
         id: &messages::TransactionalId,
         operation: Operation,
         fenced_from: i16,
@@ -27,11 +19,11 @@ impl ProducerCall {
         let request = Request {
             id: TransactionalId::new(id.as_str()),
             operation,
-            connection: Some(self.presence.clone()),
+            connection: Some(self.connection.presence.clone()),
             max_wait: CLIENT_WAIT,
         };
-        match context.transactions.request(request).await.map_err(|code| self.refuse(id, code)) {
-            Err(ErrorCode::PRODUCER_FENCED) if self.version < fenced_from => {
+        match self.transactions.request(request).await.map_err(|code| self.log_transaction_error(id, code)) {
+            Err(ErrorCode::PRODUCER_FENCED) if self.version() < fenced_from => {
                 Err(ErrorCode::INVALID_PRODUCER_EPOCH)
             }
             reply => reply.map(|granted| granted.producer),
@@ -39,7 +31,7 @@ impl ProducerCall {
     }
 
     /// Logs an error that somebody has to act on, and returns it.
-    pub(super) fn refuse(&self, id: &messages::TransactionalId, code: ErrorCode) -> ErrorCode {
+    pub(super) fn log_transaction_error(&self, id: &messages::TransactionalId, code: ErrorCode) -> ErrorCode {
         let remedy = match code {
             ErrorCode::PRODUCER_FENCED => {
                 "its transaction timed out, or a newer producer has the same transactional.id"
@@ -59,7 +51,7 @@ impl ProducerCall {
             ErrorCode::INVALID_REQUEST => "use a transactional.id of 1 to 4096 bytes",
             _ => return code,
         };
-        self.origin.refused(code, format_args!("transactional id {:?}", id.as_str()), remedy);
+        self.log_error_with(code, format_args!("transactional id {:?}", id.as_str()), remedy);
         code
     }
 }

@@ -1,7 +1,6 @@
 //! TxnOffsetCommit: offsets that count as committed if and when their transaction commits.
 
-use std::sync::Arc;
-
+use loggos_protocol::acl::Operation::Read;
 use loggos_protocol::ids::{Generation, GroupId, MemberId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::offset_commit_request::OffsetCommitRequestPartition;
@@ -10,9 +9,10 @@ use loggos_protocol::kafka::messages::txn_offset_commit_response::{
 };
 use loggos_protocol::kafka::messages::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
 
+use super::add_offsets_to_txn::deny_offsets;
+use super::guard::{Check, Verdict, take_denied};
 use super::offset_commit::{Checked, checked};
-use super::transactional::ProducerCall;
-use super::{Context, names};
+use super::{Context, RequestContext, names};
 use crate::group::event::Caller;
 use crate::transaction::{Enlist, Producer, TransactionalCommit};
 
@@ -23,16 +23,38 @@ const ABORTABLE: i16 = 4;
 /// The first version that needs no AddOffsetsToTxn (KIP-890).
 const ADDS: i16 = 5;
 
+pub(super) fn guard(
+    request: &mut TxnOffsetCommitRequest,
+    check: &mut Check<'_>,
+) -> Verdict<TxnOffsetCommitResponse> {
+    let whole = deny_offsets(check, &request.transactional_id, &request.group_id);
+    let denied = take_denied(&mut request.topics, |topic| {
+        let code = whole.clone().or_else(|| check.deny_topic(Read, &topic.name))?.code;
+        let failed = TxnOffsetCommitResponsePartition::default().with_error_code(code);
+        let partitions =
+            topic.partitions.iter().map(|asked| failed.clone().with_partition_index(asked.partition_index));
+        Some(
+            TxnOffsetCommitResponseTopic::default()
+                .with_name(topic.name.clone())
+                .with_partitions(partitions.collect()),
+        )
+    });
+    if request.topics.is_empty() {
+        return Verdict::Refuse(TxnOffsetCommitResponse::default().with_topics(denied));
+    }
+    Verdict::append(denied, |response| &mut response.topics)
+}
+
 pub(super) async fn handle(
-    context: Arc<Context>,
-    call: ProducerCall,
+    context: &RequestContext,
     request: TxnOffsetCommitRequest,
 ) -> TxnOffsetCommitResponse {
-    let offsets = check_offsets(&context, &request);
+    let version = context.version();
+    let offsets = check_offsets(context, &request);
     let commit = TransactionalCommit {
         id: TransactionalId::new(request.transactional_id.as_str()),
         producer: Producer::new(request.producer_id.0, request.producer_epoch),
-        mode: if call.version >= ADDS { Enlist::Add } else { Enlist::Verify },
+        mode: if version >= ADDS { Enlist::Add } else { Enlist::Verify },
         group: GroupId::new(request.group_id.as_str()),
         caller: Caller {
             member: MemberId::new(request.member_id.as_str()),
@@ -40,21 +62,19 @@ pub(super) async fn handle(
             generation: Generation::new(request.generation_id),
         },
         offsets: offsets.iter().flatten().cloned().collect(),
-        presence: call.presence.clone(),
+        presence: context.connection.presence.clone(),
     };
     let code = context.transactions.commit_offsets(commit).await.err().unwrap_or_default();
-    let code = match call.refuse(&request.transactional_id, code) {
+    let code = match context.log_transaction_error(&request.transactional_id, code) {
         ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
-        ErrorCode::TRANSACTION_ABORTABLE if call.version < ABORTABLE => ErrorCode::INVALID_TXN_STATE,
-        ErrorCode::COORDINATOR_LOAD_IN_PROGRESS if call.version < LOADING => {
-            ErrorCode::COORDINATOR_NOT_AVAILABLE
-        }
+        ErrorCode::TRANSACTION_ABORTABLE if version < ABORTABLE => ErrorCode::INVALID_TXN_STATE,
+        ErrorCode::COORDINATOR_LOAD_IN_PROGRESS if version < LOADING => ErrorCode::COORDINATOR_NOT_AVAILABLE,
         code => code,
     };
     let mut codes = offsets.into_iter().map(|offset| offset.err().unwrap_or(code));
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(&mut codes).map(|(partition, code)| {
-            call.origin.answered(
+            context.log_error(
                 code,
                 format_args!("a transactional commit of group {:?}", request.group_id.as_str()),
             );

@@ -1,11 +1,12 @@
 //! WriteTxnMarkers: ends transactions in the partitions that this broker leads. All markers are appended before any is
 //! awaited, so that they share the journal's writes.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use loggos_protocol::acl::Operation::{Alter, ClusterAction};
+use loggos_protocol::acl::Resource;
 use loggos_protocol::batch::Marker;
 use loggos_protocol::ids::{PartitionId, ProducerEpoch, ProducerId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
@@ -18,6 +19,8 @@ use loggos_protocol::kafka::write_txn_markers::transaction_version;
 use loggos_registry::clock;
 use tokio::time::Instant;
 
+use super::audit::{Audited, failure};
+use super::guard::{Check, Verdict};
 use super::replicas::Topic;
 use super::{Context, names};
 use crate::log::MarkerSource;
@@ -30,16 +33,61 @@ const ADMINISTRATOR_WAIT: Duration = Duration::from_secs(10);
 /// A marker on its way to the replicas.
 type Written = BoxFuture<'static, Result<(), ErrorCode>>;
 
-pub(crate) async fn handle(
-    context: Arc<Context>,
-    request: WriteTxnMarkersRequest,
-) -> WriteTxnMarkersResponse {
+pub(super) fn guard(
+    request: &WriteTxnMarkersRequest,
+    check: &mut Check<'_>,
+) -> Verdict<WriteTxnMarkersResponse> {
+    let operation =
+        if check.access.is_granted(ClusterAction, Resource::CLUSTER) { ClusterAction } else { Alter };
+    check.whole(operation, Resource::CLUSTER, |denial| {
+        let failed = WritableTxnMarkerPartitionResult::default().with_error_code(denial.code);
+        let markers = request.markers.iter().map(|marker| {
+            let topics = marker.topics.iter().map(|topic| {
+                let partitions =
+                    topic.partition_indexes.iter().map(|index| failed.clone().with_partition_index(*index));
+                WritableTxnMarkerTopicResult::default()
+                    .with_name(topic.name.clone())
+                    .with_partitions(partitions.collect())
+            });
+            WritableTxnMarkerResult::default()
+                .with_producer_id(marker.producer_id)
+                .with_topics(topics.collect())
+        });
+        WriteTxnMarkersResponse::default().with_markers(markers.collect())
+    })
+}
+
+impl Audited for WriteTxnMarkersRequest {
+    fn actions(&self) -> Vec<String> {
+        let topics = self
+            .markers
+            .iter()
+            .flat_map(|marker| marker.topics.iter().map(|topic| (marker.producer_id.0, topic)));
+        topics
+            .map(|(producer, topic)| {
+                format!(
+                    "end the transaction of producer {producer} in {} {:?}",
+                    topic.name.0, topic.partition_indexes
+                )
+            })
+            .collect()
+    }
+
+    fn errors(response: &WriteTxnMarkersResponse) -> Vec<String> {
+        let topics = response.markers.iter().flat_map(|marker| &marker.topics).filter_map(|topic| {
+            topic.partitions.iter().find_map(|partition| failure(topic.name.as_str(), partition.error_code))
+        });
+        topics.collect()
+    }
+}
+
+pub(crate) async fn handle(context: &Context, request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
     if crate::transaction::is_for_groups(&request) {
         return context.transactions.write_group_markers(request).await;
     }
     let mut written = Vec::new();
     let mut results: Vec<_> =
-        request.markers.iter().map(|entry| begin(&context, entry, &mut written)).collect();
+        request.markers.iter().map(|entry| begin(context, entry, &mut written)).collect();
     let mut written = written.into_iter();
     for result in &mut results {
         for topic in &mut result.topics {

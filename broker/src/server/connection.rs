@@ -18,7 +18,7 @@ use super::gate::{Client, Gate};
 use super::limits::Slot;
 use super::open_connections::OpenConnections;
 use super::pipeline::{self, End};
-use crate::api::{Context, Reached, Sessions};
+use crate::api::{Connection, Context, Reached};
 use crate::authentication::{Authenticator, Grant};
 use crate::refusal_log::{self, Kind, Reason};
 use crate::security::Principal;
@@ -51,11 +51,11 @@ impl Port {
         let Some((stream, certificate)) = Box::pin(self.open(tcp, address, &slot)).await else { return };
         let registered = self.open.register(stream);
         let stream = registered.stream.as_ref();
-        let (context, sessions) = (&self.context, &Arc::new(Sessions::of(address, reached)));
+        let (context, connection) = (&self.context, &Arc::new(Connection::new(address, reached)));
         let client = Client {
             context,
             listener: &self.authenticator,
-            sessions,
+            connection,
             address,
             is_encrypted: stream.is_tls(),
         };
@@ -68,9 +68,11 @@ impl Port {
             stream.is_tls(),
         )]);
         let end = tokio::select! {
-            served = pipeline::run(stream, &mut gate, context, sessions) => served.err(),
+            served = pipeline::run(stream, &mut gate, context, connection) => served.err(),
             end = supervisor.next() => end,
         };
+        // A handler that runs on another thread may keep the state alive.
+        connection.hang_up();
         match end {
             None => tracing::trace!(peer = %address, "connection closed"),
             Some(End::Quiet(reason)) => tracing::debug!(peer = %address, reason, "connection closed"),

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use super::diagnosis;
 use super::limits::{Slot, Turn};
 use super::login::{Action, Event, Login};
-use crate::api::{Context, Sessions};
+use crate::api::{Connection, Context};
 use crate::authentication::{Authenticator, Basis, Failure, Grant};
 use crate::dialer::{CLIENT_ID_PREFIX, TOKEN_USER};
 use crate::listeners::Protocol;
@@ -49,7 +49,7 @@ pub(super) enum Verdict {
 pub(super) struct Client<'a> {
     pub context: &'a Context,
     pub listener: &'a Authenticator,
-    pub sessions: &'a Sessions,
+    pub connection: &'a Connection,
     pub address: SocketAddr,
     pub is_encrypted: bool,
 }
@@ -98,13 +98,13 @@ impl<'a> Gate<'a> {
         }
         let grant = grant.filter(|_| self.excess().is_none());
         let principal = grant.as_ref().map_or(Principal::Unauthenticated, |grant| grant.principal.clone());
-        let Client { sessions, listener, is_encrypted, .. } = self.client;
+        let Client { connection, listener, is_encrypted, .. } = self.client;
         let listener = listener.settings.name.clone();
         if grant.is_some() && mechanism != "none" {
             tracing::debug!(client = %self.client.address, %principal, mechanism, "client authenticated");
             LOGINS_TOTAL.with([("listener", listener.clone()), ("mechanism", mechanism.into())]).increment(1);
         }
-        sessions.set_identity(Identity { principal, listener, mechanism, is_encrypted });
+        connection.set_identity(Identity { principal, listener, mechanism, is_encrypted });
         (self.is_accepted, self.turn) = (grant.is_some(), None);
         if grant.is_some() {
             self.grant.send_replace(grant);

@@ -22,7 +22,7 @@ use super::gate::{Gate, Verdict};
 use super::receive::Received;
 use super::send::send;
 use super::{diagnosis, request_metrics};
-use crate::api::{self, Answer, Context, Outcome, Sessions};
+use crate::api::{self, Answer, Connection, Context, Outcome};
 use crate::log::LogSlice;
 use crate::refusal_log::{Kind, Reason};
 
@@ -63,11 +63,11 @@ pub(super) async fn run(
     stream: &Stream,
     gate: &mut Gate<'_>,
     context: &Arc<Context>,
-    sessions: &Arc<Sessions>,
+    connection: &Arc<Connection>,
 ) -> Result<(), End> {
     let (begun, answers) = mpsc::channel::<Begun>(UNDER_WAY);
     let reader =
-        Reader { gate, context, sessions, begun, room: Arc::new(Semaphore::new(UNDER_WAY_KIB as usize)) };
+        Reader { gate, context, connection, begun, room: Arc::new(Semaphore::new(UNDER_WAY_KIB as usize)) };
     let mut writing = std::pin::pin!(write(stream, answers));
     // When no more requests come, the answers to those before are still sent; when answers can't be sent, no more
     // requests are taken.
@@ -75,7 +75,7 @@ pub(super) async fn run(
         // `next_begun` relies on this order.
         biased;
         reason = reader.read(stream) => {
-            sessions.hang_up();
+            connection.hang_up();
             reason.and(writing.await)?;
             let _ = tokio::time::timeout(LINGER, Received::default().fill(stream, 0)).await;
             Ok(())
@@ -88,7 +88,7 @@ pub(super) async fn run(
 struct Reader<'a, 'client> {
     gate: &'a mut Gate<'client>,
     context: &'a Arc<Context>,
-    sessions: &'a Arc<Sessions>,
+    connection: &'a Arc<Connection>,
     begun: mpsc::Sender<Begun>,
     room: Arc<Semaphore>,
 }
@@ -114,11 +114,11 @@ impl Reader<'_, '_> {
                 if before_login.is_some() { diagnosis::frame_before_login } else { diagnosis::frame };
             let no_frame = |error| End::Refused(explain(&error));
             if let Some(frame) = received.frame(decoder).map_err(no_frame)? {
-                let sessions = self.sessions;
+                let connection = self.connection;
                 let goes_on = tokio::select! {
                     biased;
                     goes_on = self.take(frame) => goes_on?,
-                    never = report_hang_up(stream, sessions) => match never {},
+                    never = report_hang_up(stream, connection) => match never {},
                 };
                 if goes_on {
                     continue;
@@ -164,7 +164,7 @@ impl Reader<'_, '_> {
         let Ok(held) = Arc::clone(&self.room).acquire_many_owned(kib).await else { return Ok(false) };
         let bytes = PREFIX_LEN + frame.len();
         drop(frame);
-        Ok(begin(self.context, self.sessions, &self.begun, (request, bytes, held)).await)
+        Ok(begin(self.context, self.connection, &self.begun, (request, bytes, held)).await)
     }
 
     /// Answers a request that can't be decoded, if it has an answer.
@@ -187,10 +187,10 @@ impl Reader<'_, '_> {
 }
 
 /// Notices the client's close behind requests that aren't read yet, so that its stale commits rewind no group.
-async fn report_hang_up(stream: &Stream, sessions: &Sessions) -> Infallible {
+async fn report_hang_up(stream: &Stream, connection: &Connection) -> Infallible {
     // Unlike `READABLE`, this interest is met by the close but not by unread data.
     if stream.tcp().ready(Interest::PRIORITY).await.is_ok_and(|ready| ready.is_read_closed()) {
-        sessions.hang_up();
+        connection.hang_up();
     }
     std::future::pending().await
 }
@@ -198,13 +198,13 @@ async fn report_hang_up(stream: &Stream, sessions: &Sessions) -> Infallible {
 /// A request, if there is a handler for it.
 fn served(request: Request) -> Result<Request, WireError> {
     let key = request.header.key();
-    if api::SERVED.contains(&key) { Ok(request) } else { Err(WireError::UnknownKey { key: key as i16 }) }
+    if api::is_served(key) { Ok(request) } else { Err(WireError::UnknownKey { key: key as i16 }) }
 }
 
 /// Begins a request and queues its answer; false when the connection has ended.
 async fn begin(
     context: &Arc<Context>,
-    sessions: &Arc<Sessions>,
+    connection: &Arc<Connection>,
     begun: &mpsc::Sender<Begun>,
     (request, bytes, held): (Request, usize, OwnedSemaphorePermit),
 ) -> bool {
@@ -214,7 +214,7 @@ async fn begin(
         context.backpressure.wait().await;
     }
     let asked = Some((request.header.key(), bytes, Instant::now()));
-    place.send(Begun { answer: api::begin(context, sessions, request).await, held: Some(held), asked });
+    place.send(Begun { answer: api::begin(context, connection, request).await, held: Some(held), asked });
     true
 }
 

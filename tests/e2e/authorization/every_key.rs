@@ -1,12 +1,12 @@
 //! Every served key, in its lowest and highest version, against the rights that Kafka asks for.
 
 use futures::future::{LocalBoxFuture, join_all};
-use loggos_broker::api::SERVED;
+use loggos_broker::api::served;
 use loggos_client::Connection;
 use loggos_protocol::acl::{Operation, Permission};
 use loggos_protocol::ids::TopicId;
+use loggos_protocol::kafka::KafkaRequest;
 use loggos_protocol::kafka::messages::*;
-use loggos_protocol::kafka::{KafkaRequest, api};
 
 use super::fixture::{Fixture, acls, call, connect};
 use super::requests::{commit, create, fetch, metadata};
@@ -302,11 +302,11 @@ fn ask<'a>(
 /// All but the keys of logging in.
 fn cases() -> impl Iterator<Item = (ApiKey, i16)> {
     let login = [ApiKey::ApiVersions, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
-    SERVED.iter().filter(move |key| !login.contains(key)).flat_map(|key| {
-        let versions = api::of(*key).expect("a known key").versions;
+    served().filter(move |api| !login.contains(&api.key)).flat_map(|api| {
+        let versions = api.versions;
         std::collections::BTreeSet::from([versions.min, versions.max])
             .into_iter()
-            .map(|version| (*key, version))
+            .map(|version| (api.key, version))
     })
 }
 

@@ -1,45 +1,30 @@
-//! The client that a request comes from, and the errors that are worth a line in the log: those that no retry mends, and
-//! that many clients show late or never. Called by the handlers.
+//! Logs the errors in responses that no retry fixes, because many clients show them late or never.
 
 use std::fmt::Display;
-use std::net::SocketAddr;
 
-use loggos_protocol::kafka::{ErrorCode, StrBytes};
+use loggos_protocol::kafka::ErrorCode;
 
+use super::RequestContext;
 use crate::refusal_log::{self, Kind, Reason};
-use crate::security::Access;
 
 /// Characters of a request's description that are logged: clients choose the names in it.
 const DESCRIPTION_MAX: usize = 600;
 
-/// The sender of a request.
-#[derive(Clone)]
-pub(super) struct Origin {
-    pub address: SocketAddr,
-    pub client_id: Option<StrBytes>,
-    pub access: Access,
-}
-
-impl Origin {
-    /// Its `client.id`, and its host as Kafka shows it: `/127.0.0.1`.
-    pub(super) fn id_and_host(&self) -> (String, String) {
-        (self.client_id.as_deref().unwrap_or_default().to_owned(), format!("/{}", self.address.ip()))
-    }
-
+impl RequestContext {
     /// Logs that `what` was answered with `code`, if somebody has to act on that.
-    pub(super) fn answered(&self, code: ErrorCode, what: impl Display) {
+    pub(super) fn log_error(&self, code: ErrorCode, what: impl Display) {
         if let Some(remedy) = remedy(code) {
-            self.refused(code, what, remedy);
+            self.log_error_with(code, what, remedy);
         }
     }
 
     /// The same, with a remedy of the handler's own.
-    pub(super) fn refused(&self, code: ErrorCode, what: impl Display, remedy: impl Display) {
+    pub(super) fn log_error_with(&self, code: ErrorCode, what: impl Display, remedy: impl Display) {
         let what = what.to_string().replace(char::is_control, " ");
         let what = format_args!("{code} for {what:.DESCRIPTION_MAX$}");
         refusal_log::tell(
-            self.address,
-            self.client_id.as_deref(),
+            self.connection.peer,
+            self.header.client_id.as_deref(),
             &Reason::new(Kind::Answer(code.raw()), what, remedy),
         );
     }

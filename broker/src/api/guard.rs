@@ -1,10 +1,13 @@
-//! The authorization of one request: the decisions that its guard asks for, and the guard's verdict.
+//! What guards work with. Each request needs the same permissions as in Kafka 4's `KafkaApis`.
+//!
+//! A guard runs before its handler. It denies the whole request, or removes the denied items and adds their
+//! errors to the response afterwards. So a handler never sees a denied name, and can't reveal whether it exists.
 
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{TopicId, TopicName};
-use loggos_protocol::kafka::{ErrorCode, StrBytes};
+use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
 
-use crate::api::Context;
+use super::Context;
 use crate::security::{Access, Enforcement, Ruling};
 
 pub(super) const TOPIC_DENIED: i16 = ErrorCode::TOPIC_AUTHORIZATION_FAILED.raw();
@@ -13,10 +16,10 @@ pub(super) const TOPIC_DENIED: i16 = ErrorCode::TOPIC_AUTHORIZATION_FAILED.raw()
 const RULINGS_MAX: usize = 100;
 
 /// A change to a handler's response.
-pub(in crate::api) type Amendment<R> = Box<dyn FnOnce(&mut R, &Access) + Send + Sync>;
+pub(super) type Amendment<R> = Box<dyn FnOnce(&mut R, &Access) + Send + Sync>;
 
 /// What a guard has decided.
-pub(in crate::api) enum Verdict<R> {
+pub(super) enum Verdict<R> {
     /// Handle the request.
     Pass,
     /// Handle what is left of it, and change the response.
@@ -72,7 +75,7 @@ pub(super) fn restrict(operations: &mut i32, access: &Access, resource: Resource
 }
 
 /// Collects the decisions about one request.
-pub(in crate::api) struct Check<'a> {
+pub(super) struct Check<'a> {
     pub context: &'a Context,
     pub access: &'a Access,
     pub version: i16,
@@ -123,4 +126,9 @@ impl Check<'_> {
     pub(super) fn topic_name(&self, id: uuid::Uuid) -> Option<TopicName> {
         self.context.metadata.view().names.get(&TopicId::new(id)).cloned()
     }
+}
+
+/// The guard of requests that need no permission.
+pub(super) const fn allow<T: KafkaRequest>(_: &T, _: &mut Check<'_>) -> Verdict<T::Response> {
+    Verdict::Pass
 }

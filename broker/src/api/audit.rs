@@ -1,0 +1,16 @@
+//! How admin requests appear in the audit log. Configs appear by name only, and credentials not at all.
+
+use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
+
+/// A request that the audit log records.
+pub(super) trait Audited: KafkaRequest {
+    /// The requested changes; none if the request only validates.
+    fn actions(&self) -> Vec<String>;
+
+    /// The changes that failed.
+    fn errors(response: &Self::Response) -> Vec<String>;
+}
+
+pub(super) fn failure(subject: &str, code: i16) -> Option<String> {
+    (code != 0).then(|| format!("{subject}: {}", ErrorCode::new(code)))
+}

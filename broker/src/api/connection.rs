@@ -1,0 +1,67 @@
+//! The state that the requests of one connection share.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::Reached;
+use super::early_batches::EarlyBatches;
+use super::fetch_session::FetchSessions;
+use super::request_order::RequestOrder;
+use crate::facts::clients::Client;
+use crate::group::Presence;
+use crate::security::{Identity, Throttle};
+
+/// A client's connection, without its socket.
+pub struct Connection {
+    pub(super) peer: SocketAddr,
+    pub(super) reached: Reached,
+    /// Whether the client still waits for responses.
+    pub(super) presence: Presence,
+    identity: Mutex<Arc<Identity>>,
+    pub(super) throttle: Mutex<Throttle>,
+    pub(super) client: Arc<Client>,
+    pub(super) order: RequestOrder,
+    pub(super) early_batches: Mutex<EarlyBatches>,
+    pub(super) fetch_sessions: FetchSessions,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.hang_up();
+    }
+}
+
+impl Connection {
+    /// The state of a newly accepted connection.
+    pub fn new(peer: SocketAddr, reached: Reached) -> Self {
+        Self {
+            peer,
+            reached,
+            presence: Presence::default(),
+            identity: Mutex::default(),
+            throttle: Mutex::default(),
+            client: Arc::default(),
+            order: RequestOrder::default(),
+            early_batches: Mutex::default(),
+            fetch_sessions: FetchSessions::default(),
+        }
+    }
+
+    /// The authenticated identity.
+    pub fn identity(&self) -> Arc<Identity> {
+        Arc::clone(&self.identity.lock())
+    }
+
+    /// Sets the identity for the requests that begin from now on.
+    pub fn set_identity(&self, identity: Identity) {
+        self.client.set_user(identity.principal.to_string());
+        *self.identity.lock() = Arc::new(identity);
+    }
+
+    /// Records that the connection is closed.
+    pub fn hang_up(&self) {
+        self.presence.hang_up();
+    }
+}

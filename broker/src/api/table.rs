@@ -1,0 +1,134 @@
+//! The macro behind the table of API keys, and the page of the manual that is generated from that table.
+
+use loggos_protocol::kafka::KafkaRequest;
+
+use super::guard::{Check, Verdict};
+use super::{Answer, Call, Stopped};
+
+/// A request type with a row in the table.
+pub(super) trait Handled: KafkaRequest {
+    /// Whether the audit log records it.
+    const IS_AUDITED: bool = false;
+
+    /// Authorizes the request. It must have no other effect, because it runs again after a denial.
+    fn guard(&mut self, check: &mut Check<'_>) -> Verdict<Self::Response>;
+
+    /// Runs the first phase of the request.
+    fn begin(call: &Call<'_>) -> Result<Answer, Stopped>;
+
+    fn set_throttle_time(_response: &mut Self::Response, _ms: i32) {}
+
+    fn actions(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn errors(_response: &Self::Response) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+/// Defines `is_served` and `dispatch` from rows of the form `Request: module(guard, kind handler) options;`.
+///
+/// | kind | handler |
+/// |---|---|
+/// | `sync` | `fn(&RequestContext, Request) -> Response` |
+/// | `async` | `async fn(&RequestContext, Request) -> Response` |
+/// | `begin` | `fn(&Call) -> Result<Answer, Stopped>`, which runs both phases itself |
+///
+/// The option `throttled` sets the response's `throttle_time_ms`. With `audited`, the request must implement
+/// `Audited`. The server handles the `login` keys itself.
+macro_rules! api_keys {
+    (
+        login: $($login:ident),+;
+        $($request:ident: $module:ident($guard:ident, $kind:ident $handler:ident) $($option:ident)*;)+
+    ) => {
+        use loggos_protocol::kafka::{ApiKey, KafkaRequest, messages};
+
+        /// Whether the broker serves `key`, in all the versions that the protocol crate has for it.
+        pub const fn is_served(key: ApiKey) -> bool {
+            matches!(key as i16, $(messages::$login::KEY)|+ $(| messages::$request::KEY)+)
+        }
+
+        fn dispatch(call: &Call<'_>) -> Result<Answer, Stopped> {
+            let key = call.context.header.key();
+            match key as i16 {
+                $(messages::$request::KEY => <messages::$request as Handled>::begin(call),)+
+                _ => Err(Stopped::With(Outcome::Close(format!("{key:?} is not served")))),
+            }
+        }
+
+        $(impl Handled for messages::$request {
+            fn guard(&mut self, check: &mut guard::Check<'_>) -> guard::Verdict<Self::Response> {
+                $module::$guard(self, check)
+            }
+
+            // Inlined, the locals of all keys would share one stack frame with Produce and Fetch.
+            #[inline(never)]
+            fn begin(call: &Call<'_>) -> Result<Answer, Stopped> {
+                table::api_keys!(@$kind $module::$handler, call)
+            }
+
+            $(table::api_keys!(@$option);)*
+        })+
+    };
+    (@begin $handler:path, $call:ident) => {
+        $handler($call)
+    };
+    (@sync $handler:path, $call:ident) => {{
+        let (request, responder) = $call.admit::<Self>()?;
+        let context = $call.handler_context(responder.transitions());
+        Ok(Answer::Now(responder.reply(&context, $handler(&context, request))))
+    }};
+    (@async $handler:path, $call:ident) => {{
+        let (request, responder) = $call.admit::<Self>()?;
+        let context = $call.handler_context(responder.transitions());
+        Ok(Answer::later(async move {
+            let response = $handler(&context, request).await;
+            responder.reply(&context, response)
+        }))
+    }};
+    (@throttled) => {
+        fn set_throttle_time(response: &mut Self::Response, ms: i32) {
+            response.throttle_time_ms = ms;
+        }
+    };
+    (@audited) => {
+        const IS_AUDITED: bool = true;
+
+        fn actions(&self) -> Vec<String> {
+            audit::Audited::actions(self)
+        }
+
+        fn errors(response: &Self::Response) -> Vec<String> {
+            <Self as audit::Audited>::errors(response)
+        }
+    };
+}
+
+pub(super) use api_keys;
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    const PAGE: &str = "docs/reference/api-versions.md";
+    const TABLE_HEAD: &str = "| Key | Name | Versions |\n|---|---|---|\n";
+
+    #[test]
+    fn the_page_lists_the_served_versions() {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(PAGE);
+        let page = std::fs::read_to_string(&path).expect("the page exists");
+        let (introduction, _) = page.split_once(TABLE_HEAD).expect("the page ends with the table");
+        let mut expected = format!("{introduction}{TABLE_HEAD}");
+        for api in crate::api::served() {
+            let (min, max) = (api.versions.min, api.versions.max);
+            let versions = if min == max { min.to_string() } else { format!("{min} to {max}") };
+            expected += &format!("| {} | {} | {versions} |\n", api.key as i16, api.name);
+        }
+        if std::env::var("LOGGOS_API_VERSIONS_PAGE").is_ok_and(|mode| mode == "write") {
+            std::fs::write(&path, expected).expect("the page is writable");
+        } else {
+            assert_eq!(page, expected, "{PAGE} is stale; LOGGOS_API_VERSIONS_PAGE=write regenerates it");
+        }
+    }
+}
