@@ -40,6 +40,7 @@ fn all_decoders(bytes: &Bytes) {
             18 => drop(request.decode::<ApiVersionsRequest>()),
             19 => drop(request.decode::<CreateTopicsRequest>()),
             22 => drop(request.decode::<InitProducerIdRequest>()),
+            27 => drop(request.decode::<WriteTxnMarkersRequest>()),
             32 => drop(request.decode::<DescribeConfigsRequest>()),
             _ => {}
         },

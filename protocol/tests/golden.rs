@@ -82,6 +82,7 @@ fn kafka_s_frames_are_read_and_written_as_they_were() {
             18 => both::<ApiVersionsRequest>(&name, version),
             19 => both::<CreateTopicsRequest>(&name, version),
             22 => both::<InitProducerIdRequest>(&name, version),
+            27 => both::<WriteTxnMarkersRequest>(&name, version),
             32 => both::<DescribeConfigsRequest>(&name, version),
             other => panic!("{name}: no type for key {other}"),
         }

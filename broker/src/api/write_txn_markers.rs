@@ -15,7 +15,6 @@ use loggos_protocol::kafka::messages::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
 };
 use loggos_protocol::kafka::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
-use loggos_protocol::kafka::write_txn_markers::transaction_version;
 use loggos_registry::clock;
 use tokio::time::Instant;
 
@@ -111,7 +110,7 @@ fn begin(
         committed: entry.transaction_result,
         coordinator_epoch: entry.coordinator_epoch,
     };
-    let source = match transaction_version(entry) {
+    let source = match entry.transaction_version {
         ..=0 => MarkerSource::Administrator,
         1 => MarkerSource::CoordinatorV1,
         2.. => MarkerSource::CoordinatorV2,

@@ -14,7 +14,6 @@ use loggos_protocol::kafka::messages::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
 };
 use loggos_protocol::kafka::messages::{self, WriteTxnMarkersRequest, WriteTxnMarkersResponse};
-use loggos_protocol::kafka::write_txn_markers::set_transaction_version;
 use loggos_protocol::registry::group::TransactionKey;
 use loggos_protocol::registry::transaction::{Outcome, Participant};
 use loggos_registry::RegistryError;
@@ -132,14 +131,13 @@ fn request(deliveries: &[Delivery]) -> WriteTxnMarkersRequest {
         let topics = wire_topics(run.iter().map(|one| &one.participant)).into_iter();
         let topics = topics
             .map(|(name, ids)| WritableTxnMarkerTopic::default().with_name(name).with_partition_indexes(ids));
-        let mut entry = WritableTxnMarker::default()
+        WritableTxnMarker::default()
             .with_producer_id(messages::ProducerId(marker.producer.id.raw()))
             .with_producer_epoch(marker.producer.epoch.raw())
             .with_transaction_result(marker.outcome == Outcome::Commit)
             .with_coordinator_epoch(marker.number)
-            .with_topics(topics.collect());
-        set_transaction_version(&mut entry, TRANSACTION_VERSION);
-        entry
+            .with_topics(topics.collect())
+            .with_transaction_version(TRANSACTION_VERSION)
     });
     WriteTxnMarkersRequest::default().with_markers(markers.collect())
 }

@@ -43,11 +43,6 @@ impl Api {
         version >= self.flexible_from
     }
 
-    /// The version in which the message structs read and write `version`; see [`write_txn_markers`](super::write_txn_markers).
-    pub(super) const fn struct_version(&self, version: i16) -> i16 {
-        if matches!(self.key, ApiKey::WriteTxnMarkers) { 1 } else { version }
-    }
-
     /// The version of the header in front of a request of `version`.
     pub const fn request_header_version(&self, version: i16) -> i16 {
         if self.is_flexible(version) { 2 } else { 1 }
@@ -151,6 +146,8 @@ pub fn of(key: ApiKey) -> Option<&'static Api> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kafka::Message;
+    use crate::kafka::messages::WriteTxnMarkersRequest;
 
     #[test]
     fn the_table_is_sorted_and_found_by_number() {
@@ -166,9 +163,11 @@ mod tests {
     #[test]
     fn ranges_and_headers_are_those_of_the_message_structs() {
         for api in APIS {
-            let known = api.key.valid_versions();
-            let max = api.struct_version(api.versions.max);
-            assert!(known.min <= api.versions.min && max <= known.max, "{}", api.name);
+            let known = match api.key {
+                ApiKey::WriteTxnMarkers => WriteTxnMarkersRequest::VERSIONS,
+                key => key.valid_versions(),
+            };
+            assert!(known.min <= api.versions.min && api.versions.max <= known.max, "{}", api.name);
             for version in api.versions.min..=api.versions.max {
                 let headers = (api.request_header_version(version), api.response_header_version(version));
                 let expected =

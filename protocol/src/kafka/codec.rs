@@ -11,7 +11,6 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, StrBytes};
 use super::api::{self, Api, ApiKey};
 use super::error_code::ErrorCode;
 use super::guard::{GuardedBytes, REQUEST_FIELDS, RESPONSE_FIELDS, Verdict};
-use super::write_txn_markers;
 use crate::error::WireError;
 use crate::frame::PREFIX_LEN;
 
@@ -61,12 +60,7 @@ impl Request {
     pub fn decode<T: KafkaRequest>(&self) -> Result<T, WireError> {
         assert_eq!(T::KEY, self.header.key() as i16, "the handler is for another API key");
         let RequestHeader { api, version, .. } = self.header;
-        let body = if api.struct_version(version) == version {
-            &self.body
-        } else {
-            &write_txn_markers::from_wire(&self.body).ok_or_else(|| malformed(api.name, &"cut short"))?
-        };
-        decode_guarded(api.name, body, api.struct_version(version), api.is_flexible(version), REQUEST_FIELDS)
+        decode_guarded(api.name, &self.body, version, api.is_flexible(version), REQUEST_FIELDS)
     }
 }
 
@@ -102,7 +96,7 @@ where
     T: Encodable + HeaderVersion,
 {
     let mut out = begin_response(header);
-    encode_into(&mut out, header.api.name, header.api.struct_version(header.version), body)?;
+    encode_into(&mut out, header.api.name, header.version, body)?;
     Ok(end_frame(out))
 }
 
@@ -145,12 +139,7 @@ pub fn encode_request<T: KafkaRequest>(
     let mut out = BytesMut::with_capacity(RESPONSE_GUESS);
     out.put_i32(0);
     encode_into(&mut out, "a request header", api.request_header_version(version), &header)?;
-    let header_len = out.len();
-    encode_into(&mut out, api.name, api.struct_version(version), body)?;
-    if api.struct_version(version) != version {
-        let body = write_txn_markers::to_wire(&out.split_off(header_len));
-        out.put(body.ok_or_else(|| malformed(api.name, &"cut short"))?);
-    }
+    encode_into(&mut out, api.name, version, body)?;
     Ok(end_frame(out))
 }
 
@@ -178,7 +167,7 @@ pub fn decode_response<T: KafkaRequest>(frame: Bytes, version: i16) -> Result<(i
             error_code_in_front(&body),
             Some(ErrorCode::UNSUPPORTED_VERSION | ErrorCode::SASL_AUTHENTICATION_FAILED)
         );
-    let version = if refused { 0 } else { api.struct_version(version) };
+    let version = if refused { 0 } else { version };
     let response = decode_guarded(api.name, &body, version, api.is_flexible(version), RESPONSE_FIELDS)?;
     Ok((correlation_id, response))
 }

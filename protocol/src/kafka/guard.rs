@@ -164,7 +164,7 @@ impl GuardedBytes {
 }
 
 /// Reads a number of variable length as the decoders do, at most five bytes, without taking it.
-pub(super) fn peek_varint(bytes: &[u8]) -> Result<(u32, usize), TryGetError> {
+fn peek_varint(bytes: &[u8]) -> Result<(u32, usize), TryGetError> {
     let mut value = 0u32;
     for (index, &byte) in bytes.iter().take(5).enumerate() {
         value |= u32::from(byte & 0x7f).wrapping_shl(index as u32 * 7);

@@ -11,7 +11,7 @@
 //! | `refusal` | answers to requests in versions that are not served |
 //! | `guard` | lengths that an attacker sends, told from lengths that are true, before memory is spent |
 //! | [`fetch_response`] | a fetch's answer around slices of files |
-//! | [`write_txn_markers`] | a version that the message structs lack |
+//! | [`messages`], `schema` | the message structs; those that we declare ourselves |
 //! | `error_code` | every code, its name, whether a retry can help |
 //!
 //! A request's way: `frame` → [`decode_request`] → [`Request::body`] for the type that the key names →
@@ -27,7 +27,9 @@ pub mod disk_health;
 pub mod error_code;
 pub mod fetch_response;
 mod guard;
+pub mod messages;
 mod refusal;
+mod schema;
 pub mod write_txn_markers;
 
 pub use api::{Api, ApiKey, VersionRange};
@@ -36,6 +38,6 @@ pub use codec::{
     encode_body, encode_request, encode_response,
 };
 pub use error_code::ErrorCode;
-pub use kafka_protocol::messages;
+
 pub use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, StrBytes};
 pub use refusal::refuse;

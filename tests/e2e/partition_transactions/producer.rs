@@ -4,7 +4,6 @@ use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, R
 use loggos_protocol::ids;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
-use loggos_protocol::kafka::write_txn_markers::set_transaction_version;
 use loggos_protocol::registry::transaction;
 
 use crate::support::process::{DEADLINE, STEADY, Server, eventually, loggos_ok};
@@ -93,12 +92,12 @@ impl Producer {
         let topic = write_txn_markers_request::WritableTxnMarkerTopic::default()
             .with_name(name(TOPIC))
             .with_partition_indexes(vec![0]);
-        let mut marker = write_txn_markers_request::WritableTxnMarker::default()
+        let marker = write_txn_markers_request::WritableTxnMarker::default()
             .with_producer_id(self.id)
             .with_producer_epoch(epoch)
             .with_coordinator_epoch(coordinator_epoch)
-            .with_topics(vec![topic]);
-        set_transaction_version(&mut marker, transaction_version);
+            .with_topics(vec![topic])
+            .with_transaction_version(transaction_version);
         let answer = self.leader.call(2, &WriteTxnMarkersRequest::default().with_markers(vec![marker]));
         ErrorCode::new(answer.markers[0].topics[0].partitions[0].error_code)
     }

@@ -1,0 +1,171 @@
+//! Messages in versions that `kafka-protocol` lacks, declared field by field as in Kafka's JSON schemas.
+//!
+//! The generated structs implement that crate's traits and have the same shape as its own, so `messages` can
+//! export them in their place.
+
+mod field;
+pub mod write_txn_markers_request;
+pub mod write_txn_markers_response;
+
+/// Declares the structs of one message. A field's line is
+///
+/// ```text
+/// name / setter: Type = default, versions, tag: N, ignorable: true;
+/// ```
+///
+/// where the default, the tag and `ignorable` are optional. Encoding fails if a field differs from its default
+/// in a version that lacks it, unless it is ignorable.
+macro_rules! message {
+    (
+        versions $min:literal..=$max:literal, flexible $flexible:literal..;
+        $($(#[$doc:meta])+ struct $name:ident {$(
+            $field:ident / $setter:ident: $type:ty $(= $default:expr)?, $versions:expr
+            $(, tag: $tag:literal)? $(, ignorable: $ignorable:literal)?;
+        )+})+
+    ) => {$(
+        $(#[$doc])+
+        #[non_exhaustive]
+        #[derive(Clone, Debug, PartialEq)]
+        pub struct $name {
+            $(
+                #[doc = concat!("In versions `", stringify!($versions), "`.")]
+                pub $field: $type,
+            )+
+            /// The tagged fields that the schema doesn't have.
+            pub unknown_tagged_fields: std::collections::BTreeMap<i32, bytes::Bytes>,
+        }
+
+        const _: () = {
+            use std::collections::BTreeMap;
+
+            use anyhow::Result;
+            use bytes::{BufMut, Bytes};
+            use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
+            use kafka_protocol::protocol::{Decodable, Encodable, Message, VersionRange};
+
+            use $crate::kafka::schema::field::{Field, Format, StructWriter};
+            use $crate::kafka::schema::or_default;
+
+            impl $name {
+                $(
+                    #[doc = concat!("Sets `", stringify!($field), "`.")]
+                    pub fn $setter(self, $field: $type) -> Self {
+                        Self { $field, ..self }
+                    }
+                )+
+
+                /// Sets `unknown_tagged_fields`.
+                pub fn with_unknown_tagged_fields(self, unknown_tagged_fields: BTreeMap<i32, Bytes>) -> Self {
+                    Self { unknown_tagged_fields, ..self }
+                }
+
+                /// Adds one of the `unknown_tagged_fields`.
+                pub fn with_unknown_tagged_field(mut self, tag: i32, value: Bytes) -> Self {
+                    self.unknown_tagged_fields.insert(tag, value);
+                    self
+                }
+            }
+
+            impl Default for $name {
+                fn default() -> Self {
+                    Self { $($field: or_default!($($default)?),)+ unknown_tagged_fields: BTreeMap::new() }
+                }
+            }
+
+            impl Field for $name {
+                fn write(&self, out: &mut impl BufMut, format: Format) -> Result<()> {
+                    let default = Self::default();
+                    let mut writer = StructWriter { out, format, tagged: self.unknown_tagged_fields.clone() };
+                    $(
+                        let is_default = self.$field == default.$field;
+                        if ($versions).contains(&format.version) {
+                            writer.field(&self.$field, or_default!($(Some($tag))?), is_default)?;
+                        } else {
+                            writer.omit(stringify!($field), is_default, or_default!($($ignorable)?))?;
+                        }
+                    )+
+                    writer.finish()
+                }
+
+                fn read(input: &mut impl ByteBuf, format: Format) -> Result<Self> {
+                    let mut value = Self::default();
+                    $(if format.has(&($versions), or_default!($(Some($tag))?), None) {
+                        value.$field = Field::read(input, format)?;
+                    })+
+                    for _ in 0..format.read_tag_count(input)? {
+                        let (tag, size) = Format::read_tag(input)?;
+                        $(if format.has(&($versions), or_default!($(Some($tag))?), Some(tag)) {
+                            value.$field = Field::read(input, format)?;
+                            continue;
+                        })+
+                        value.unknown_tagged_fields.insert(tag, input.try_get_bytes(size)?);
+                    }
+                    Ok(value)
+                }
+            }
+
+            impl Message for $name {
+                const VERSIONS: VersionRange = VersionRange { min: $min, max: $max };
+                const DEPRECATED_VERSIONS: Option<VersionRange> = None;
+            }
+
+            impl Encodable for $name {
+                fn encode<B: ByteBufMut>(&self, out: &mut B, version: i16) -> Result<()> {
+                    self.write(out, Format::new(version, Self::VERSIONS, $flexible)?)
+                }
+
+                fn compute_size(&self, version: i16) -> Result<usize> {
+                    let mut out = Vec::new();
+                    self.encode(&mut out, version).map(|()| out.len())
+                }
+            }
+
+            impl Decodable for $name {
+                fn decode<B: ByteBuf>(input: &mut B, version: i16) -> Result<Self> {
+                    Self::read(input, Format::new(version, Self::VERSIONS, $flexible)?)
+                }
+            }
+        };
+    )+};
+}
+
+macro_rules! or_default {
+    () => {
+        Default::default()
+    };
+    ($value:expr) => {
+        $value
+    };
+}
+
+/// Pairs each request with its key and its response.
+macro_rules! requests {
+    ($($key:ident: $request:ty => $response:ty;)+) => {$(
+        impl super::KafkaRequest for $request {
+            const KEY: i16 = super::ApiKey::$key as i16;
+            type Response = $response;
+        }
+
+        impl super::HeaderVersion for $request {
+            fn header_version(version: i16) -> i16 {
+                super::ApiKey::$key.request_header_version(version)
+            }
+        }
+
+        impl super::HeaderVersion for $response {
+            fn header_version(version: i16) -> i16 {
+                super::ApiKey::$key.response_header_version(version)
+            }
+        }
+    )+};
+}
+
+use {message, or_default};
+
+requests! {
+    WriteTxnMarkers: write_txn_markers_request::WriteTxnMarkersRequest
+        => write_txn_markers_response::WriteTxnMarkersResponse;
+}
+
+#[cfg(test)]
+mod tests;
