@@ -337,7 +337,11 @@ fn broker_options(options: &ServeOptions) -> Result<BrokerOptions, String> {
 
 /// An address that others are told, if there is one.
 fn advertised(option: &str, text: &str) -> Result<Option<(String, u16)>, String> {
-    if text.is_empty() { Ok(None) } else { Ok(Some(endpoints::dialable(option, text)?)) }
+    if text.is_empty() {
+        Ok(None)
+    } else {
+        Ok(Some(endpoints::dialable(option, text).map_err(|error| error.to_string())?))
+    }
 }
 
 fn coordinator_options(data_dir: &Path, cell: &CellOptions) -> Result<CoordinatorOptions, String> {

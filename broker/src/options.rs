@@ -66,7 +66,8 @@ impl BrokerOptions {
     /// A sentence that names the config and the fix.
     pub fn listeners(&self) -> Result<Vec<ListenerSpec>, String> {
         let all =
-            listeners::parse(&self.configs, ListenerSpec::default_at(self.listen, self.advertise.clone()))?;
+            listeners::parse(&self.configs, ListenerSpec::default_at(self.listen, self.advertise.clone()))
+                .map_err(|error| error.to_string())?;
         if self.replication_advertise.is_some() && all[0].protocol.is_some() {
             return Err(
                 "--replication-advertise: with --set listeners, give inter.broker.listener.name instead"

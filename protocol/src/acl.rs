@@ -14,6 +14,15 @@ pub const CLUSTER_NAME: &str = "kafka-cluster";
 /// The wire code of "any" in each enumerated field of a filter.
 pub const ANY_CODE: i8 = 1;
 
+/// A code or name that an enumerated field of an ACL doesn't have.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid {what} {given}: expected one of {}", expected.join(", "))]
+pub struct InvalidValue {
+    what: &'static str,
+    given: String,
+    expected: Vec<String>,
+}
+
 /// An enum with Kafka's wire codes. It prints as the variant's name, and parses in any case, with `-` or `_`.
 macro_rules! coded_enum {
     ($(#[$doc:meta])* $name:ident, $what:literal, { $($variant:ident = $code:literal),+ $(,)? }) => {
@@ -39,6 +48,11 @@ macro_rules! coded_enum {
             /// # Errors
             /// A sentence that lists the values.
             pub fn from_code(code: i8) -> Result<Self, String> {
+                Self::decode(code).map_err(|error| error.to_string())
+            }
+
+            /// As `from_code`, with a typed error.
+            pub fn decode(code: i8) -> Result<Self, InvalidValue> {
                 let found = Self::VALUES.iter().find(|value| value.code() == code);
                 found.copied().ok_or_else(|| Self::invalid(&code.to_string()))
             }
@@ -48,9 +62,9 @@ macro_rules! coded_enum {
                 kebab_case(&self.to_string())
             }
 
-            fn invalid(given: &str) -> String {
-                let words: Vec<String> = Self::VALUES.iter().map(|value| value.word()).collect();
-                format!("invalid {} {given}: expected one of {}", $what, words.join(", "))
+            fn invalid(given: &str) -> InvalidValue {
+                let expected = Self::VALUES.iter().map(|value| value.word()).collect();
+                InvalidValue { what: $what, given: given.to_owned(), expected }
             }
         }
 
@@ -68,7 +82,7 @@ macro_rules! coded_enum {
                 $(if bare.eq_ignore_ascii_case(stringify!($variant)) {
                     return Ok(Self::$variant);
                 })+
-                Err(Self::invalid(text))
+                Err(Self::invalid(text).to_string())
             }
         }
 

@@ -88,6 +88,18 @@ pub enum ClientEntity {
     Ip(EntityName),
 }
 
+/// Why components make no [`ClientEntity`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidEntity {
+    /// The component of this entity type has an empty name.
+    #[error("an empty {0} is not supported")]
+    EmptyName(String),
+    /// Kafka has no entity with these types.
+    #[error("a quota is for a user, a client-id, both of them, or an ip alone")]
+    Combination,
+}
+
 impl ClientEntity {
     /// One user.
     pub fn user(name: &str) -> Self {
@@ -99,8 +111,13 @@ impl ClientEntity {
     /// # Errors
     /// A sentence, for an empty name or a combination that Kafka doesn't have.
     pub fn from_components(components: &[(&str, Option<&str>)]) -> Result<Self, String> {
+        Self::decode(components).map_err(|error| error.to_string())
+    }
+
+    /// As [`from_components`](Self::from_components), with a typed error.
+    pub fn decode(components: &[(&str, Option<&str>)]) -> Result<Self, InvalidEntity> {
         if let Some((entity_type, _)) = components.iter().find(|(_, name)| *name == Some("")) {
-            return Err(format!("an empty {entity_type} is not supported"));
+            return Err(InvalidEntity::EmptyName((*entity_type).to_owned()));
         }
         Ok(match *components {
             [(USER, user)] => Self::User(EntityName::new(user)),
@@ -109,7 +126,7 @@ impl ClientEntity {
             [(USER, user), (CLIENT_ID, client)] | [(CLIENT_ID, client), (USER, user)] => {
                 Self::UserClient(EntityName::new(user), EntityName::new(client))
             }
-            _ => return Err("a quota is for a user, a client-id, both of them, or an ip alone".to_owned()),
+            _ => return Err(InvalidEntity::Combination),
         })
     }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use loggos_protocol::acl::Operation::{Alter, Describe};
 use loggos_protocol::acl::{
-    ANY_CODE, Acl, AclEntry, AclFilter, CLUSTER_NAME, Operation, PatternFilter, Permission, Resource,
-    ResourcePattern, ResourceType,
+    ANY_CODE, Acl, AclEntry, AclFilter, CLUSTER_NAME, InvalidValue, Operation, PatternFilter, PatternType,
+    Permission, Resource, ResourcePattern, ResourceType,
 };
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::create_acls_request::AclCreation;
@@ -27,6 +27,18 @@ use crate::security::authorizer::why_ineffective;
 
 /// The longest name, principal or host.
 const TEXT_BYTES_MAX: usize = 4096;
+
+#[derive(Debug, thiserror::Error)]
+enum InvalidAcl {
+    #[error("resource name, principal and host must each have 1 to {TEXT_BYTES_MAX} bytes")]
+    TextLength,
+    #[error("the only valid name for the cluster resource is {CLUSTER_NAME}")]
+    ClusterName,
+    #[error("the principal {0} has no type: write User:{0}")]
+    PrincipalType(String),
+    #[error(transparent)]
+    Code(#[from] InvalidValue),
+}
 
 pub(super) fn guard_describe(
     _: &DescribeAclsRequest,
@@ -88,7 +100,8 @@ pub(super) fn guard_create(
 impl Audited for CreateAclsRequest {
     fn actions(&self) -> Vec<String> {
         let acls = self.creations.iter().map(acl_of);
-        acls.map(|acl| acl.map_or_else(|why| why, |acl| format!("create ACL: {acl}"))).collect()
+        acls.map(|acl| acl.map_or_else(|error| error.to_string(), |acl| format!("create ACL: {acl}")))
+            .collect()
     }
 
     fn errors(response: &CreateAclsResponse) -> Vec<String> {
@@ -102,7 +115,7 @@ impl Audited for CreateAclsRequest {
 }
 
 pub(super) async fn create(context: &RequestContext, request: CreateAclsRequest) -> CreateAclsResponse {
-    let acls: Vec<Result<Acl, String>> = request.creations.iter().map(acl_of).collect();
+    let acls: Vec<Result<Acl, InvalidAcl>> = request.creations.iter().map(acl_of).collect();
     let valid: Vec<Acl> = acls.iter().flatten().cloned().collect();
     if let Some((acl, why)) = valid.iter().find_map(|acl| Some((acl, why_ineffective(acl)?))) {
         tracing::warn!(acl = ?acl.to_string(), "a new ACL can never match: {why}");
@@ -134,7 +147,9 @@ impl Audited for DeleteAclsRequest {
     fn actions(&self) -> Vec<String> {
         let filters = self.filters.iter().map(filter_of);
         filters
-            .map(|filter| filter.map_or_else(|why| why, |filter| format!("delete ACLs: {filter}")))
+            .map(|filter| {
+                filter.map_or_else(|error| error.to_string(), |filter| format!("delete ACLs: {filter}"))
+            })
             .collect()
     }
 
@@ -198,34 +213,42 @@ fn select(context: &Context, filter: &DeleteAclsFilter) -> Result<Vec<Acl>, Admi
     Ok(context.security.store.state().authorizer.acls(&filter))
 }
 
-pub(super) fn filter_of(filter: &DeleteAclsFilter) -> Result<AclFilter, String> {
+fn filter_of(filter: &DeleteAclsFilter) -> Result<AclFilter, InvalidValue> {
     let given = |code: i8| (code != ANY_CODE).then_some(code);
     Ok(AclFilter {
-        resource_type: given(filter.resource_type_filter).map(ResourceType::from_code).transpose()?,
+        resource_type: given(filter.resource_type_filter).map(ResourceType::decode).transpose()?,
         name: filter.resource_name_filter.as_deref().map(str::to_owned),
-        pattern_type: given(filter.pattern_type_filter).map(PatternFilter::from_code).transpose()?,
+        pattern_type: given(filter.pattern_type_filter).map(PatternFilter::decode).transpose()?,
         principal: filter.principal_filter.as_deref().map(str::to_owned),
         host: filter.host_filter.as_deref().map(str::to_owned),
-        operation: given(filter.operation).map(Operation::from_code).transpose()?,
-        permission: given(filter.permission_type).map(Permission::from_code).transpose()?,
+        operation: given(filter.operation).map(Operation::decode).transpose()?,
+        permission: given(filter.permission_type).map(Permission::decode).transpose()?,
     })
 }
 
-pub(super) fn acl_of(creation: &AclCreation) -> Result<Acl, String> {
+fn acl_of(creation: &AclCreation) -> Result<Acl, InvalidAcl> {
     let AclCreation { resource_name, principal, host, .. } = creation;
     if [resource_name, principal, host].iter().any(|text| !(1..=TEXT_BYTES_MAX).contains(&text.len())) {
-        return Err(format!("resource name, principal and host must each have 1 to {TEXT_BYTES_MAX} bytes"));
+        return Err(InvalidAcl::TextLength);
     }
-    let pattern =
-        ResourcePattern::from_wire(creation.resource_type, resource_name, creation.resource_pattern_type)?;
+    let pattern = ResourcePattern {
+        resource_type: ResourceType::decode(creation.resource_type)?,
+        name: resource_name.to_string(),
+        pattern_type: PatternType::decode(creation.resource_pattern_type)?,
+    };
     if pattern.resource_type == ResourceType::Cluster && pattern.name != CLUSTER_NAME {
-        return Err(format!("the only valid name for the cluster resource is {CLUSTER_NAME}"));
+        return Err(InvalidAcl::ClusterName);
     }
     if !principal.contains(':') {
-        return Err(format!("the principal {principal} has no type: write User:{principal}"));
+        return Err(InvalidAcl::PrincipalType(principal.to_string()));
     }
     Ok(Acl {
         pattern,
-        entry: AclEntry::from_wire(principal, host, creation.operation, creation.permission_type)?,
+        entry: AclEntry {
+            principal: principal.to_string(),
+            permission: Permission::decode(creation.permission_type)?,
+            operation: Operation::decode(creation.operation)?,
+            host: host.to_string(),
+        },
     })
 }

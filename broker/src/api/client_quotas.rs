@@ -13,7 +13,9 @@ use loggos_protocol::kafka::messages::{
     DescribeClientQuotasResponse, alter_client_quotas_response as altered,
     describe_client_quotas_response as described,
 };
-use loggos_protocol::quota::{CLIENT_ID, ClientEntity, EntityName, IP, QuotaType, Throttled, USER};
+use loggos_protocol::quota::{
+    CLIENT_ID, ClientEntity, EntityName, IP, InvalidEntity, QuotaType, Throttled, USER,
+};
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Verdict};
@@ -27,6 +29,20 @@ const DEFAULT: i8 = 1;
 const ANY: i8 = 2;
 /// How far a whole number may be from one.
 const EPSILON: f64 = 1e-6;
+
+#[derive(Debug, thiserror::Error)]
+enum InvalidQuota {
+    #[error(transparent)]
+    Entity(#[from] InvalidEntity),
+    #[error("{0:.100} is not an IP address")]
+    Ip(String),
+    #[error("{key:.100} is not a quota of {entity:.500}")]
+    Key { key: String, entity: String },
+    #[error("{} must be greater than 0", .0.key())]
+    NotPositive(QuotaType),
+    #[error("{} must be a whole number up to {max}", quota.key())]
+    NotWhole { quota: QuotaType, max: i64 },
+}
 
 pub(super) fn guard_describe(
     _: &DescribeClientQuotasRequest,
@@ -85,7 +101,7 @@ fn validate_filter(components: &[ComponentData]) -> Result<(), AdminError> {
             return Err(invalid_request(format!("invalid match for {entity_type}")));
         }
         if !types.insert(entity_type) || types.contains(IP) && types.len() > 1 {
-            return Err(invalid_request("a filter has each entity type once, and ip only alone".to_owned()));
+            return Err(invalid_request("a filter has each entity type once, and ip only alone"));
         }
     }
     Ok(())
@@ -122,8 +138,10 @@ impl Audited for AlterClientQuotasRequest {
         entries
             .map(|entry| {
                 let keys: Vec<&str> = entry.ops.iter().map(|op| op.key.as_str()).collect();
-                entity_of(entry)
-                    .map_or_else(|why| why, |entity| format!("alter quotas of {entity}: {}", keys.join(", ")))
+                entity_of(entry).map_or_else(
+                    |error| error.to_string(),
+                    |entity| format!("alter quotas of {entity}: {}", keys.join(", ")),
+                )
             })
             .collect()
     }
@@ -175,43 +193,43 @@ async fn alter_entity(
 }
 
 /// The value as Kafka stores it, or `None` for a removal.
-fn stored_value(entity: &ClientEntity, op: &OpData) -> Result<Option<String>, String> {
+fn stored_value(entity: &ClientEntity, op: &OpData) -> Result<Option<String>, InvalidQuota> {
     let (key, value) = (op.key.as_str(), op.value);
     let fits = |quota: &QuotaType| (*quota == QuotaType::Connection) == matches!(entity, ClientEntity::Ip(_));
     let quota = QuotaType::from_key(key)
         .filter(fits)
-        .ok_or_else(|| format!("{key:.100} is not a quota of {:.500}", entity.to_string()))?;
+        .ok_or_else(|| InvalidQuota::Key { key: key.to_owned(), entity: entity.to_string() })?;
     if op.remove {
         return Ok(None);
     }
     if !(value.is_finite() && value > EPSILON) {
-        return Err(format!("{key} must be greater than 0"));
+        return Err(InvalidQuota::NotPositive(quota));
     }
-    let most = match quota {
+    let max = match quota {
         QuotaType::Request | QuotaType::Mutation => return Ok(Some(format!("{value:?}"))),
         QuotaType::Connection => i32::MAX.into(),
         _ => i64::MAX,
     };
-    if value > most as f64 || (value - value.round()).abs() > EPSILON {
-        return Err(format!("{key} must be a whole number up to {most}"));
+    if value > max as f64 || (value - value.round()).abs() > EPSILON {
+        return Err(InvalidQuota::NotWhole { quota, max });
     }
     Ok(Some((value.round() as i64).to_string()))
 }
 
-pub(super) fn entity_of(entry: &EntryData) -> Result<ClientEntity, String> {
+fn entity_of(entry: &EntryData) -> Result<ClientEntity, InvalidQuota> {
     let components: Vec<_> =
         entry.entity.iter().map(|part| (part.entity_type.as_str(), part.entity_name.as_deref())).collect();
     let is_removal = entry.ops.iter().all(|op| op.remove);
-    match ClientEntity::from_components(&components)? {
+    match ClientEntity::decode(&components)? {
         ClientEntity::Ip(EntityName::Named(ip)) if !is_removal && ip.parse::<IpAddr>().is_err() => {
-            Err(format!("{ip:.100} is not an IP address"))
+            Err(InvalidQuota::Ip(ip))
         }
         entity => Ok(entity),
     }
 }
 
 /// A result with the entry's entity.
-pub(super) fn result_for(entry: &EntryData) -> altered::EntryData {
+fn result_for(entry: &EntryData) -> altered::EntryData {
     let components = entry.entity.iter().map(|part| {
         altered::EntityData::default()
             .with_entity_type(part.entity_type.clone())

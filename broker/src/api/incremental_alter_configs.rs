@@ -12,7 +12,7 @@ use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use super::audit::{Audited, failure};
 use super::describe_configs::{BROKER, CLIENT_METRICS, TOPIC, config_owner, protected_by, without_configs};
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::{Context, RequestContext, names, told};
+use super::{Context, RequestContext, invalid_request, names, told};
 use crate::config::change::Change;
 use crate::controller::{AdminError, Entity};
 
@@ -104,20 +104,16 @@ fn change(config: &AlterableConfig) -> Result<(&str, Change<'_>), AdminError> {
         DELETE => Change::Delete,
         2 => Change::Append(value),
         3 => Change::Subtract(value),
-        other => return Err(refused(format!("Unknown operation {other} on {name}"))),
+        other => return Err(invalid_request(format!("Unknown operation {other} on {name}"))),
     };
     Ok((name, change))
-}
-
-fn refused(message: impl Into<String>) -> AdminError {
-    AdminError::new(ErrorCode::INVALID_REQUEST, message)
 }
 
 /// Says whether a request names this resource once.
 pub(super) fn check_once(all: &[(i8, &StrBytes)], resource: &(i8, &StrBytes)) -> Result<(), AdminError> {
     match all.iter().filter(|other| *other == resource).count() {
         1 => Ok(()),
-        _ => Err(refused("Each resource must appear at most once.")),
+        _ => Err(invalid_request("Each resource must appear at most once.")),
     }
 }
 
@@ -126,7 +122,7 @@ pub(super) fn check_names<'a>(configs: impl Iterator<Item = (&'a str, bool)>) ->
     let (mut known, mut lacking) = (Vec::new(), Vec::new());
     for (name, lacks_value) in configs {
         if known.contains(&name) {
-            return Err(refused("Error due to duplicate config keys"));
+            return Err(invalid_request("Error due to duplicate config keys"));
         }
         known.push(name);
         if lacks_value {
@@ -136,14 +132,14 @@ pub(super) fn check_names<'a>(configs: impl Iterator<Item = (&'a str, bool)>) ->
     if lacking.is_empty() {
         return Ok(());
     }
-    Err(refused(format!("Null value not supported for : {}", lacking.join(", "))))
+    Err(invalid_request(format!("Null value not supported for : {}", lacking.join(", "))))
 }
 
 /// The topic or broker that a request names.
 pub(super) fn entity(context: &Context, resource_type: i8, name: &str) -> Result<Entity, AdminError> {
     let view = context.metadata.view();
     match resource_type {
-        TOPIC if name.is_empty() => Err(refused("Default topic resources are not allowed.")),
+        TOPIC if name.is_empty() => Err(invalid_request("Default topic resources are not allowed.")),
         TOPIC => {
             let topic = TopicName::new(name);
             if view.topics.contains_key(&topic) {
@@ -154,12 +150,12 @@ pub(super) fn entity(context: &Context, resource_type: i8, name: &str) -> Result
         }
         BROKER if name.is_empty() => Ok(Entity::Broker(None)),
         BROKER => {
-            let integer = || refused(format!("Node id must be an integer, but it is: {name}"));
+            let integer = || invalid_request(format!("Node id must be an integer, but it is: {name}"));
             let id = BrokerId::new(name.parse().map_err(|_| integer())?);
             // Any broker takes what is for another, as long as that one is there.
-            let unknown = || refused(format!("There is no broker {name}."));
+            let unknown = || invalid_request(format!("There is no broker {name}."));
             view.brokers.contains_key(&id).then_some(Entity::Broker(Some(id))).ok_or_else(unknown)
         }
-        other => Err(refused(without_configs(other))),
+        other => Err(invalid_request(without_configs(other))),
     }
 }

@@ -186,6 +186,6 @@ fn no_topic(name: &TopicName) -> AdminError {
     AdminError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("There is no topic '{name}'."))
 }
 
-fn invalid_request(message: String) -> AdminError {
-    AdminError::new(ErrorCode::INVALID_REQUEST, message)
+fn invalid_request(message: impl ToString) -> AdminError {
+    AdminError::new(ErrorCode::INVALID_REQUEST, message.to_string())
 }

@@ -222,9 +222,9 @@ fn append(
     // A mirror's copy takes whatever its source holds.
     if config.log.compaction.is_some()
         && !config.log.offsets_given
-        && let Err(reason) = check_keys(&batch)
+        && let Err(error) = check_keys(&batch)
     {
-        return failed(ErrorCode::INVALID_RECORD, Some(reason));
+        return failed(ErrorCode::INVALID_RECORD, Some(error.to_string()));
     }
     let refused = |code, why: &str| failed(code, Some(why.to_owned()));
     let (records, bytes) = (batch.header.record_count, batch.len());
@@ -253,15 +253,18 @@ fn append(
     Appended { index: data.index, result, message: None, partition: found.ok() }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum KeyError {
+    #[error("Compacted topic cannot accept message without key (record {index} of the batch)")]
+    Missing { index: usize },
+    #[error(transparent)]
+    Batch(#[from] BatchError),
+}
+
 /// Checks that every record has a key, as a compacted topic requires.
-fn check_keys(batch: &batch::Batch) -> Result<(), String> {
-    let decompressed = batch::Decompressed::new(batch).map_err(|error| error.to_string())?;
-    for (index, record) in decompressed.records().enumerate() {
-        if record.map_err(|error| error.to_string())?.key.is_none() {
-            return Err(format!(
-                "Compacted topic cannot accept message without key (record {index} of the batch)"
-            ));
-        }
+fn check_keys(batch: &batch::Batch) -> Result<(), KeyError> {
+    for (index, record) in batch::Decompressed::new(batch)?.records().enumerate() {
+        record?.key.ok_or(KeyError::Missing { index })?;
     }
     Ok(())
 }

@@ -2,89 +2,122 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// An address that clients or other brokers shall dial.
-///
-/// # Errors
-/// A sentence that says why nobody can.
-pub fn dialable(option: &str, text: &str) -> Result<(String, u16), String> {
-    let refused =
-        |why: &str| Err(format!("{option}: '{text}' {why}; give HOST:PORT, as in broker1.example:9092"));
+/// An advertised address that clients can't connect to.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{option}: '{text}' {problem}; give HOST:PORT, as in broker1.example:9092")]
+pub struct InvalidAddress {
+    option: String,
+    text: String,
+    problem: Problem,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum Problem {
+    #[error("begins with {scheme}://, which is no part of a host: leave it out ('{rest}')")]
+    Scheme { scheme: String, rest: String },
+    #[error("has a blank in it")]
+    Whitespace,
+    #[error("names several addresses, and one is told")]
+    List,
+    #[error("has a path")]
+    Path,
+    #[error("has no port")]
+    NoPort,
+    #[error("has port 0, which nobody can dial")]
+    PortZero,
+    #[error("has no port from 1 to 65535")]
+    Port,
+    #[error("means all addresses of this machine, and nobody can dial that")]
+    Unspecified,
+    #[error("is no single machine")]
+    Multicast,
+    #[error("has brackets, which are for IPv6")]
+    Brackets,
+    #[error("has no IPv6 address that others can dial")]
+    Ipv6,
+    #[error("has no host")]
+    NoHost,
+    #[error("has a sign that no host's name has")]
+    Character,
+    #[error("is no host's name")]
+    Label,
+    #[error("is neither an IP address nor a name")]
+    Numeric,
+}
+
+/// Parses the value of `option` as an address that clients or other brokers connect to.
+pub fn dialable(option: &str, text: &str) -> Result<(String, u16), InvalidAddress> {
+    let invalid = |problem| InvalidAddress { option: option.to_owned(), text: text.to_owned(), problem };
+    host_and_port(text).map_err(invalid)
+}
+
+fn host_and_port(text: &str) -> Result<(String, u16), Problem> {
     if let Some((scheme, rest)) = text.split_once("://") {
-        return refused(&format!(
-            "begins with {scheme}://, which is no part of a host: leave it out ('{rest}')"
-        ));
+        return Err(Problem::Scheme { scheme: scheme.to_owned(), rest: rest.to_owned() });
     }
     if text.chars().any(char::is_whitespace) {
-        return refused("has a blank in it");
+        return Err(Problem::Whitespace);
     }
     if text.contains(',') {
-        return refused("names several addresses, and one is told");
+        return Err(Problem::List);
     }
     if text.contains('/') {
-        return refused("has a path");
+        return Err(Problem::Path);
     }
-    let Some((host, port)) = text.rsplit_once(':') else { return refused("has no port") };
-    let port = match port.parse::<u16>() {
-        Ok(0) => return refused("has port 0, which nobody can dial"),
-        Ok(port) if port.to_string().len() == port_digits(text) => port,
-        _ => return refused("has no port from 1 to 65535"),
+    let (host, digits) = text.rsplit_once(':').ok_or(Problem::NoPort)?;
+    let port = match digits.parse::<u16>() {
+        Ok(0) => return Err(Problem::PortZero),
+        // `+9092` and `09092` parse, but are not ports.
+        Ok(port) if port.to_string() == digits => port,
+        _ => return Err(Problem::Port),
     };
     let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let host = in_brackets.unwrap_or(host);
     match host.parse::<IpAddr>() {
-        Ok(ip) if ip.is_unspecified() => {
-            refused("means all addresses of this machine, and nobody can dial that")
-        }
-        Ok(ip) if ip.is_multicast() || ip == Ipv4Addr::BROADCAST => refused("is no single machine"),
-        Ok(ip) if in_brackets.is_some() && ip.is_ipv4() => refused("has brackets, which are for IPv6"),
+        Ok(ip) if ip.is_unspecified() => Err(Problem::Unspecified),
+        Ok(ip) if ip.is_multicast() || ip == Ipv4Addr::BROADCAST => Err(Problem::Multicast),
+        Ok(ip) if in_brackets.is_some() && ip.is_ipv4() => Err(Problem::Brackets),
         Ok(_) => Ok((host.to_owned(), port)),
-        Err(_) if in_brackets.is_some() || host.contains(':') => {
-            refused("has no IPv6 address that others can dial")
-        }
-        Err(_) => name(host).map_or_else(refused, |()| Ok((host.to_owned(), port))),
+        Err(_) if in_brackets.is_some() || host.contains(':') => Err(Problem::Ipv6),
+        Err(_) => check_host_name(host).map(|()| (host.to_owned(), port)),
     }
 }
 
-/// The digits behind the last colon: `+9092` and `09092` are no ports.
-fn port_digits(text: &str) -> usize {
-    text.rsplit_once(':').map_or(0, |(_, port)| port.len())
-}
-
-/// Whether a host's name can be one.
-fn name(host: &str) -> Result<(), &'static str> {
+fn check_host_name(host: &str) -> Result<(), Problem> {
     let labels = host.strip_suffix('.').unwrap_or(host);
     if labels.is_empty() {
-        return Err("has no host");
+        return Err(Problem::NoHost);
     }
-    let is_in_names = |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
-    if !labels.chars().all(is_in_names) {
-        return Err("has a sign that no host's name has");
+    if !labels.chars().all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character)) {
+        return Err(Problem::Character);
     }
     if labels.len() > 253 || labels.split('.').any(|label| label.is_empty() || label.len() > 63) {
-        return Err("is no host's name");
+        return Err(Problem::Label);
     }
     let last = labels.rsplit('.').next().unwrap_or_default();
     if last.chars().all(|character| character.is_ascii_digit()) {
-        return Err("is neither an IP address nor a name");
+        return Err(Problem::Numeric);
     }
     Ok(())
 }
 
-/// An address of this machine to listen on. `:PORT` and `*:PORT` are all of them.
-///
-/// # Errors
-/// A sentence.
-pub fn listen(text: &str) -> Result<SocketAddr, String> {
+/// An address that can't be listened on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "it must be an address of this machine and a port, as in 127.0.0.1:9092, or 0.0.0.0:9092 for all of them; \
+     names are for --advertise"
+)]
+pub struct InvalidListenAddress;
+
+/// Parses an address to listen on. `:PORT` and `*:PORT` mean all interfaces.
+pub fn listen(text: &str) -> Result<SocketAddr, InvalidListenAddress> {
     if let Ok(address) = text.parse() {
         return Ok(address);
     }
-    let port = text.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-    match port {
+    match text.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?))) {
         Some(("" | "*", port)) => Ok((Ipv4Addr::UNSPECIFIED, port).into()),
         Some(("localhost", port)) => Ok((Ipv4Addr::LOCALHOST, port).into()),
-        _ => Err("it must be an address of this machine and a port, as in 127.0.0.1:9092, or 0.0.0.0:9092 for all \
-                  of them; names are for --advertise"
-            .to_owned()),
+        _ => Err(InvalidListenAddress),
     }
 }
 
@@ -129,7 +162,7 @@ mod tests {
             ("[fe80::1%eth0]:9092", "IPv6"),
             ("[10.0.0.1]:9092", "brackets"),
         ] {
-            let said = dialable("--advertise", text).expect_err(text);
+            let said = dialable("--advertise", text).expect_err(text).to_string();
             assert!(said.starts_with("--advertise: ") && said.contains(why), "{text}: {said}");
         }
     }

@@ -81,29 +81,67 @@ impl ListenerSpec {
     }
 }
 
+/// Why the listener configs are invalid. The message names the config and the fix.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum ListenerError {
+    #[error("--set {key}={value}: {problem}")]
+    Config { key: String, value: String, problem: Problem },
+    #[error(transparent)]
+    Advertised(#[from] address::InvalidAddress),
+    #[error("--set {}: give one of them", INTER_BROKER.join(" and "))]
+    TwoInterBrokerConfigs,
+}
+
+/// What is wrong with the value of one listener config.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum Problem {
+    #[error("it applies only to the names in --set listeners")]
+    MapWithoutListeners,
+    #[error("give advertised.listeners instead of --advertise")]
+    AdvertiseFlag,
+    #[error("give each listener a port of its own")]
+    SharedPort,
+    #[error("there is no controller listener; leave it out")]
+    Controller,
+    #[error(
+        "{0} has no security protocol; add {0}:SASL_SSL (or SSL, SASL_PLAINTEXT, PLAINTEXT) to {PROTOCOLS}"
+    )]
+    NoProtocol(String),
+    #[error("{address} is no address of this machine; give {name}://0.0.0.0:PORT")]
+    Address { name: String, address: String },
+    #[error(
+        "there is no listener {0}; add it to --set listeners, or use --advertise and --replication-advertise"
+    )]
+    UnknownListener(String),
+    #[error("'{entry}' does not start with NAME{separator}")]
+    NoName { entry: String, separator: &'static str },
+    #[error("{0} is named twice")]
+    Duplicate(String),
+}
+
 /// The listeners that the configs describe, at least one. A lone `PLAINTEXT` is another spelling of `default`.
-///
-/// # Errors
-/// A sentence that names the config and the fix.
-pub fn parse(configs: &Configs, default: ListenerSpec) -> Result<Vec<ListenerSpec>, String> {
+pub fn parse(configs: &Configs, default: ListenerSpec) -> Result<Vec<ListenerSpec>, ListenerError> {
     let protocols = entries(configs, PROTOCOLS, ":")?.into_iter().collect();
     let named = entries(configs, LISTENERS, "://")?
         .into_iter()
         .map(|(name, address)| named(name, address, &protocols));
-    let mut all: Vec<_> = named.collect::<Result<_, _>>().map_err(|why| refusal(configs, LISTENERS, &why))?;
+    let mut all: Vec<_> =
+        named.collect::<Result<_, _>>().map_err(|problem| invalid(configs, LISTENERS, problem))?;
     match &mut all[..] {
         [] if protocols.get(LISTENER).is_some_and(|protocol| !protocol.eq_ignore_ascii_case(LISTENER)) => {
-            return Err(refusal(configs, PROTOCOLS, "it applies only to the names in --set listeners"));
+            return Err(invalid(configs, PROTOCOLS, Problem::MapWithoutListeners));
         }
         [] => all.push(default.clone()),
         [only] if only.name == LISTENER && only.protocol == Some(Protocol::Plaintext) => only.protocol = None,
         _ if default.advertise.is_some() => {
-            return Err(refusal(configs, LISTENERS, "give advertised.listeners instead of --advertise"));
+            return Err(invalid(configs, LISTENERS, Problem::AdvertiseFlag));
         }
         _ => {}
     }
     for (name, address) in entries(configs, ADVERTISED, "://")? {
-        let listener = find(&mut all, &name).map_err(|why| refusal(configs, ADVERTISED, &why))?;
+        let listener = find(&mut all, &name).map_err(|problem| invalid(configs, ADVERTISED, problem))?;
         // An empty host stands for this machine, as when nothing is advertised.
         if address != format!(":{}", listener.listen.port()) {
             listener.advertise = Some(address::dialable("--set advertised.listeners", address)?);
@@ -113,22 +151,20 @@ pub fn parse(configs: &Configs, default: ListenerSpec) -> Result<Vec<ListenerSpe
     inter_broker(configs, &mut all)?.is_inter_broker = true;
     let addresses: Vec<_> = all.iter().map(|listener| listener.listen).filter(|at| at.port() != 0).collect();
     match (1..addresses.len()).find(|index| addresses[..*index].contains(&addresses[*index])) {
-        Some(_) => Err(refusal(configs, LISTENERS, "give each listener a port of its own")),
+        Some(_) => Err(invalid(configs, LISTENERS, Problem::SharedPort)),
         None => Ok(all),
     }
 }
 
-fn named(name: String, given: &str, protocols: &BTreeMap<String, &str>) -> Result<ListenerSpec, String> {
+fn named(name: String, given: &str, protocols: &BTreeMap<String, &str>) -> Result<ListenerSpec, Problem> {
     if name == "CONTROLLER" {
-        return Err("there is no controller listener; leave it out".to_owned());
+        return Err(Problem::Controller);
     }
-    let protocol = Protocol::from_name(protocols.get(&name).copied().unwrap_or(&name)).ok_or_else(|| {
-        format!("{name} has no security protocol; add {name}:SASL_SSL (or SSL, SASL_PLAINTEXT, PLAINTEXT) to {PROTOCOLS}")
-    })?;
+    let protocol = Protocol::from_name(protocols.get(&name).copied().unwrap_or(&name))
+        .ok_or_else(|| Problem::NoProtocol(name.clone()))?;
     let resolve = || given.to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6);
     let listen = address::listen(given).ok().or_else(resolve);
-    let listen =
-        listen.ok_or_else(|| format!("{given} is no address of this machine; give {name}://0.0.0.0:PORT"))?;
+    let listen = listen.ok_or_else(|| Problem::Address { name: name.clone(), address: given.to_owned() })?;
     // As in Kafka, a host name to listen on is also what clients are told.
     let advertise =
         address::dialable(LISTENERS, given).ok().filter(|(host, _)| host.parse::<IpAddr>().is_err());
@@ -136,51 +172,60 @@ fn named(name: String, given: &str, protocols: &BTreeMap<String, &str>) -> Resul
 }
 
 /// The listener that the configs name for brokers; else PLAINTEXT, as in Kafka; else the first.
-fn inter_broker<'a>(configs: &Configs, all: &'a mut [ListenerSpec]) -> Result<&'a mut ListenerSpec, String> {
+fn inter_broker<'a>(
+    configs: &Configs,
+    all: &'a mut [ListenerSpec],
+) -> Result<&'a mut ListenerSpec, ListenerError> {
     match INTER_BROKER.iter().filter_map(|key| configs.get_key_value(*key)).collect::<Vec<_>>()[..] {
         [] => {
             let index = all.iter().position(|listener| listener.name == LISTENER);
             Ok(&mut all[index.unwrap_or(0)])
         }
-        [(key, name)] => find(all, name.trim()).map_err(|why| refusal(configs, key, &why)),
-        _ => Err(format!("--set {}: give one of them", INTER_BROKER.join(" and "))),
+        [(key, name)] => find(all, name.trim()).map_err(|problem| invalid(configs, key, problem)),
+        _ => Err(ListenerError::TwoInterBrokerConfigs),
     }
 }
 
-fn find<'a>(all: &'a mut [ListenerSpec], name: &str) -> Result<&'a mut ListenerSpec, String> {
+fn find<'a>(all: &'a mut [ListenerSpec], name: &str) -> Result<&'a mut ListenerSpec, Problem> {
     let found = all.iter_mut().find(|listener| listener.name.eq_ignore_ascii_case(name));
-    found.ok_or_else(|| {
-        format!("there is no listener {name}; add it to --set listeners, or use --advertise and --replication-advertise")
-    })
+    found.ok_or_else(|| Problem::UnknownListener(name.to_owned()))
 }
 
 /// The `NAME<separator>VALUE` entries of a list, with the names in capitals.
-fn entries<'a>(configs: &'a Configs, key: &str, separator: &str) -> Result<Vec<(String, &'a str)>, String> {
+fn entries<'a>(
+    configs: &'a Configs,
+    key: &str,
+    separator: &'static str,
+) -> Result<Vec<(String, &'a str)>, ListenerError> {
     let mut entries: Vec<(String, &str)> = Vec::new();
     let is_name =
         |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
     for entry in configs.get(key).into_iter().flat_map(|list| list.split(',')).map(str::trim) {
         let Some((name, value)) = entry.split_once(separator).filter(|(name, _)| is_name(name.trim())) else {
-            return Err(refusal(configs, key, &format!("'{entry}' does not start with NAME{separator}")));
+            return Err(invalid(configs, key, Problem::NoName { entry: entry.to_owned(), separator }));
         };
         let name = name.trim().to_ascii_uppercase();
         if entries.iter().any(|(known, _)| *known == name) {
-            return Err(refusal(configs, key, &format!("{name} is named twice")));
+            return Err(invalid(configs, key, Problem::Duplicate(name)));
         }
         entries.push((name, value.trim()));
     }
     Ok(entries)
 }
 
-fn refusal(configs: &Configs, key: &str, why: &str) -> String {
-    format!("--set {key}={}: {why}", configs.get(key).map_or("", String::as_str))
+fn invalid(configs: &Configs, key: &str, problem: Problem) -> ListenerError {
+    ListenerError::Config {
+        key: key.to_owned(),
+        value: configs.get(key).cloned().unwrap_or_default(),
+        problem,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parsed(pairs: &[(&str, &str)]) -> Result<Vec<ListenerSpec>, String> {
+    fn parsed(pairs: &[(&str, &str)]) -> Result<Vec<ListenerSpec>, ListenerError> {
         let configs = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         parse(&configs, ListenerSpec::default_at(([127, 0, 0, 1], 9092).into(), None))
     }
@@ -219,7 +264,7 @@ mod tests {
             (PROTOCOLS, "PLAINTEXT:SASL_SSL", "--set listeners"),
             (INTER_BROKER[0], "IN", "no listener IN"),
         ] {
-            let said = parsed(&[(key, value)]).unwrap_err();
+            let said = parsed(&[(key, value)]).unwrap_err().to_string();
             assert!(said.starts_with(&format!("--set {key}")) && said.contains(fix), "{said}");
         }
     }
