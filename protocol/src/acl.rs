@@ -46,7 +46,7 @@ macro_rules! coded_enum {
             /// The value with that code.
             ///
             /// # Errors
-            /// A sentence that lists the values.
+            /// A message that lists the values.
             pub fn from_code(code: i8) -> Result<Self, String> {
                 Self::decode(code).map_err(|error| error.to_string())
             }
@@ -207,7 +207,7 @@ impl ResourcePattern {
     /// From the fields of a message.
     ///
     /// # Errors
-    /// A sentence, for a code that is unknown or only for filters.
+    /// A message, for a code that is unknown or only for filters.
     pub fn from_wire(resource_type: i8, name: &str, pattern_type: i8) -> Result<Self, String> {
         Ok(Self {
             resource_type: ResourceType::from_code(resource_type)?,
@@ -268,7 +268,7 @@ impl AclEntry {
     /// From the fields of a message.
     ///
     /// # Errors
-    /// A sentence, for a code that is unknown or only for filters.
+    /// A message, for a code that is unknown or only for filters.
     pub fn from_wire(principal: &str, host: &str, operation: i8, permission: i8) -> Result<Self, String> {
         Ok(Self {
             principal: principal.to_owned(),

@@ -1,11 +1,10 @@
 //! Errors in bytes from the wire or the disk, grouped by how the reader can react.
 //!
-//! Called by every room of this crate. `kafka::error_code` maps these to Kafka's codes; nothing here is worth a
-//! retry with the same bytes.
+//! `kafka::error_code` maps these to Kafka's codes. None is worth a retry with the same bytes.
 
 use thiserror::Error;
 
-/// A length prefix that no honest peer sends; the connection is to be closed.
+/// An invalid length prefix. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum FrameError {
     /// The length is below zero.
@@ -14,7 +13,7 @@ pub enum FrameError {
         /// The length in the prefix.
         length: i32,
     },
-    /// The length is above what the reader agreed to hold.
+    /// The length exceeds the reader's limit.
     #[error("a frame announces {length} bytes, more than the {limit} allowed")]
     Oversize {
         /// The length in the prefix, in bytes.
@@ -30,24 +29,24 @@ pub enum BatchError {
     /// Fewer bytes than a header, or than the header says.
     #[error("a batch of {needed} bytes is cut to {available}")]
     Cut {
-        /// Bytes the batch should have.
+        /// The expected number of bytes.
         needed: usize,
-        /// Bytes there are.
+        /// The actual number of bytes.
         available: usize,
     },
-    /// A length field that cannot be: below the header's own size.
+    /// The length field is smaller than the header.
     #[error("a batch length of {length} is impossible")]
     Length {
         /// The value of the length field.
         length: i32,
     },
-    /// Message formats 0 and 1, which brokers since Kafka 4.0 refuse, or a format of the future.
+    /// Message formats 0 and 1, which brokers reject since Kafka 4.0, or a future format.
     #[error("message format {magic} is not supported, only 2")]
     Magic {
         /// The value of the magic byte.
         magic: i8,
     },
-    /// The bytes are not those that were checksummed: damage on the way or on the disk.
+    /// The checksum doesn't match: corruption in transit or on disk.
     #[error("CRC-32C is {found:08x}, the header says {expected:08x}")]
     Crc {
         /// The checksum in the header.
@@ -63,7 +62,7 @@ pub enum BatchError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// The header contradicts itself or the rules for producers; the text says which.
+    /// The header is inconsistent, or breaks a rule for producers.
     #[error("an invalid batch: {reason}")]
     Invalid {
         /// Which rule is broken.
@@ -75,10 +74,10 @@ pub enum BatchError {
         /// The three bits of the attributes.
         codec: u8,
     },
-    /// The codec could not make sense of the bytes.
+    /// The codec could not decompress the records.
     #[error("the records could not be decompressed")]
     Decompress,
-    /// Decompression gave more than the reader agreed to hold.
+    /// The decompressed records exceed the reader's limit.
     #[error("the records decompress to more than the {limit} bytes allowed")]
     Bomb {
         /// The reader's limit in bytes.
@@ -87,7 +86,7 @@ pub enum BatchError {
     /// A record's own fields run past its end, or the records are not as many as the header says.
     #[error("record {index} of a batch is malformed")]
     Record {
-        /// The record's place in the batch, from 0.
+        /// The record's index in the batch.
         index: i32,
     },
 }
@@ -119,7 +118,7 @@ pub enum InvalidBatch {
     /// Attribute bits that are not assigned.
     #[error("its attributes have unknown bits")]
     Attributes,
-    /// The timestamps are outside what the topic allows; Kafka says INVALID_TIMESTAMP.
+    /// The timestamps are outside the topic's limits (`INVALID_TIMESTAMP`).
     #[error("its timestamps are outside the allowed range")]
     Timestamp,
 }
@@ -141,7 +140,7 @@ pub enum WireError {
         /// Where it broke, for the log.
         reason: String,
     },
-    /// A number of elements that would cost more memory than any honest message.
+    /// An element count that would cost more memory than any valid message.
     #[error("{what} holds more elements than allowed")]
     TooManyElements {
         /// Which message.
@@ -153,24 +152,24 @@ pub enum WireError {
         /// The key.
         key: i16,
     },
-    /// A version outside the key's range. ApiVersions is answered, everything else closes the connection.
+    /// A version outside the key's range. ApiVersions gets a response; any other key closes the connection.
     #[error("version {version} of API key {key} is not supported")]
     UnsupportedVersion {
         /// The key.
         key: i16,
-        /// The version asked for.
+        /// The requested version.
         version: i16,
-        /// The request's correlation id, for the answer.
+        /// The request's correlation id, for the response.
         correlation_id: i32,
     },
-    /// A value of ours that this version of the message cannot say; our own bug, reported instead of sent.
+    /// A value that this version of the message can't encode, which is a bug of the sender.
     #[error("{what} cannot be written at version {version}: {reason}")]
     Unwritable {
         /// Which message.
         what: &'static str,
-        /// The version asked for.
+        /// The requested version.
         version: i16,
-        /// The encoder's words.
+        /// The encoder's message.
         reason: String,
     },
 }

@@ -1,7 +1,9 @@
-//! Facts: what a broker knows and Kafka's protocol has no field for, such as traffic, fetch positions and history.
+//! Facts: what a broker knows and Kafka's protocol has no field for, such as traffic, fetch positions and
+//! history.
 //!
-//! A [`Query`] and its [`Facts`] travel as JSON in a tagged field of DescribeCluster (decision 0025). A broker that
-//! doesn't know the tag ignores it. A field that is added here needs a default, because versions mix in an upgrade.
+//! A [`Query`] and its [`Facts`] travel as JSON in a tagged field of DescribeCluster (decision 0025). A
+//! broker that doesn't know the tag ignores it. A field that is added here needs a default, because versions
+//! mix in an upgrade.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +12,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{GroupId, Offset, PartitionId, Timestamp, TopicName, TopicPartition};
 
-/// The tagged field. Kafka numbers its own from 0, and the decoder refuses tags above 16,384.
+/// The tagged field. Kafka numbers its own from 0, and the decoder rejects tags above 16,384.
 pub const TAG: i32 = 9644;
-/// An empty tagged field of a DescribeCluster request. A broker repeats it if it runs with `--secure` in an open cluster.
+/// An empty tagged field of a DescribeCluster request. A broker repeats it if it runs with `--secure` in an
+/// open cluster.
 pub const UNSECURED_TAG: i32 = 9645;
-/// The most probes, and the most groups, of one query. Further ones are not answered.
+/// The most probes, and the most groups, of one query. Further ones are ignored.
 pub const ITEMS_MAX: usize = 20_000;
 
-/// The facts that a client wants. A broker leaves out those about resources that the client may not describe.
+/// The facts that a client requests. A broker omits those about resources that the client may not describe.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Query {
@@ -25,9 +28,9 @@ pub struct Query {
     pub groups: Vec<GroupId>,
     /// Offsets in partitions that it leads.
     pub probes: Vec<Probe>,
-    /// Whether traffic by partition is wanted.
+    /// Whether to include traffic by partition.
     pub traffic: bool,
-    /// Whether the connected clients are wanted.
+    /// Whether to include the connected clients.
     pub clients: bool,
     /// Series of the history.
     pub series: Vec<Series>,
@@ -35,7 +38,7 @@ pub struct Query {
     pub hours: u32,
 }
 
-/// The answer to a [`Query`].
+/// The response to a [`Query`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Facts {
@@ -45,15 +48,15 @@ pub struct Facts {
     pub broker: Option<BrokerFacts>,
     /// Since when partitions have no leader.
     pub leaderless: Vec<(TopicPartition, Timestamp)>,
-    /// The groups that were asked for, as far as they are coordinated here.
+    /// The requested groups that this broker coordinates.
     pub groups: BTreeMap<GroupId, GroupFacts>,
     /// One result for each probe.
     pub probes: Vec<ProbeResult>,
     /// The partitions that had traffic in the last interval.
     pub traffic: BTreeMap<TopicName, BTreeMap<PartitionId, Rates>>,
-    /// The connected clients; `None` if they were not asked for or may not be shown.
+    /// The connected clients; `None` if they were not requested or may not be shown.
     pub clients: Option<Vec<ClientFacts>>,
-    /// The points of each series that was asked for.
+    /// The points of each requested series.
     pub history: Vec<Points>,
 }
 
@@ -113,7 +116,7 @@ impl<'a> std::iter::Sum<&'a Self> for Rates {
     }
 }
 
-/// A client as brokers tell it apart. Fetches name no group, so this links them to a group's member.
+/// A client's identity. Fetches name no group, so this links them to a group's member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClientName {
     /// Its `client.id`.
@@ -210,7 +213,7 @@ pub struct Awaited {
     pub until: Timestamp,
 }
 
-/// Asks a leader what a consumer at an offset would read next, and where a client fetches.
+/// A query for the record that a consumer at an offset would read next, and for a client's fetch position.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Probe {
     /// The partition.
@@ -251,7 +254,7 @@ pub enum NextRecord {
 /// A connection that fetches a partition.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Fetcher {
-    /// The offset that it asked for last.
+    /// Its last fetch offset.
     pub position: Offset,
     /// The time since its last fetch.
     pub idle_ms: i64,

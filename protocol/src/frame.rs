@@ -1,8 +1,5 @@
-//! The length prefix that Kafka, ZooKeeper and the ensemble's own servers share: four bytes, big-endian, not
-//! counting themselves.
-//!
-//! Called by every connection: it reads what the socket has into a `BytesMut` and asks for whole frames until
-//! there is none. Nothing is copied: a frame is split off the buffer.
+//! The length prefix of Kafka's, ZooKeeper's and the ensemble's frames: four bytes, big-endian, not counting
+//! themselves. Frames are split off the receive buffer without copying.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -31,10 +28,10 @@ impl FrameDecoder {
         self.limit
     }
 
-    /// Splits the next whole frame off `buffer`, or says `None` when more bytes are needed.
+    /// Splits the next whole frame off `buffer`; `None` if more bytes are needed.
     ///
-    /// An error is final: the buffer's position in the stream is lost, so the connection must be closed. The
-    /// buffer isn't grown to the announced length here: a peer must send bytes before it costs memory.
+    /// An error is final: the position in the stream is lost, so the connection must be closed. The buffer
+    /// isn't grown to the announced length, so a peer must send bytes before it costs memory.
     pub fn decode(&self, buffer: &mut BytesMut) -> Result<Option<Bytes>, FrameError> {
         let Some(length) = self.announced(buffer)? else { return Ok(None) };
         if buffer.len() < PREFIX_LEN + length {
@@ -70,19 +67,19 @@ impl Default for FrameDecoder {
     }
 }
 
-/// Sees to it that a read finds room for `least` bytes, and a good deal more: where `buffer` must grow, it has room for
-/// `more` at least. Frames share the memory that they were read into; a buffer that grew before each read would leave
-/// every one of them a piece of its own.
+/// Ensures spare capacity for `least` bytes, and reserves at least `more` if `buffer` must grow. Frames share
+/// the memory that they were read into, so growing before each read would give every frame its own
+/// allocation.
 pub fn make_room(buffer: &mut BytesMut, least: usize, more: usize) {
     if buffer.capacity() - buffer.len() < least.max(more / 16).max(1) {
         buffer.reserve(least.max(more));
     }
 }
 
-/// Appends `payload` to `out` behind its prefix.
+/// Appends `payload` to `out` after its prefix.
 ///
 /// # Panics
-/// When `payload` is longer than `i32::MAX`: no caller builds one.
+/// If `payload` is longer than `i32::MAX`.
 pub fn put_frame(out: &mut BytesMut, payload: &[u8]) {
     let length = i32::try_from(payload.len()).expect("a frame of ours is shorter than 2 GiB");
     out.reserve(PREFIX_LEN + payload.len());

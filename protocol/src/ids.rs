@@ -39,7 +39,8 @@ integer_id! {
     Offset(i64)
 }
 integer_id! {
-    /// Counts the leaders that a partition has had; each batch carries the epoch of the leader that took it (KIP-101).
+    /// Counts the leaders that a partition has had; each batch carries the epoch of the leader that took it
+    /// (KIP-101).
     LeaderEpoch(i32)
 }
 integer_id! {
@@ -47,7 +48,8 @@ integer_id! {
     BrokerId(i32)
 }
 integer_id! {
-    /// One life of a broker: the czxid of its registration. A later life has a greater one (KIP-380).
+    /// One incarnation of a broker: the czxid of its registration. A later incarnation has a greater one
+    /// (KIP-380).
     BrokerEpoch(i64)
 }
 integer_id! {
@@ -59,7 +61,7 @@ integer_id! {
     ProducerId(i64)
 }
 integer_id! {
-    /// Fences older lives of a producer (KIP-98).
+    /// Fences older incarnations of a producer (KIP-98).
     ProducerEpoch(i16)
 }
 integer_id! {
@@ -159,7 +161,8 @@ impl TopicId {
         Self(uuid::Uuid::from_bytes(bytes))
     }
 
-    /// Reads the 22 characters (URL-safe base64 without padding) that `Display` writes and Kafka's tools show.
+    /// Reads the 22 characters (URL-safe base64 without padding) that `Display` writes and Kafka's tools
+    /// show.
     pub fn parse(text: &str) -> Option<Self> {
         use base64::Engine as _;
         let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(text).ok()?;
@@ -189,7 +192,8 @@ macro_rules! name_id {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// Wraps a name without checking it; the wire and the tree carry names that were checked when made.
+            /// Wraps a name without checking it; the wire and the tree carry names that were checked when
+            /// made.
             pub fn new(name: impl Into<Arc<str>>) -> Self {
                 Self(name.into())
             }

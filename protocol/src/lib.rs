@@ -1,5 +1,4 @@
-//! Bytes and values that cross Loggos' borders, and nothing else: no socket, no file, no clock, no thread.
-//! Pure.
+//! Loggos' wire formats and shared value types. Pure.
 //!
 //! | module | job |
 //! |---|---|
@@ -8,7 +7,7 @@
 //! | [`batch`] | Kafka's v2 record batch: view, scan and validate, build, read |
 //! | [`kafka`] | Kafka's messages, the table of API keys and versions, error codes |
 //! | [`acl`], [`quota`] | Kafka's ACLs and client quotas |
-//! | [`facts`] | what brokers tell the console beyond Kafka's messages |
+//! | [`facts`] | what brokers report to the console beyond Kafka's messages |
 //! | [`zookeeper`] | ZooKeeper's records |
 //! | [`registry`] | paths and values of the nodes in which brokers and consumers keep what they share |
 //! | [`printable`] | users' text, escaped for terminals, logs and shells |

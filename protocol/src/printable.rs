@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-/// Whether a character can end a line, command a terminal or reorder the text around it: C0, C1, DEL, the line and
-/// paragraph separators, and the bidirectional controls.
+/// Whether a character can end a line, command a terminal or reorder the text around it: C0, C1, DEL, the
+/// line and paragraph separators, and the bidirectional controls.
 pub const fn is_control(character: char) -> bool {
     matches!(
         character,
@@ -16,7 +16,8 @@ pub const fn is_control(character: char) -> bool {
     )
 }
 
-/// The text with its [control characters](is_control) written as `\n`, `\x1b` or `\u202e`, as bash reads them in `$'…'`.
+/// The text with its [control characters](is_control) written as `\n`, `\x1b` or `\u202e`, as bash reads them
+/// in `$'…'`.
 pub fn escape(text: &str) -> Cow<'_, str> {
     if !text.contains(is_control) {
         return text.into();

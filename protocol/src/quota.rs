@@ -109,7 +109,7 @@ impl ClientEntity {
     /// From pairs of entity type and name, in any order.
     ///
     /// # Errors
-    /// A sentence, for an empty name or a combination that Kafka doesn't have.
+    /// A message, for an empty name or a combination that Kafka doesn't have.
     pub fn from_components(components: &[(&str, Option<&str>)]) -> Result<Self, String> {
         Self::decode(components).map_err(|error| error.to_string())
     }
@@ -169,7 +169,8 @@ pub struct Throttled {
 }
 
 impl Throttled {
-    /// A tagged field of our own in DescribeClientQuotas. If the request has it, the response has a list of these in it.
+    /// A tagged field of our own in DescribeClientQuotas. If the request has it, the response has a list of
+    /// these in it.
     pub const TAG: i32 = 10_048;
 
     /// The field's bytes: JSON.

@@ -1,5 +1,5 @@
-//! Golden frames with bytes changed, cut and doubled at random are decoded without harm: what `make fuzz` does for
-//! hours on nightly, for a moment on stable.
+//! Decodes golden frames with random bytes changed, truncated and repeated: a short form of `make fuzz` for
+//! stable Rust.
 
 use bytes::{Bytes, BytesMut};
 use loggos_protocol::batch::{self, Limits};

@@ -1,5 +1,4 @@
-//! Bytes that real clients and servers sent each other (protocol/tests/golden): ours reads each of them, and what it
-//! read it writes again as the same bytes.
+//! Frames of real clients and servers (protocol/tests/golden) must decode, and encode to the same bytes.
 
 use std::path::PathBuf;
 

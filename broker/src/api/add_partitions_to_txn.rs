@@ -1,5 +1,6 @@
-//! AddPartitionsToTxn: makes partitions participants of a transaction. Producers send versions 0 to 3. Brokers send the later ones,
-//! for many transactions at once, and may only ask for verification (KIP-890). Results keep the order of the request.
+//! AddPartitionsToTxn: adds partitions to a transaction. Producers send versions 0 to 3. Brokers send the
+//! later ones, for many transactions at once and possibly only to verify (KIP-890). Results keep the
+//! request's order.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ use crate::transaction::{Participant, Producer, is_valid_name};
 const FENCED: i16 = 2;
 /// The first version that brokers send.
 const BROKERS: i16 = 4;
-/// How long a transaction that waits for markers may delay the others in a broker's request. That broker asks again.
+/// How long a transaction that waits for markers may delay the others in a broker's request. That broker
+/// retries.
 const BROKER_WAIT: Duration = Duration::from_millis(10);
 
 /// Partitions are added all or none.

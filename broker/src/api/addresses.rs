@@ -1,9 +1,7 @@
-//! Where clients are told that brokers are: one place for every answer that names a broker's address.
+//! The broker addresses that responses advertise.
 //!
-//! By default these are those registered for the client's listener.
-//! Where that listens on all interfaces and was given no
-//! address to tell, a client is told the address by which it reached us: that one it can reach. Called by
-//! `metadata`, `find_coordinator`, `describe_cluster` and `leader_hints`.
+//! By default they are those registered for the client's listener. If that listens on all interfaces and has
+//! no advertised address, the client gets the address that it connected to, which it is known to reach.
 
 use std::net::SocketAddr;
 
@@ -13,10 +11,10 @@ use loggos_protocol::kafka::{StrBytes, messages};
 use super::{Context, names};
 use crate::metadata::BrokerView;
 
-/// How a client reached this broker.
+/// The broker's end of a client's connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reached {
-    /// Our address; `None` where the socket doesn't say.
+    /// The local address, if the socket reports one.
     pub address: Option<SocketAddr>,
     /// The index of the listener.
     pub listener: usize,
@@ -32,20 +30,22 @@ pub(super) struct Advertised {
 }
 
 impl Context {
-    /// Where this client is told that this broker is, if that isn't what it registered.
+    /// This broker's address for this client, if it overrides the registered one.
     fn told_to(&self, client: Reached) -> Option<(String, u16)> {
         let listener = self.listeners.get(client.listener)?;
         let reached = client
             .address
             .filter(|_| listener.advertise.is_none() && listener.listen.ip().is_unspecified())?;
-        // An IPv4 client of an IPv6 socket is told an address that it understands.
+        // An IPv4 client of an IPv6 socket needs an IPv4 address.
         Some((reached.ip().to_canonical().to_string(), reached.port()))
     }
 
-    /// The address of a broker to advertise to this client; `None` if that broker lacks the client's listener.
+    /// The address of a broker to advertise to this client; `None` if that broker lacks the client's
+    /// listener.
     pub(super) fn tell(&self, client: Reached, id: BrokerId, broker: &BrokerView) -> Option<Advertised> {
         let listener = self.listeners.get(client.listener)?;
-        // While brokers move to named listeners, clients of the default one keep any that is plain.
+        // While brokers migrate to named listeners, clients of the default listener fall back to a plaintext
+        // one.
         let plain = || {
             broker
                 .endpoints

@@ -1,4 +1,4 @@
-//! AlterConfigs: replaces all configs of a resource. Old; tools should use IncrementalAlterConfigs.
+//! AlterConfigs: replaces all configs of a resource. Superseded by IncrementalAlterConfigs.
 
 use loggos_protocol::acl::Operation::AlterConfigs;
 use loggos_protocol::kafka::messages::alter_configs_request::AlterConfigsResource;

@@ -1,5 +1,5 @@
-//! AlterPartitionReassignments (KIP-455): partitions move to other brokers, or stay after all. The answer comes when the
-//! registry has it; the controller sees it through.
+//! AlterPartitionReassignments (KIP-455): starts or cancels reassignments. It responds once the registry has
+//! the change, which the controller then carries out.
 
 use std::collections::BTreeMap;
 

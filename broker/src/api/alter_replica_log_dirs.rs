@@ -1,4 +1,5 @@
-//! AlterReplicaLogDirs (KIP-113): a broker has one log directory, so that a replica is there already or can't be moved.
+//! AlterReplicaLogDirs (KIP-113). A broker has one log directory, so a replica is either there or can't be
+//! moved.
 
 use std::path::Path;
 
@@ -68,7 +69,7 @@ pub(super) fn handle(
                     _ if !is_ours => ErrorCode::LOG_DIR_NOT_FOUND,
                     _ if context.table.dir().failure().is_some() => ErrorCode::KAFKA_STORAGE_ERROR,
                     Ok(_) => ErrorCode::NONE,
-                    // The reassignment tool asks again until the replica has arrived.
+                    // The reassignment tool retries until the replica has arrived.
                     Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) => ErrorCode::REPLICA_NOT_AVAILABLE,
                     Err(code) => code,
                 };

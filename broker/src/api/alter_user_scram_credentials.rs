@@ -1,5 +1,5 @@
-//! AlterUserScramCredentials: sets and deletes credentials, all of a user's changes or none (KIP-554). Deleting a
-//! user's last credential also revokes its certificates.
+//! AlterUserScramCredentials: sets and deletes credentials, all of a user's changes or none (KIP-554).
+//! Deleting a user's last credential also revokes its certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,6 @@ use crate::authentication::{NAME_BYTES_MAX, credential_in, revoke_certificates};
 use crate::config::Configs;
 use crate::controller::AdminError;
 
-/// The longest salt.
 const SALT_BYTES_MAX: usize = 1024;
 
 /// One entry of the request; a deletion has no upsertion.
@@ -86,7 +85,7 @@ pub(super) async fn handle(
     AlterUserScramCredentialsResponse::default().with_results(results)
 }
 
-/// Gives the time during which a new certificate of the user would still be revoked.
+/// Returns the time during which a new certificate of the user would still count as revoked.
 async fn alter(
     context: &RequestContext,
     user: &str,

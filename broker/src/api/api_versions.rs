@@ -1,4 +1,4 @@
-//! ApiVersions: what is served, in which versions (KIP-35, KIP-511), and which features are on (KIP-584).
+//! ApiVersions: the served keys and versions (KIP-35, KIP-511), and the enabled features (KIP-584).
 
 use loggos_protocol::kafka::messages::api_versions_response::{
     ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
@@ -9,9 +9,9 @@ pub(super) use super::guard::allow;
 use super::{RequestContext, names};
 use crate::features::TRANSACTION_VERSION;
 
-/// The first version that tells features.
+/// The first version with features.
 const FEATURES: i16 = 3;
-/// KIP-848's groups: clients and tools look for it.
+/// The feature by which clients and tools detect KIP-848's groups.
 const GROUP_VERSION: &str = "group.version";
 
 pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> ApiVersionsResponse {

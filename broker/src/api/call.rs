@@ -1,4 +1,5 @@
-//! A request's way from its connection to its handler and back: quotas, decoding, authorization and auditing.
+//! A request's path from its connection to its handler and back: quotas, decoding, authorization and
+//! auditing.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,25 +21,25 @@ use crate::security::{Access, Enforcement, Principal, Throttle};
 const BEFORE_LOGIN: [ApiKey; 4] =
     [ApiKey::ApiVersions, ApiKey::Metadata, ApiKey::FindCoordinator, ApiKey::InitProducerId];
 
-/// An answer on its way.
+/// The second phase of a request.
 pub type Later = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
-/// The result of a handler's first half.
+/// The result of a request's first phase.
 pub enum Answer {
-    /// Complete already.
+    /// The request is complete.
     Now(Outcome),
-    /// To be awaited.
+    /// The request completes with this future.
     Later(Later),
 }
 
 /// The final outcome of a request.
 #[derive(Debug)]
 pub enum Outcome {
-    /// An answer: its pieces in order.
+    /// Send a response, which consists of these parts.
     Reply(Vec<Part<LogSlice>>),
-    /// No answer, as with `acks=0`.
+    /// Send nothing, as with `acks=0`.
     Silence,
-    /// The connection is to be closed: the sentence is for the log.
+    /// Close the connection, and log this reason.
     Close(String),
 }
 
@@ -101,11 +102,10 @@ pub async fn begin(broker: &Arc<Context>, connection: &Arc<Connection>, request:
 
 /// Why a request doesn't reach its handler.
 pub(super) enum Stopped {
-    /// Something was denied. The request is to begin again once the ACLs have been refreshed.
+    /// Something was denied, so retry with fresh ACLs.
     Recheck,
-    /// This broker may just have been elected for these partitions. The request is to begin again once that is known.
+    /// This broker may just have been elected for these partitions, so retry once that is known.
     MayLead(Vec<Arc<Partition>>),
-    /// It ends like this.
     With(Outcome),
 }
 
@@ -147,7 +147,7 @@ impl<'a> Call<'a> {
         RequestContext { transitions, ..self.context.clone() }
     }
 
-    /// The markers that servers send end ordinary transactions.
+    /// Markers from brokers end ordinary transactions, and are not audited.
     fn audits_change(&self) -> bool {
         let is_routine = self.context.header.key() == ApiKey::WriteTxnMarkers
             && *self.context.access.principal() == Principal::Server;
@@ -164,7 +164,7 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// Reports the decisions, unless they are to be made again. Returns the reasons of the grants.
+    /// Reports the decisions, unless the request will be retried. Returns the reasons of the grants.
     fn report(&self, Check { denials, grants, .. }: Check<'_>) -> Result<Vec<String>, Stopped> {
         if !denials.is_empty() && !self.is_final && self.context.access.enforcement() == Enforcement::On {
             return Err(Stopped::Recheck);
@@ -195,7 +195,8 @@ impl<'a> Call<'a> {
     }
 }
 
-/// The audit event of a change under way. It is recorded when dropped, so a client can't avoid it by hanging up.
+/// The audit event of a change in progress. It is recorded when dropped, so a client can't avoid it by
+/// disconnecting.
 struct PendingChange {
     access: Access,
     event: Event,

@@ -27,7 +27,7 @@ use crate::controller::AdminError;
 const EXACT: i8 = 0;
 const DEFAULT: i8 = 1;
 const ANY: i8 = 2;
-/// How far a whole number may be from one.
+/// The tolerance for values that must be whole numbers.
 const EPSILON: f64 = 1e-6;
 
 #[derive(Debug, thiserror::Error)]

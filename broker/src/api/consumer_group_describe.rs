@@ -1,4 +1,4 @@
-//! ConsumerGroupDescribe: a consumer group's epochs and members, what each has and is to have (KIP-848).
+//! ConsumerGroupDescribe: a group's epochs and members, with their current and target assignments (KIP-848).
 
 use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::acl::Resource;
@@ -16,7 +16,7 @@ use crate::group::consumer::member::ConsumerMember;
 use crate::group::consumer::state::ConsumerState;
 use crate::group::machine::Machine;
 
-/// The first version that tells which protocol a member speaks.
+/// The first version with the member type.
 const MEMBER_TYPES: i16 = 1;
 
 pub(super) fn guard(

@@ -1,4 +1,5 @@
-//! ConsumerGroupHeartbeat: a member says what it reads and has, and is told what to have (KIP-848).
+//! ConsumerGroupHeartbeat: a member reports its subscription and owned partitions, and gets its assignment
+//! (KIP-848).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::group::event::{
 use crate::group::ownership::table::Groups;
 use crate::security::Enforcement;
 
-/// The first version whose members draw their ids themselves.
+/// The first version whose members generate their own ids.
 const OWN_IDS: i16 = 1;
 
 /// The group matches a member's regular expression only against the topics that the member may describe.

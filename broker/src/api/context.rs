@@ -1,4 +1,4 @@
-//! What handlers work with: the broker's shared state, and the circumstances of one request.
+//! What handlers work with: the broker's shared state, and the context of one request.
 
 use std::ops::Deref;
 use std::path::PathBuf;
@@ -23,55 +23,54 @@ use crate::security::audit::Transitions;
 use crate::security::{Access, Security, Throttle};
 use crate::transaction::Transactions;
 
-/// How long an answer about changed configs waits for this broker to obey them.
+/// How long a config change waits for this broker to apply it.
 const CONFIGS_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The state shared by all handlers.
 pub struct Context {
-    /// This broker.
+    /// This broker's id.
     pub me: BrokerId,
-    /// Its security mode and credentials.
+    /// The security mode and credentials.
     pub trust: loggos_trust::Trust,
-    /// Its view of the cluster.
+    /// The view of the cluster.
     pub metadata: Metadata,
     /// The brokers that have recently left that view.
     pub departed: Arc<DepartedBrokers>,
-    /// Its session with the ensemble.
+    /// The session with the ensemble.
     pub registry: Registry,
-    /// Requests on the registry.
+    /// Admin operations on the registry.
     pub admin: Admin,
     /// ACLs, users, quotas and the audit log.
     pub security: Arc<Security>,
-    /// Its partitions.
+    /// The local partitions.
     pub table: Arc<Table>,
-    /// What it knows for the console.
+    /// Traffic, clients and history for the console.
     pub facts: Arc<Collector>,
-    /// Holds producers back while the disk is behind.
+    /// Delays producers while the disk lags.
     pub backpressure: Backpressure,
-    /// The consumer groups that it runs.
+    /// The group coordinator.
     pub groups: Arc<Groups>,
-    /// Its transaction coordinator.
+    /// The transaction coordinator.
     pub transactions: Arc<Transactions>,
-    /// Its listeners.
+    /// The configured listeners.
     pub listeners: Vec<ListenerSpec>,
-    /// Its way to other brokers.
+    /// Opens connections to other brokers.
     pub dialer: Dialer,
 }
 
 impl Context {
-    /// The log directory as tools name it: by its absolute path.
+    /// The log directory's absolute path, by which tools name it.
     pub(super) fn log_dir(&self) -> PathBuf {
         let path = self.table.dir().path();
         std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
     }
 
-    /// Whether this broker knows where it is.
     pub(super) fn has_rack(&self) -> bool {
         self.metadata.view().brokers.get(&self.me).is_some_and(|broker| broker.rack.is_some())
     }
 
-    /// The replica that a consumer in `rack` should read from instead of this one, the leader: one in sync, with all
-    /// before `offset`, in that rack (KIP-392).
+    /// The preferred read replica for a consumer in `rack`: an in-sync follower in that rack with all records
+    /// before `offset` (KIP-392).
     pub(super) fn nearest(&self, partition: &Partition, offset: Offset, rack: &str) -> Option<BrokerId> {
         let view = self.metadata.view();
         let is_near = |broker: &BrokerId| {
@@ -86,7 +85,8 @@ impl Context {
         partition.holders_of(offset).into_iter().find(is_near)
     }
 
-    /// Waits until this broker's view is as `wanted` and its partitions are what the view says.
+    /// Waits until the view meets `condition` and the local partitions reflect it. Returns false on a
+    /// timeout.
     pub(super) async fn settled(
         &self,
         deadline: Duration,
@@ -97,7 +97,7 @@ impl Context {
         tokio::time::timeout(deadline, applied.wait_for(|version| *version >= view.version)).await.is_ok()
     }
 
-    /// Changes configs, and waits until this broker obeys them.
+    /// Changes configs, and waits until this broker applies them.
     pub(super) async fn change_configs(
         &self,
         entity: &Entity,

@@ -1,4 +1,5 @@
-//! CreateTopics: written to the registry; answered when this broker's own view and partitions show it.
+//! CreateTopics: writes topics to the registry, and responds once this broker's view and partitions have
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use super::{Context, RequestContext, names, patience};
 use crate::config::{Configs, TOPIC_KEYS};
 use crate::controller::{AdminError, Placement, TopicSpec};
 
-/// The first version that tells the new topic's configs.
+/// The first version that returns the new topic's configs.
 const CONFIGS: i16 = 5;
 
 pub(super) fn guard(

@@ -1,4 +1,4 @@
-//! DeleteGroups: groups without members go, with their offsets.
+//! DeleteGroups: deletes empty groups and their offsets.
 
 use loggos_protocol::acl::Operation::Delete;
 use loggos_protocol::acl::Resource;

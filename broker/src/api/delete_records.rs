@@ -1,5 +1,5 @@
-//! DeleteRecords: moves the log start (KIP-107). The answer waits until every replica in sync has moved its own, so that
-//! no later leader brings the records back.
+//! DeleteRecords: advances the log start offset (KIP-107). The response waits until every in-sync replica has
+//! advanced its own, so that no later leader brings the records back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::replicas::Topic;
 use super::{Context, RequestContext, names, patience};
 use crate::partition::Partition;
 
-/// Between two looks at the followers' log starts.
+/// The interval between checks of the followers' log start offsets.
 const POLL: Duration = Duration::from_millis(10);
 
 /// A partition with its leader's new log start.
@@ -67,7 +67,7 @@ impl Audited for DeleteRecordsRequest {
 
 pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
     let deadline = Instant::now() + patience(request.timeout_ms);
-    // Each waits for the disk.
+    // Each deletion blocks on the disk.
     let context = Arc::clone(&context.broker);
     let work = move || {
         let topics = request.topics.into_iter().map(|topic| {

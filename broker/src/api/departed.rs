@@ -1,7 +1,9 @@
-//! Brokers that have recently left the cluster. Metadata still lists them to librdkafka's producers and consumers.
+//! Brokers that have recently left the cluster. Metadata still lists them to librdkafka's producers and
+//! consumers.
 //!
-//! librdkafka drops a broker that Metadata omits, but keeps it cached as a group's coordinator. `send_offsets_to_transaction` then
-//! waits for it for ever (librdkafka#5511). For a broker that is listed and unreachable, it finds the new coordinator.
+//! librdkafka drops a broker that Metadata omits, but keeps it cached as a group's coordinator.
+//! `send_offsets_to_transaction` then waits for it for ever (librdkafka#5511). For a broker that is listed
+//! and unreachable, it finds the new coordinator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +15,8 @@ use parking_lot::Mutex;
 
 use crate::metadata::{BrokerView, Metadata, View};
 
-/// How long a broker stays listed: librdkafka's default `metadata.max.age.ms`, after which an unused cache entry expires.
+/// How long a broker stays listed: librdkafka's default `metadata.max.age.ms`, after which an unused cache
+/// entry expires.
 const LISTED_FOR: Duration = Duration::from_secs(15 * 60);
 
 /// The brokers of earlier views.
@@ -32,7 +35,8 @@ impl Known {
     }
 }
 
-/// Whether a request is from librdkafka or one of its bindings. Its admin calls name no topics, and get only the live brokers.
+/// Whether a request is from librdkafka or one of its bindings. Its admin calls name no topics, and get only
+/// the live brokers.
 pub(super) fn are_listed_for(software: &str, request: &MetadataRequest) -> bool {
     let is_librdkafka =
         ["rdkafka", "confluent-kafka", "karafka", "waterdrop"].iter().any(|name| software.contains(name));

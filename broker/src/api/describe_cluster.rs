@@ -12,7 +12,7 @@ use loggos_protocol::kafka::messages::{DescribeClusterRequest, DescribeClusterRe
 use super::guard::{Check, Verdict, restrict};
 use super::{RequestContext, names, operations};
 
-/// The endpoints of brokers; those of controllers (2) are none of a client's business here.
+/// The endpoint type of brokers. That of controllers (2) is not supported.
 const BROKERS: i8 = 1;
 
 pub(super) fn guard(_: &DescribeClusterRequest, _: &mut Check<'_>) -> Verdict<DescribeClusterResponse> {

@@ -1,4 +1,4 @@
-//! DescribeConfigs: each config with its value in force, where it comes from, and what else was said (KIP-226).
+//! DescribeConfigs: each config with its effective value, source and synonyms (KIP-226).
 
 use loggos_protocol::acl::Operation::DescribeConfigs;
 use loggos_protocol::acl::Resource;
@@ -11,7 +11,7 @@ use loggos_protocol::kafka::messages::describe_configs_response::{
 use loggos_protocol::kafka::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::{Context, Reached, RequestContext, names, no_topic};
+use super::{RequestContext, names, no_topic};
 use crate::config::{
     BROKER_KEYS, BrokerConfigs, Candidate, Configs, KEPT_KEYS, Key, LISTENER_KEYS, PLACE_KEYS, Set, Source,
     TOPIC_KEYS, TopicConfig, broker_key, is_sensitive, scope,
@@ -20,21 +20,17 @@ use crate::controller::AdminError;
 use crate::listeners::ListenerSpec;
 use crate::security::{AUTHORIZER_CONFIG, STANDARD_AUTHORIZER};
 
-/// The resource is a topic.
+/// Kafka's config resource types.
 pub(super) const TOPIC: i8 = 2;
-/// The resource is a broker.
 pub(super) const BROKER: i8 = 4;
-/// The resource is what a broker logs.
 pub(super) const BROKER_LOGGER: i8 = 8;
-/// The resource is what clients shall measure.
 pub(super) const CLIENT_METRICS: i8 = 16;
-/// The resource is a consumer group.
 pub(super) const GROUP: i8 = 32;
 
 /// The config type of a secret.
 const PASSWORD: i8 = 9;
 
-/// A group's configs, each with the broker's that gives it.
+/// A group's configs, each with the broker config that supplies its value.
 const GROUP_CONFIGS: [(&str, &str); 2] = [
     ("consumer.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"),
     ("consumer.session.timeout.ms", "group.consumer.session.timeout.ms"),
@@ -124,7 +120,7 @@ fn describe(
             let mut brokers = BrokerConfigs::clone(&brokers);
             brokers.start.extend(place(context));
             if context.security.is_enforcing() && brokers.text(AUTHORIZER_CONFIG).is_empty() {
-                // Tools read this to learn whether ACLs count.
+                // Tools read this to learn whether ACLs are enforced.
                 brokers.start.insert(AUTHORIZER_CONFIG.to_owned(), STANDARD_AUTHORIZER.to_owned());
             }
             let told = |key| ConfigEntry::of_broker(key, brokers.broker(key));
@@ -179,7 +175,8 @@ fn of_topic(own: &Configs, brokers: &BrokerConfigs) -> Vec<ConfigEntry> {
         let is_count = key.name == "flush.messages";
         let value =
             if is_count { Some(flush_messages.clone()) } else { said.first().map(Candidate::converted) };
-        // As Kafka has it, what is said under lesser names alone (log.retention.hours) is not told of.
+        // As in Kafka, a value set only under a secondary name (`log.retention.hours`) is not listed as a
+        // synonym.
         let first = key.broker.first().map(|(name, _)| *name);
         let is_lesser = |said: &Candidate| said.source != Source::Topic && said.name != first;
         let synonyms = said.into_iter().skip_while(is_lesser).filter(|said| said.name.is_some()).collect();
@@ -204,7 +201,7 @@ fn of_listeners(start: &Configs) -> impl Iterator<Item = ConfigEntry> {
 }
 
 /// The read-only configs with this broker's id and addresses.
-fn place(context: &Context, client: Reached) -> Configs {
+fn place(context: &RequestContext) -> Configs {
     let view = context.metadata.view();
     let mut place = Configs::new();
     let mut say = |name: &str, value: String| place.insert(name.to_owned(), value);

@@ -1,4 +1,4 @@
-//! DescribeGroups: a classic group's state, its members, what each was given.
+//! DescribeGroups: a classic group's state, members and assignments.
 
 use bytes::Bytes;
 use loggos_protocol::acl::Operation::Describe;
@@ -13,9 +13,9 @@ use super::{RequestContext, names, operations};
 use crate::group::classic::state::{Phase, State};
 use crate::group::machine::Machine;
 
-/// The first version that tells static members' names.
+/// The first version with `group_instance_id`.
 const STATIC: i16 = 4;
-/// The first version that says what it didn't find (KIP-1043).
+/// The first version that returns `GROUP_ID_NOT_FOUND` (KIP-1043).
 const NOT_FOUND: i16 = 6;
 
 pub(super) fn guard(

@@ -1,4 +1,5 @@
-//! DescribeLogDirs: how large each replica is, how far it is compacted and what it lacks; the disk's space and health.
+//! DescribeLogDirs: each replica's size, compaction status and missing offsets, and the disk's space and
+//! health.
 
 use std::collections::BTreeMap;
 
@@ -82,7 +83,7 @@ fn missing_offsets(context: &Context) -> Vec<MissingOffsets> {
     missing
 }
 
-/// The file system's bytes, and those that are free for us; -1 where it doesn't say.
+/// The file system's total and usable bytes; -1 if unknown.
 fn space(path: &std::path::Path) -> (i64, i64) {
     let bytes = |blocks: u64, size: u64| i64::try_from(blocks.saturating_mul(size)).unwrap_or(i64::MAX);
     match rustix::fs::statvfs(path) {

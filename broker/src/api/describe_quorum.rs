@@ -1,5 +1,5 @@
-//! DescribeQuorum (KIP-595): the coordination servers, in the place of KRaft's controllers. Ids are those of the ensemble,
-//! not of brokers; offsets are zxids; what a server doesn't tell is -1.
+//! DescribeQuorum (KIP-595): the coordination servers stand in for KRaft's controllers. Ids are the
+//! ensemble's, not broker ids. Offsets are zxids, and unknown values are -1.
 
 use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::acl::Resource;
@@ -15,9 +15,9 @@ use loggos_registry::{Ensemble, EnsembleServer};
 use super::guard::{Check, Verdict};
 use super::{RequestContext, names};
 
-/// The one topic that can be asked for, with partition 0.
+/// The only valid topic, with partition 0.
 const METADATA_TOPIC: &str = "__cluster_metadata";
-/// The first version that tells addresses.
+/// The first version with node addresses.
 const NODES: i16 = 2;
 
 pub(super) fn guard(_: &DescribeQuorumRequest, check: &mut Check<'_>) -> Verdict<DescribeQuorumResponse> {
@@ -65,7 +65,7 @@ fn quorum(ensemble: &Ensemble) -> PartitionData {
     let state = |server: &EnsembleServer| {
         ReplicaState::default()
             .with_replica_id(BrokerId(server.id))
-            // It may have been asked a moment after the leader.
+            // A follower that was queried after the leader can seem ahead of it.
             .with_log_end_offset(server.zxid.min(leader.zxid).map_or(-1, Zxid::raw))
             .with_last_fetch_timestamp(now_if(server.zxid.is_some()))
             .with_last_caught_up_timestamp(now_if(server.zxid >= leader.zxid))

@@ -16,10 +16,11 @@ use super::{RequestContext, metadata, names, operations};
 use crate::metadata::{PartitionView, View};
 use crate::security::audit;
 
-/// Partitions in one answer at most: Kafka's default for `max.request.partition.size.limit`.
+/// The most partitions in one response: Kafka's default for `max.request.partition.size.limit`.
 const PAGE_MAX: i32 = 2000;
 
-/// The handler leaves denied topics out itself, because they must not count towards a page or become its cursor.
+/// The handler leaves denied topics out itself, because they must not count towards a page or become its
+/// cursor.
 pub(super) fn guard(
     request: &DescribeTopicPartitionsRequest,
     check: &mut Check<'_>,
@@ -93,7 +94,8 @@ fn entry(name: &TopicName, code: ErrorCode) -> DescribeTopicPartitionsResponseTo
         .with_topic_authorized_operations(operations::TOPIC)
 }
 
-/// A partition without a leader is no error here. The last known eligible replicas are those whose data directory is awaited.
+/// A partition without a leader is no error here. The last known eligible replicas are those whose data
+/// directory is awaited.
 fn partition(
     id: PartitionId,
     found: &PartitionView,

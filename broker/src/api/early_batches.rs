@@ -1,7 +1,9 @@
-//! The batches that a connection sent for a partition before this broker had it, as right after a topic's creation.
+//! The batches that a connection sent for a partition before this broker had it, as right after a topic's
+//! creation.
 //!
-//! A log accepts any sequence number from a producer that it does not know. If it accepted the batch in flight behind such a
-//! one, librdkafka would report both as delivered. `partition::refusals` does the same for partitions that exist.
+//! A log accepts any sequence number from an unknown producer. If it accepted the next batch in flight after
+//! a rejected one, librdkafka would report both as delivered. `partition` has the same rule for partitions
+//! that exist.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -14,10 +16,10 @@ use loggos_registry::lease::Moment;
 use crate::log::precedes;
 use crate::partition::RETRY_WAIT_MS;
 
-/// The most partitions that are remembered of one connection.
+/// The most entries per connection.
 const LIMIT: usize = 1_000;
 
-/// The earliest refused batch of each producer and partition, and when it came.
+/// The earliest rejected batch of each producer and partition, and when it arrived.
 #[derive(Default)]
 pub(super) struct EarlyBatches(BTreeMap<u64, (Sequence, Moment)>);
 
@@ -30,7 +32,7 @@ fn key(topic: &TopicProduceData, partition: i32, batch: &BatchHeader) -> u64 {
 }
 
 impl EarlyBatches {
-    /// Notes a batch that found no partition.
+    /// Records a batch whose partition was not found.
     pub fn refused(&mut self, topic: &TopicProduceData, partition: i32, batch: &BatchHeader, now: Moment) {
         if self.0.len() == LIMIT {
             self.0.retain(|_, (_, at)| now.since(*at) <= RETRY_WAIT_MS);
@@ -43,7 +45,7 @@ impl EarlyBatches {
         }
     }
 
-    /// The first sequence of an earlier batch that was refused, and whose retry is still expected.
+    /// The first sequence of an earlier rejected batch whose retry is still expected.
     pub fn predecessor(
         &self,
         topic: &TopicProduceData,

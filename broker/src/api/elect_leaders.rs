@@ -1,4 +1,4 @@
-//! ElectLeaders (KIP-183, KIP-460): preferred replicas lead again, or any replica where none in sync is left.
+//! ElectLeaders: preferred (KIP-183) and unclean (KIP-460) leader elections.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::guard::{Check, Verdict};
 use super::{RequestContext, names, told};
 use crate::controller::Named;
 
-/// Kafka's numbers of the kinds of elections.
+/// Kafka's election types.
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
@@ -58,7 +58,7 @@ impl Audited for ElectLeadersRequest {
 }
 
 pub(super) async fn handle(context: &RequestContext, request: ElectLeadersRequest) -> ElectLeadersResponse {
-    // Before version 1 there was one kind.
+    // Version 0 has only preferred elections.
     let kind = if context.version() == 0 { PREFERRED } else { request.election_type };
     if !matches!(kind, PREFERRED | UNCLEAN) {
         return ElectLeadersResponse::default().with_error_code(ErrorCode::INVALID_REQUEST.raw());

@@ -1,4 +1,4 @@
-//! EndTxn: commits or aborts. The answer comes when the decision is durable, and the markers follow.
+//! EndTxn: commits or aborts. It responds once the decision is durable, before the markers are written.
 
 use loggos_protocol::acl::Operation::Write;
 use loggos_protocol::acl::Resource;

@@ -7,18 +7,18 @@ use loggos_protocol::kafka::ErrorCode;
 use super::RequestContext;
 use crate::refusal_log::{self, Kind, Reason};
 
-/// Characters of a request's description that are logged: clients choose the names in it.
+/// The most characters of a description that are logged, because clients choose the names in it.
 const DESCRIPTION_MAX: usize = 600;
 
 impl RequestContext {
-    /// Logs that `what` was answered with `code`, if somebody has to act on that.
+    /// Logs that `what` failed with `code`, if an operator has to act on that.
     pub(super) fn log_error(&self, code: ErrorCode, what: impl Display) {
         if let Some(remedy) = remedy(code) {
             self.log_error_with(code, what, remedy);
         }
     }
 
-    /// The same, with a remedy of the handler's own.
+    /// Logs an error with the handler's own remedy.
     pub(super) fn log_error_with(&self, code: ErrorCode, what: impl Display, remedy: impl Display) {
         let what = what.to_string().replace(char::is_control, " ");
         let what = format_args!("{code} for {what:.DESCRIPTION_MAX$}");

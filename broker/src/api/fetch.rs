@@ -1,5 +1,5 @@
-//! Fetch: slices of segment files from each partition, waited for until there are enough bytes or the time is up.
-//! Walk 2 of docs/ARCHITECTURE.md.
+//! Fetch: collects slices of segment files until there are enough bytes or the wait has ended. Walk 2 of
+//! docs/ARCHITECTURE.md.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use crate::security::{Access, Throttle};
 
 /// The first version that names topics by their ids.
 const TOPIC_IDS: i16 = 13;
-/// The first version in which consumers say where they are (KIP-392).
+/// The first version with the consumer's rack (KIP-392).
 const RACKS: i16 = 11;
 /// The last version of kafka-go's reader, which can't parse two empty batches in a row.
 const KAFKA_GO: i16 = 10;
@@ -40,13 +40,14 @@ const KAFKA_GO: i16 = 10;
 const FINAL_EPOCH: i32 = -1;
 /// The replica id of a consumer that reads every replica to compare them (kafka-replica-verification).
 const DEBUGGER: i32 = -2;
-/// The first version whose response has an error code of its own.
+/// The first version with a top-level error code.
 const TOP_LEVEL_ERROR: i16 = 7;
-/// The longest that a fetch waits, whatever it says.
+/// The upper bound on `max_wait_ms`.
 const MAX_WAIT: Duration = Duration::from_secs(120);
-/// A response keeps the files of its records open: at most one in so many of those that the logs may have open.
+/// A response keeps its segment files open, so it may use only this fraction of the limit on open files.
 const OPEN_FILES_SHARE: usize = 4;
-/// The most partitions with records in a response to a follower, which acknowledges none before it has written all.
+/// The most partitions with records in a response to a follower, which acknowledges none before it has
+/// written all.
 const FOLLOWER_SLICES_MAX: usize = 1000;
 
 /// The result of a fetch for one partition.
@@ -62,7 +63,8 @@ struct Found {
     records: Option<LogSlice>,
 }
 
-/// Only reports. A session outlives the request that names its topics, so `fetch` authorizes each read itself.
+/// Only reports denials. A session outlives the request that names its topics, so each read is authorized
+/// separately.
 pub(super) fn guard(request: &FetchRequest, check: &mut Check<'_>) -> Verdict<FetchResponse> {
     if request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0 {
         check.deny(ClusterAction, Resource::CLUSTER);
@@ -127,7 +129,8 @@ async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) 
         .unwrap_or(0)
         .min(allowance.unwrap_or(0))
         .min(usize::try_from(context.table.configs().number("fetch.max.bytes")).unwrap_or(usize::MAX));
-    // A consumer that closes its session names no partition. A follower does so while it flushes, and wants the pause.
+    // A consumer that closes its session names no partition. A follower does so while it flushes, and needs
+    // the wait.
     let is_pointless = session.members.is_empty() && !session.follows;
     let files = context.table.dir().open_files_limit().div_ceil(OPEN_FILES_SHARE);
     let limits = Limits {
@@ -169,19 +172,20 @@ async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) 
     answer(header, FetchAnswer { error, session_id, topics, endpoints }, transactions)
 }
 
-/// The limits of a response.
+/// What decides the content of a response.
 struct Limits {
-    /// Partitions with records.
+    /// The most partitions with records.
     max_slices: usize,
     max_bytes: usize,
     min_bytes: usize,
     asker: Asker,
     read_committed: bool,
-    /// Where a consumer is that would rather read from near by.
+    /// The consumer's rack, for fetching from the nearest replica (KIP-392).
     rack: Option<String>,
-    /// Whether a follower is told at once how far the high watermark is: consumers near it wait for that.
+    /// Whether a new high watermark ends a follower's wait, because consumers that fetch from it wait for
+    /// that.
     tells_marks: bool,
-    /// Whether every partition is answered for, and not only those with news.
+    /// Whether the response has every partition, or only those that changed.
     is_full: bool,
     avoids_empty_pairs: bool,
     /// Whether the client is throttled, and so gets no records.
@@ -210,7 +214,7 @@ async fn session_for(
     sessions.resume(body.session_id, body.session_epoch).await
 }
 
-/// Takes up the partitions that a request names.
+/// Applies the request's added, changed and removed partitions to the session.
 fn update(context: &Context, header: &RequestHeader, body: &FetchRequest, session: &mut Session) {
     let by_id = header.version >= TOPIC_IDS;
     let name_of = |name: &loggos_protocol::kafka::messages::TopicName| {
@@ -245,20 +249,20 @@ fn update(context: &Context, header: &RequestHeader, body: &FetchRequest, sessio
     if let Some(first) = first.filter(|_| body.session_epoch <= 0) {
         session.begin_with(first);
     }
-    // A partition that was not here when the session began may be by now.
+    // A partition that was absent when the session began may have arrived.
     for wanted in session.absent() {
         look_up(context, session, wanted);
     }
 }
 
-/// Binds a member of the session to the replica that this broker has now, if any.
+/// Binds a session's partition to the current local replica, if there is one.
 fn look_up(context: &Context, session: &mut Session, wanted: Wanted) {
     let partition = context.replica(wanted.topic(), wanted.partition).ok();
     session.set(wanted, partition);
 }
 
-/// A replica's fetch passes and moves the high watermark, so only a broker may send one. The exception is a live broker of a
-/// version that can't prove it.
+/// A replica's fetch reads past the high watermark and advances it, so only a broker may send one. The
+/// exception is a live broker of an older release, which can't authenticate.
 fn check_replica(context: &RequestContext, body: &FetchRequest) -> Result<(), ErrorCode> {
     let id = match asker_of(&context.header, body, false) {
         Asker::Follower(id, _) => id,
@@ -279,7 +283,6 @@ fn check_replica(context: &RequestContext, body: &FetchRequest) -> Result<(), Er
     Err(code)
 }
 
-/// The sender.
 fn asker_of(header: &RequestHeader, body: &FetchRequest, has_rack: bool) -> Asker {
     let (id, life) = if header.version >= 15 {
         (body.replica_state.replica_id.0, body.replica_state.replica_epoch)
@@ -302,7 +305,7 @@ struct Size {
     slices: usize,
 }
 
-/// Looks at what is due until there is enough, or until `deadline`.
+/// Reads the due partitions until there is enough data, or until `deadline`.
 async fn collect(
     context: &Context,
     session: &mut Session,
@@ -347,7 +350,7 @@ const fn marks(one: &Found) -> (Offset, Offset) {
     (one.high_watermark, one.log_start)
 }
 
-/// Reads the members that are due; whether there is something that is told at once, such as an error.
+/// Reads the due partitions once. Returns whether the response must be sent at once, as for an error.
 fn look(
     context: &Context,
     session: &mut Session,
@@ -374,7 +377,8 @@ fn look(
                 session.due.insert(key);
                 continue;
             }
-            // There are too few bytes so far, and this partition has more by now: a longer slice takes the place.
+            // The response is still too small and this partition has grown, so a longer slice replaces this
+            // one.
             *bytes -= slice.len();
             *slices -= 1;
         }
@@ -386,7 +390,7 @@ fn look(
             }
             _ => false,
         };
-        // A consumer's answer has one batch at least, however large. A follower gets one of each partition,
+        // A consumer's response has at least one batch, however large. A follower gets one of each partition,
         // so that busy partitions can't keep the others out of sync.
         let at_least_one = *bytes == 0 && !limits.is_over_quota || is_follower && left > 0;
         let room = if throttled && !context.table.may_give() { (0, false) } else { (left, at_least_one) };
@@ -413,7 +417,7 @@ fn look(
         if !has_place {
             session.defer(&key);
         } else if len > 0 || room.0 == 0 {
-            // There may be more where this came from.
+            // The partition may have more records.
             session.due.insert(key.clone());
         }
         if !one.error.is_none() {
@@ -484,7 +488,7 @@ fn read(
             } else if code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
                 found.leader = leader_hints::successor(partition, context.me);
             } else if code == ErrorCode::FENCED_LEADER_EPOCH {
-                // This broker leads, in an epoch that the asker hasn't heard of.
+                // This broker leads, in an epoch that the client doesn't know yet.
                 found.leader = Some(partition.leader());
             }
         }
@@ -492,7 +496,7 @@ fn read(
     found
 }
 
-/// Drops the cut batches, which a client would discard and pay for again. Returns the bytes that are left.
+/// Drops partial batches, which a client would discard and be charged for again. Returns the remaining bytes.
 fn keep_whole_batches(session: &Session, found: &mut BTreeMap<MemberKey, Found>) -> usize {
     let mut bytes = 0;
     for (key, one) in found {
@@ -516,7 +520,7 @@ fn may_read(context: &Context, wanted: &Wanted, partition: Option<&Partition>, l
     }
 }
 
-/// Checks the bytes that come from the disk, away from the network's threads.
+/// Verifies unchecked slices, on a blocking thread.
 async fn check(
     context: &Context,
     session: &Session,
@@ -532,7 +536,7 @@ async fn check(
             continue;
         };
         if !one.error.is_none() && partition.log().needs_survey() {
-            // The batch may be intact, behind corruption that its lookup could not pass.
+            // The batch may be intact, after corruption that its lookup could not pass.
             let log = Arc::clone(partition.log());
             let _ = tokio::task::spawn_blocking(move || log.survey()).await.map_err(interrupted)?;
             *one = read(context, member, (1, true), limits);

@@ -1,8 +1,8 @@
-//! Fetch sessions (KIP-227): a client names its partitions once, and afterwards only what changed. A session
-//! belongs to its connection and goes with it; a client that reconnects begins another, as it does after any error.
+//! Fetch sessions (KIP-227): a client names its partitions once, and afterwards only those that changed. A
+//! session ends with its connection, and a client that reconnects creates another, as after any error.
 //!
-//! The session stays registered with its partitions, which tell it when there is more to see: a request costs what
-//! moved, not what there is. Called by `fetch`.
+//! Partitions notify their sessions of new data, so a request's cost depends only on the partitions that
+//! changed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -17,15 +17,15 @@ use super::replicas::Topic;
 use crate::partition::Partition;
 use crate::partition::waiters::FetchWatch;
 
-/// Sessions of one connection: clients have one.
+/// The most sessions per connection. Clients use one.
 const SESSIONS_MAX: usize = 4;
 
 /// How often a follower's last fetch offsets are applied again.
 const REPEAT: Duration = Duration::from_secs(2);
-/// For so many partitions per request.
+/// The most partitions per request for which that is done.
 const REPEATED_AT_ONCE: usize = 500;
 
-/// A partition that a fetch wants.
+/// A partition and the position to fetch it from.
 #[derive(Clone, Debug)]
 pub(super) struct Wanted {
     pub topic: TopicName,
@@ -49,14 +49,14 @@ impl Wanted {
 pub(super) struct Member {
     pub wanted: Wanted,
     pub partition: Option<Arc<Partition>>,
-    /// The high watermark and the log start that were told last.
+    /// The high watermark and log start offset that were sent last.
     pub told: Option<(Offset, Offset)>,
-    /// The number that the partition knows this member by.
+    /// Identifies this entry in the partition's notifications.
     token: u32,
     is_deferred: bool,
 }
 
-/// A member's key, with the topic by name or by id as the client gave it.
+/// A partition's key, with the topic by name or by id as the client gave it.
 pub(super) type MemberKey = (TopicName, TopicId, PartitionId);
 
 /// One session, or a fetch without one.
@@ -66,20 +66,20 @@ pub(super) struct Session {
     pub members: BTreeMap<MemberKey, Member>,
     by_token: BTreeMap<u32, MemberKey>,
     next_token: u32,
-    /// Members that are to be looked at.
+    /// The partitions to read next.
     pub due: BTreeSet<MemberKey>,
-    /// Members that found no place in a response, the longest waiting first.
+    /// Partitions that didn't fit into a response, the longest waiting first.
     deferred: VecDeque<MemberKey>,
-    /// Where the next look begins, and goes round.
+    /// Where the next round of reads starts. It wraps around.
     begins: Bound<MemberKey>,
-    /// Members whose partition isn't here.
+    /// Partitions without a local replica.
     absent: BTreeSet<MemberKey>,
     pub watch: Arc<FetchWatch>,
-    /// Whether a broker asks, that copies what is appended.
+    /// Whether the session is a follower's.
     pub follows: bool,
-    /// When all of its members were looked at last.
+    /// When the last recheck of all partitions ended.
     repeated: Instant,
-    /// Where that goes on.
+    /// Where the current recheck continues.
     repeats_from: Bound<MemberKey>,
 }
 
@@ -102,7 +102,7 @@ impl Session {
         }
     }
 
-    /// Takes up what a request says of a partition. It is looked at in this request.
+    /// Adds or updates a partition, and makes it due.
     pub(super) fn set(&mut self, wanted: Wanted, partition: Option<Arc<Partition>>) {
         let key = (wanted.topic.clone(), wanted.topic_id, wanted.partition);
         self.due.insert(key.clone());
@@ -135,7 +135,6 @@ impl Session {
         self.members.insert(key, Member { wanted, partition, told: None, token, is_deferred: false });
     }
 
-    /// Forgets a partition.
     pub(super) fn forget(&mut self, key: &MemberKey) {
         self.due.remove(key);
         self.absent.remove(key);
@@ -153,9 +152,11 @@ impl Session {
         members.map(|member| member.wanted.clone()).collect()
     }
 
-    /// Has the members looked at now and then in which `follower` seems to lag. It names a partition only when it has something new to
-    /// say of it, and what its leader knows may be older all the same: a request on a connection that was cut off can
-    /// arrive after those on the next one. Where nothing is written any more, nothing else would put that right.
+    /// Periodically makes the partitions due in which `follower` seems to lag.
+    ///
+    /// A follower names a partition only when its position changes, yet the leader's record of it can be
+    /// stale: a request on a broken connection can arrive after those on the next one. On an idle partition,
+    /// nothing else would correct that.
     pub(super) fn repeat(&mut self, follower: BrokerId, now: Instant) {
         if now.duration_since(self.repeated) < REPEAT {
             return;
@@ -173,18 +174,18 @@ impl Session {
         }
     }
 
-    /// Begins with this member at the next look: the first that the client named, for some take turns in their requests.
+    /// Starts the next round at the first partition of the request, because some clients rotate their order.
     pub(super) fn begin_with(&mut self, first: MemberKey) {
         self.begins = Bound::Included(first);
     }
 
-    /// Records the first member that had data. The next read starts after it: a response is limited in size,
-    /// and a member that always has more would leave none to the others.
+    /// Starts the next round after the first partition that had data, so that a busy one can't fill every
+    /// response.
     pub(super) fn served_first(&mut self, first: MemberKey) {
         self.begins = Bound::Excluded(first);
     }
 
-    /// The fetch offsets of the members that are due, which include all that the last request named.
+    /// The fetch offsets of the due partitions, which include all that the last request named.
     pub(super) fn due_positions(&self) -> impl Iterator<Item = ((TopicId, PartitionId), Offset)> {
         self.due.iter().filter_map(|key| {
             let Member { partition, wanted, .. } = self.members.get(key)?;
@@ -192,7 +193,7 @@ impl Session {
         })
     }
 
-    /// The members that are to be looked at, in their turn.
+    /// Takes the due partitions, in the order of this round.
     pub(super) fn take_due(&mut self) -> impl Iterator<Item = MemberKey> + use<> {
         let mut due = std::mem::take(&mut self.due);
         let mut first = match &self.begins {
@@ -207,14 +208,13 @@ impl Session {
         first.into_iter().chain(due)
     }
 
-    /// Queues a member for a later response.
+    /// Queues a partition for a later response.
     pub(super) fn defer(&mut self, key: &MemberKey) {
         if self.members.get_mut(key).is_some_and(|member| !std::mem::replace(&mut member.is_deferred, true)) {
             self.deferred.push_back(key.clone());
         }
     }
 
-    /// The member that has waited longest for a place.
     pub(super) fn next_deferred(&mut self) -> Option<MemberKey> {
         let key = self.deferred.pop_front()?;
         if let Some(member) = self.members.get_mut(&key) {
@@ -223,7 +223,7 @@ impl Session {
         Some(key)
     }
 
-    /// Notes which partitions have moved; whether any has.
+    /// Makes the changed partitions due. Returns whether there are any.
     pub(super) fn take_moved(&mut self) -> bool {
         let moved = self.watch.take_moved();
         let any = !moved.is_empty();
@@ -239,7 +239,7 @@ pub(super) struct FetchSessions {
 }
 
 impl FetchSessions {
-    /// Begins a session, whose id is the caller's draw; the oldest gives way.
+    /// Creates a session, and evicts the oldest if there are too many.
     pub(super) async fn begin(&self, id: i32) -> Arc<Mutex<Session>> {
         let session = Arc::new(Mutex::new(Session::new(id)));
         let mut open = self.open.lock().await;
@@ -250,7 +250,7 @@ impl FetchSessions {
         session
     }
 
-    /// The session that a request goes on with.
+    /// Finds the session of an incremental fetch, and advances its epoch.
     pub(super) async fn resume(&self, id: i32, epoch: i32) -> Result<Arc<Mutex<Session>>, ErrorCode> {
         let open = self.open.lock().await.clone();
         for session in open {
@@ -268,7 +268,6 @@ impl FetchSessions {
         Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)
     }
 
-    /// Ends a session.
     pub(super) async fn end(&self, id: i32) {
         let mut open = self.open.lock().await;
         let mut kept = Vec::with_capacity(open.len());

@@ -1,5 +1,5 @@
-//! FindCoordinator: which broker answers for a group or a transactional id. Their state is in the registry, so any can; all
-//! name the same one.
+//! FindCoordinator: the coordinator of a group or a transactional id. Their state is in the registry, so any
+//! broker could serve them, and all brokers compute the same choice.
 
 use loggos_protocol::acl::Operation::{ClusterAction, Describe};
 use loggos_protocol::acl::Resource;
@@ -12,11 +12,10 @@ use super::guard::{Check, Denial, Verdict, take_denied};
 use super::{Context, RequestContext, names};
 use crate::group::ownership::runner::runner;
 
-/// The first version that asks for many at once.
+/// The first version with batched keys.
 const MANY: i16 = 4;
-/// The key is a group's id.
+/// Kafka's key types.
 const GROUP: i8 = 0;
-/// The key is a transactional id.
 const TRANSACTION: i8 = 1;
 
 pub(super) fn guard(

@@ -1,7 +1,8 @@
 //! What guards work with. Each request needs the same permissions as in Kafka 4's `KafkaApis`.
 //!
 //! A guard runs before its handler. It denies the whole request, or removes the denied items and adds their
-//! errors to the response afterwards. So a handler never sees a denied name, and can't reveal whether it exists.
+//! errors to the response afterwards. So a handler never sees a denied name, and can't reveal whether it
+//! exists.
 
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{TopicId, TopicName};
@@ -12,7 +13,7 @@ use crate::security::{Access, Enforcement, Ruling};
 
 pub(super) const TOPIC_DENIED: i16 = ErrorCode::TOPIC_AUTHORIZATION_FAILED.raw();
 
-/// Denials, and grants, of one request that are reported.
+/// The most denials, and the most grants, that are reported for one request.
 const RULINGS_MAX: usize = 100;
 
 /// A change to a handler's response.
@@ -55,14 +56,14 @@ impl Denial {
     pub(super) const UNKNOWN_ID: Self = Self { code: ErrorCode::UNKNOWN_TOPIC_ID.raw(), message: None };
 }
 
-/// Takes the items for which `refusal` has a result out of a request, and returns those results.
+/// Removes the items for which `denied_result` returns a result, and returns those results.
 pub(super) fn take_denied<T, D>(items: &mut Vec<T>, mut refusal: impl FnMut(&T) -> Option<D>) -> Vec<D> {
     let mut denied = Vec::new();
     items.retain(|item| refusal(item).map(|result| denied.push(result)).is_none());
     denied
 }
 
-/// Cuts a handler's `authorized_operations` down to those of this client (KIP-430).
+/// Restricts a handler's `authorized_operations` to those of this client (KIP-430).
 pub(super) fn restrict(operations: &mut i32, access: &Access, resource: Resource<'_>) {
     for operation in resource.resource_type.operations() {
         let bit = 1 << operation.code();
@@ -80,7 +81,7 @@ pub(super) struct Check<'a> {
     pub access: &'a Access,
     pub version: i16,
     pub denials: Vec<Ruling>,
-    /// `None` unless the audit log wants them.
+    /// `None` unless the audit log records them.
     pub grants: Option<Vec<Ruling>>,
 }
 

@@ -1,4 +1,4 @@
-//! Heartbeat: a member is alive, and hears whether the group is rebalancing.
+//! Heartbeat: keeps a member's session alive, and reports whether the group is rebalancing.
 
 use loggos_protocol::acl::Operation::Read;
 use loggos_protocol::acl::Resource;

@@ -1,4 +1,4 @@
-//! IncrementalAlterConfigs: sets, deletes, appends to and takes from single configs (KIP-339).
+//! IncrementalAlterConfigs: sets, deletes, appends to and subtracts from single configs (KIP-339).
 
 use loggos_protocol::acl::Operation::AlterConfigs;
 use loggos_protocol::ids::{BrokerId, TopicName};
@@ -109,7 +109,7 @@ fn change(config: &AlterableConfig) -> Result<(&str, Change<'_>), AdminError> {
     Ok((name, change))
 }
 
-/// Says whether a request names this resource once.
+/// Checks that a request names this resource only once.
 pub(super) fn check_once(all: &[(i8, &StrBytes)], resource: &(i8, &StrBytes)) -> Result<(), AdminError> {
     match all.iter().filter(|other| *other == resource).count() {
         1 => Ok(()),
@@ -117,7 +117,7 @@ pub(super) fn check_once(all: &[(i8, &StrBytes)], resource: &(i8, &StrBytes)) ->
     }
 }
 
-/// Says whether each config is named once, and whether any lacks the value that it needs.
+/// Checks that each config is named once, and that none lacks a required value.
 pub(super) fn check_names<'a>(configs: impl Iterator<Item = (&'a str, bool)>) -> Result<(), AdminError> {
     let (mut known, mut lacking) = (Vec::new(), Vec::new());
     for (name, lacks_value) in configs {
@@ -152,7 +152,7 @@ pub(super) fn entity(context: &Context, resource_type: i8, name: &str) -> Result
         BROKER => {
             let integer = || invalid_request(format!("Node id must be an integer, but it is: {name}"));
             let id = BrokerId::new(name.parse().map_err(|_| integer())?);
-            // Any broker takes what is for another, as long as that one is there.
+            // Any broker can change the configs of any live broker.
             let unknown = || invalid_request(format!("There is no broker {name}."));
             view.brokers.contains_key(&id).then_some(Entity::Broker(Some(id))).ok_or_else(unknown)
         }

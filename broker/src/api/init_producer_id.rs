@@ -1,4 +1,5 @@
-//! InitProducerId: an id for an idempotent producer, or the next epoch of a transactional one (KIP-98, KIP-360).
+//! InitProducerId: an id for an idempotent producer, or the next epoch of a transactional one (KIP-98,
+//! KIP-360).
 
 use loggos_protocol::acl::Operation::{IdempotentWrite, Write};
 use loggos_protocol::acl::Resource;
@@ -55,7 +56,7 @@ async fn init(context: &RequestContext, request: &InitProducerIdRequest) -> Resu
     context.call_transaction_coordinator(id, Operation::Init(init), FENCED).await
 }
 
-/// A producer that numbers its batches anew gets a new id: its old one needs no fencing.
+/// A producer that resets its sequence numbers gets a new id, so its old one needs no fencing.
 async fn idempotent(context: &Context) -> Result<Producer, ErrorCode> {
     let id = context.admin.next_producer_id().await.map_err(|error| {
         tracing::warn!(%error, "can't allocate a producer id; the producer is told to retry");

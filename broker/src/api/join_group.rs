@@ -1,4 +1,4 @@
-//! JoinGroup: a member wants in, or comes again for a rebalance; answered when all have come (KIP-62, KIP-394).
+//! JoinGroup: a member joins or rejoins. The response waits until all members have joined (KIP-62, KIP-394).
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use super::{RequestContext, names};
 use crate::group::event::{Event, Join, Joined, MemberInfo, Protocol, Reply};
 use crate::group::ownership::table::Groups;
 
-/// The first version whose new members come again with the id that they are given.
+/// The first version whose new members must rejoin with the id that they are given.
 const MUST_RETURN: i16 = 4;
 /// The first version with static members.
 const STATIC: i16 = 5;
-/// The first version that tells the protocol's type.
+/// The first version with the protocol type.
 const TYPES: i16 = 7;
-/// The first version whose leader may be told to leave the assignments as they are.
+/// The first version with `skip_assignment`.
 const SKIPS: i16 = 9;
 
 pub(super) fn guard(request: &JoinGroupRequest, check: &mut Check<'_>) -> Verdict<JoinGroupResponse> {
@@ -35,7 +35,7 @@ pub(super) async fn handle(context: &RequestContext, request: JoinGroupRequest) 
     let group = GroupId::new(request.group_id.0.as_str());
     let member = Some(request.member_id.as_str()).filter(|id| !id.is_empty()).map(MemberId::new);
     let session_timeout = millis(request.session_timeout_ms);
-    // Version 0 has one time for both.
+    // Version 0 has one timeout for both.
     let rebalance_timeout = if version == 0 { session_timeout } else { millis(request.rebalance_timeout_ms) };
     let protocols = request
         .protocols

@@ -1,7 +1,7 @@
 //! Holds a Produce request for a partition that this broker has been elected to lead, until it has the role.
 //!
-//! All brokers hear of an election at about the same time, so the old leader's hint can bring a producer here before
-//! the new role. A refusal would cost the producer its retry back-off, 100 ms in Kafka's clients.
+//! All brokers learn of an election at about the same time, so the old leader's hint can bring a producer
+//! here before the new role. An error would cost the producer its retry backoff, 100 ms in Kafka's clients.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! A partition's current leader and its address: sent with a refusal, so that clients go there without asking
-//! (KIP-951). Called by `produce` and `fetch`.
+//! A partition's current leader and its address. They come with an error, and save the client a Metadata
+//! request (KIP-951).
 
 use std::collections::BTreeSet;
 

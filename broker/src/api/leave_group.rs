@@ -1,4 +1,4 @@
-//! LeaveGroup: members go, one or many (KIP-345).
+//! LeaveGroup: removes one or more members (KIP-345).
 
 use loggos_protocol::acl::Operation::Read;
 use loggos_protocol::acl::Resource;
@@ -11,7 +11,7 @@ use super::guard::{Check, Verdict};
 use super::{RequestContext, names};
 use crate::group::event::{Event, Leaver, Reply};
 
-/// The first version that names many.
+/// The first version with a list of members.
 const MANY: i16 = 3;
 
 pub(super) fn guard(request: &LeaveGroupRequest, check: &mut Check<'_>) -> Verdict<LeaveGroupResponse> {

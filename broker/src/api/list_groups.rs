@@ -1,4 +1,4 @@
-//! ListGroups: the groups that this broker runs.
+//! ListGroups: the groups that this broker coordinates.
 
 use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::acl::Resource;
@@ -11,7 +11,7 @@ use super::guard::{Check, Verdict};
 use super::{RequestContext, names};
 use crate::group::record::Kind;
 
-/// The first version that tells states, and the first that tells types.
+/// The first versions with group states and with group types.
 const STATES: i16 = 4;
 const TYPES: i16 = 5;
 
@@ -32,7 +32,7 @@ pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest)
     };
     let mut groups = Vec::new();
     for id in ids {
-        // One that moved to another broker meanwhile is told by that one.
+        // A group that has moved meanwhile is listed by its new coordinator.
         let Ok(found) = context.groups.describe(&id).await else { continue };
         if !found.exists {
             continue;
@@ -59,7 +59,7 @@ pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest)
     ListGroupsResponse::default().with_groups(groups)
 }
 
-/// Whether a filter lets a name through: an empty one lets all.
+/// An empty filter matches every name.
 fn is_wanted(filter: &[StrBytes], name: &str) -> bool {
     filter.is_empty() || filter.iter().any(|wanted| wanted.as_str().eq_ignore_ascii_case(name))
 }

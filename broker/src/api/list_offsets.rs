@@ -1,4 +1,5 @@
-//! ListOffsets: the first offset, the next one, the first at or after a time, the one with the greatest time.
+//! ListOffsets: the earliest offset, the latest, the first at or after a timestamp, or that of the largest
+//! timestamp.
 
 use std::sync::Arc;
 
@@ -17,19 +18,19 @@ use super::{READ_COMMITTED, RequestContext, names};
 use crate::log::{Log, LogError, TimedOffset};
 use crate::partition::{Partition, code_of};
 
-/// The first version that tells leader epochs.
+/// The first version with leader epochs.
 const LEADER_EPOCHS: i16 = 4;
-/// The first version that has a code for an end that isn't known yet.
+/// The first version that knows `OFFSET_NOT_AVAILABLE`.
 const NOT_AVAILABLE: i16 = 5;
 /// The next offset.
 const LATEST: i64 = -1;
 /// The first offset.
 const EARLIEST: i64 = -2;
-/// The record with the greatest time (KIP-734).
+/// The record with the largest timestamp (KIP-734).
 const MAX_TIMESTAMP: i64 = -3;
-/// The first offset that is kept here (KIP-405): there is one tier.
+/// The earliest local offset (KIP-405), which is the earliest, as there is one tier.
 const EARLIEST_LOCAL: i64 = -4;
-/// The last offset that was moved to another tier (KIP-1005): there is none.
+/// The latest tiered offset (KIP-1005), which never exists.
 const LATEST_TIERED: i64 = -5;
 
 pub(super) fn guard(request: &mut ListOffsetsRequest, check: &mut Check<'_>) -> Verdict<ListOffsetsResponse> {
@@ -50,7 +51,7 @@ pub(super) fn guard(request: &mut ListOffsetsRequest, check: &mut Check<'_>) -> 
 pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let version = context.version();
     let read_committed = request.isolation_level == READ_COMMITTED;
-    // A time is looked up in files: not on a thread of the network.
+    // A timestamp lookup reads files, which must not block a network thread.
     let context = Arc::clone(&context.broker);
     let work = move || {
         let topics = request.topics.iter().map(|topic| {
@@ -94,7 +95,7 @@ fn answer(
         Err(code) => return failed(code),
     };
     if !partition.knows_its_end() && !is_earliest {
-        // A moment after an election: the end would be told too low (KIP-207).
+        // Right after an election, the high watermark may be too low (KIP-207).
         let newer = version >= NOT_AVAILABLE;
         return failed(if newer { ErrorCode::OFFSET_NOT_AVAILABLE } else { ErrorCode::LEADER_NOT_AVAILABLE });
     }

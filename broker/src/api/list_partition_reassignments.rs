@@ -1,4 +1,4 @@
-//! ListPartitionReassignments (KIP-455): the partitions that are moving.
+//! ListPartitionReassignments (KIP-455): the ongoing reassignments.
 
 use loggos_protocol::acl::Operation::Describe;
 use loggos_protocol::acl::Resource;

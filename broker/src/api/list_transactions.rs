@@ -1,5 +1,5 @@
-//! ListTransactions: the ids that this broker coordinates, filtered by state, producer id, duration and pattern (KIP-664, KIP-994,
-//! KIP-1152).
+//! ListTransactions: the ids that this broker coordinates, filtered by state, producer id, duration and
+//! pattern (KIP-664, KIP-994, KIP-1152).
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ pub(super) async fn handle(
     let answer = ListTransactionsResponse::default().with_unknown_state_filters(unknown);
     match list(context, &request).await {
         Ok(states) => answer.with_transaction_states(states),
-        // The only error after which Java's admin client asks again.
+        // The only error after which Java's admin client retries.
         Err(code) if code.retriable() => {
             answer.with_error_code(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS.raw())
         }

@@ -1,4 +1,4 @@
-//! Metadata: brokers, topics, leaders; makes an unknown topic when that is allowed.
+//! Metadata: brokers, topics and leaders. Auto-creates an unknown topic if that is allowed.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use crate::security::audit::{self, Event, EventKind};
 
 /// The first version in which a topic's name may be null.
 const NULL_NAMES: i16 = 12;
-/// How long a request waits for a topic that it has made.
+/// How long a request waits for a topic that it has created.
 const CREATION_DEADLINE: Duration = Duration::from_secs(5);
 
 pub(super) fn guard(request: &mut MetadataRequest, check: &mut Check<'_>) -> Verdict<MetadataResponse> {
@@ -91,7 +91,7 @@ fn metadata_refusal(
 pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -> MetadataResponse {
     let mut view = context.metadata.view();
     let mut topics = Vec::new();
-    // Version 0 has no null list: an empty one asks for all.
+    // Version 0 has no null list, so an empty one means all topics.
     match request.topics.as_ref().filter(|asked| context.version() > 0 || !asked.is_empty()) {
         None => topics.extend(view.topics.values().map(|topic| described(topic, &view))),
         Some(asked) => {
@@ -205,7 +205,7 @@ async fn make(context: &RequestContext, name: &TopicName) {
     }
 }
 
-/// The error for a topic that isn't there.
+/// The error for a topic that doesn't exist.
 pub(super) fn unknown_code(name: &TopicName) -> ErrorCode {
     if TopicName::is_valid(name.as_str()) {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
@@ -229,7 +229,7 @@ fn described(topic: &TopicView, view: &View) -> MetadataResponseTopic {
         .with_partitions(partitions.collect())
 }
 
-/// A partition's leader and replicas, as far as they live.
+/// A partition's leader and replicas. Those on unregistered brokers count as offline.
 pub(super) fn partition(
     id: PartitionId,
     partition: &PartitionView,

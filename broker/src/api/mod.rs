@@ -1,9 +1,9 @@
 //! Kafka's API: the table of served keys, and one file per key with its guard and its handler.
 //!
 //! A request runs in two phases. The first runs at once, in the order of the connection's requests: it
-//! decodes and authorizes, and Produce appends. The second is a future that waits for the disk, the registry or
-//! more records while later requests begin. It starts when all earlier requests have their responses, or sooner
-//! if `request_order` allows.
+//! decodes and authorizes, and Produce appends. The second is a future that waits for the disk, the registry
+//! or more records while later requests begin. It starts when all earlier requests have their responses, or
+//! sooner if `request_order` allows.
 
 mod acls;
 mod add_offsets_to_txn;

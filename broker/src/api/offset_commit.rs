@@ -1,4 +1,4 @@
-//! OffsetCommit: where a group goes on reading. The answer comes when the registry has it.
+//! OffsetCommit: stores a group's offsets. It responds once they are durable in the registry.
 
 use std::collections::BTreeMap;
 
@@ -107,7 +107,7 @@ fn valid_offsets(context: &Context, request: &OffsetCommitRequest, refused: &mut
 
 pub(super) type Checked = ((loggos_protocol::ids::TopicName, PartitionId), OffsetRecord);
 
-/// An offset of a partition that there is, with a note that isn't too long.
+/// Checks that the partition exists and that the metadata isn't too long.
 pub(super) fn checked(
     topic: Option<&TopicView>,
     asked: &OffsetCommitRequestPartition,

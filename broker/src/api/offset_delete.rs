@@ -1,4 +1,4 @@
-//! OffsetDelete: a group forgets where it was, in topics that nobody of it reads (KIP-496).
+//! OffsetDelete: deletes a group's offsets in topics that no member subscribes to (KIP-496).
 
 use loggos_protocol::acl::Operation::{Delete, Read};
 use loggos_protocol::acl::Resource;

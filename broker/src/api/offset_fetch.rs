@@ -1,4 +1,5 @@
-//! OffsetFetch: what groups have committed. With `require_stable`, a partition whose offset stays pending gets an error (KIP-447).
+//! OffsetFetch: what groups have committed. With `require_stable`, a partition whose offset stays pending
+//! gets an error (KIP-447).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,14 +19,13 @@ use super::guard::{Check, Verdict, take_denied};
 use super::{RequestContext, names};
 use crate::transaction::FetchedOffsets;
 
-/// The first version that has an error of its own.
+/// The first version with a top-level error code.
 const ERRORS: i16 = 2;
-/// The first version that tells leader epochs.
+/// The first version with leader epochs.
 const EPOCHS: i16 = 5;
-/// The first version that asks for many groups.
+/// The first version with batched groups.
 const MANY: i16 = 8;
 
-/// Topics and partitions that are asked for.
 type Asked = Vec<(TopicName, Vec<i32>)>;
 
 pub(super) fn guard(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Verdict<OffsetFetchResponse> {
@@ -77,7 +77,7 @@ fn guard_many(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Verdic
         }));
     }
     Verdict::amend(move |response: &mut OffsetFetchResponse, access| {
-        // The handler answers the groups in the request's order.
+        // The handler returns the groups in the request's order.
         for (group, denied) in response.groups.iter_mut().zip(denied_topics) {
             group.topics.retain(|topic| access.allows(Describe, Resource::topic(&topic.name)));
             group.topics.extend(denied);
@@ -195,7 +195,7 @@ impl FetchedOffsets {
     }
 }
 
-/// Offset, leader epoch and note; -1 where nothing was committed.
+/// Offset, leader epoch and metadata; -1 if nothing was committed.
 fn told(committed: Option<&OffsetRecord>) -> (i64, i32, StrBytes) {
     match committed {
         Some(known) => (known.offset.raw(), known.leader_epoch.raw(), names::text(&known.metadata)),

@@ -70,8 +70,8 @@ fn end_of(
     if epoch == current {
         return Ok(Some((epoch, log.log_end())));
     }
-    // An epoch whose records have all been deleted ends where the log starts. A consumer takes "unknown" for a
-    // truncation, resets its position, and skips what it hasn't read.
+    // An epoch whose records have all been deleted ends where the log starts. A consumer takes "unknown" for
+    // a truncation, resets its position, and skips what it hasn't read.
     let is_past = asked.leader_epoch >= 0 && epoch < current;
     Ok(is_past.then(|| log.epoch_end(epoch).unwrap_or((epoch, log.log_start()))))
 }

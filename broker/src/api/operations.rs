@@ -1,4 +1,5 @@
-//! All operations that a resource has, as `authorized_operations` (KIP-430). Guards cut them down to the client's.
+//! All operations of each resource type, as `authorized_operations` (KIP-430). Guards restrict them to the
+//! client's.
 
 use loggos_protocol::acl::ResourceType;
 
@@ -14,7 +15,7 @@ const fn bits(resource_type: ResourceType) -> i32 {
     bits
 }
 
-/// The field of an answer: the operations, or the value for "not asked for".
+/// The response's field: the operations, or the value for "not requested".
 pub(super) const fn if_asked(is_asked: bool, operations: i32) -> i32 {
     if is_asked { operations } else { i32::MIN }
 }

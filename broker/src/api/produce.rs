@@ -1,5 +1,5 @@
-//! Produce: each partition's batch is checked, stamped and appended at once; the answer waits for the flushes that
-//! `acks` asks for. Walk 1 of docs/ARCHITECTURE.md.
+//! Produce: validates and appends each partition's batch at once. The response waits for the flushes that
+//! `acks` requires. Walk 1 of docs/ARCHITECTURE.md.
 
 use std::fmt;
 use std::sync::Arc;
@@ -28,14 +28,14 @@ use crate::partition::{Acks, Partition, RETRY_BATCH, Ticket};
 
 /// The first version that names topics by their ids.
 const TOPIC_IDS: i16 = 13;
-/// The first version that can say who leads instead.
+/// The first version with leader hints (KIP-951).
 const LEADER_HINTS: i16 = 10;
-/// The longest that an answer waits, whatever the request says.
+/// The upper bound on `timeout_ms`.
 const MAX_WAIT: Duration = Duration::from_secs(120);
 /// The most partitions that are appended to while other tasks wait for the thread.
 const INLINE_PARTITIONS: usize = 256;
 
-/// What holds for all batches of a request.
+/// What all batches of a request have in common.
 #[derive(Clone, Copy)]
 struct Terms<'a> {
     acks: Acks,
@@ -43,24 +43,24 @@ struct Terms<'a> {
     transaction: Option<&'a Transaction>,
 }
 
-/// A batch that was not refused at once.
+/// A batch that was not rejected at once.
 enum Accepted {
     Plain(Ticket),
     /// It may be waiting for the transaction coordinator.
     Transactional(oneshot::Receiver<Result<Ticket, ErrorCode>>),
 }
 
-/// A partition's append: a ticket, or why there is none.
+/// The result of one partition's append.
 struct Appended {
     index: i32,
     result: Result<Accepted, ErrorCode>,
     message: Option<String>,
-    /// Knows who leads, if it isn't us.
+    /// For the leader hint.
     partition: Option<Arc<Partition>>,
 }
 
 impl Appended {
-    /// Says for the log what was refused.
+    /// Describes a rejected batch for the log.
     fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a batch")?;
         if let Some(partition) = &self.partition {
@@ -127,13 +127,13 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Answer, Stopped> {
                 }
                 partitions.push(appended);
             }
-            // The answer needs the names alone: the records' memory goes when the disk has them.
+            // The response needs only the names, so the records can be freed as soon as they are written.
             topic.partition_data = Vec::new();
             topics.push((topic, partitions));
         }
     });
     if acks == Acks::None {
-        // Nobody listens: an error can only be told by closing (as Kafka does).
+        // Without a response, only closing the connection can report an error, as in Kafka.
         let failed =
             topics.iter().flat_map(|(_, partitions)| partitions).find_map(|done| done.result.as_ref().err());
         return Ok(Answer::Now(match failed {
@@ -219,7 +219,7 @@ fn append(
     if predecessor.is_some_and(|first| !partition.log().producers().has(&batch.header, first)) {
         return failed(ErrorCode::NOT_LEADER_OR_FOLLOWER, None);
     }
-    // A mirror's copy takes whatever its source holds.
+    // A mirrored topic accepts whatever its source holds.
     if config.log.compaction.is_some()
         && !config.log.offsets_given
         && let Err(error) = check_keys(&batch)
@@ -323,7 +323,6 @@ async fn settle(context: &RequestContext, appended: Appended, deadline: Instant)
     response
 }
 
-/// Kafka's code for what is wrong with a batch.
 fn code_of(error: &BatchError) -> ErrorCode {
     match error {
         BatchError::Crc { .. } | BatchError::Cut { .. } | BatchError::Length { .. } => {

@@ -1,4 +1,5 @@
-//! The transactional part of Produce: which batches a request may carry, and how the coordinator's answers are told.
+//! The transactional part of Produce: which batches a request may carry, and how the coordinator's errors are
+//! mapped.
 
 use std::sync::Arc;
 
@@ -77,7 +78,7 @@ const fn produce_code(code: ErrorCode, version: i16) -> ErrorCode {
     }
 }
 
-/// The error message for a refused transactional batch.
+/// The error message for a rejected transactional batch.
 pub(super) fn explain(code: ErrorCode) -> Option<String> {
     let message = match code {
         RETRY_BATCH => "the transaction coordinator is unavailable, or too few replicas are in sync",

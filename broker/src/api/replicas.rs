@@ -1,5 +1,4 @@
-//! Finds the replica that a request names, or the error that sends the client to the right broker. Called by every handler
-//! that works on a partition.
+//! Finds the replica that a request names, or the error that sends the client to the right broker.
 
 use std::sync::Arc;
 
@@ -40,7 +39,8 @@ impl Context {
         found.ok_or_else(|| self.absent(topic, id))
     }
 
-    /// Clients take an unknown partition for final, and look again for one that is merely elsewhere.
+    /// Clients treat an unknown partition as final, but refresh their metadata for one that is on another
+    /// broker.
     pub(super) fn absent(&self, topic: Topic<'_>, id: PartitionId) -> Absent {
         let view = self.metadata.view();
         let known = match topic {

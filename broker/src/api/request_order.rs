@@ -1,8 +1,8 @@
 //! Pipelines a connection's offset commits without reordering its requests.
 //!
-//! A handler's future normally starts when all earlier requests are answered, which would cost each commit a registry
-//! write of its own. A commit starts sooner: when the earlier commits are accepted and the other earlier requests have
-//! finished. Produce and Fetch don't touch groups, so a commit doesn't wait for them.
+//! A handler's future normally starts when all earlier requests have completed, which would cost each commit
+//! a registry write of its own. A commit starts sooner: when the earlier commits are accepted and the other
+//! earlier requests have completed. Produce and Fetch don't touch groups, so a commit doesn't wait for them.
 
 use futures::FutureExt;
 use loggos_protocol::kafka::ApiKey;
@@ -18,7 +18,7 @@ pub(super) struct RequestOrder {
     newest: Mutex<Option<oneshot::Receiver<()>>>,
 }
 
-/// A request's place in the order.
+/// A request's position in the order.
 pub(super) struct Turn {
     previous: Option<oneshot::Receiver<()>>,
     ended: oneshot::Sender<()>,
@@ -38,26 +38,29 @@ impl Turn {
 }
 
 impl RequestOrder {
-    /// The turn behind all that were taken before.
+    /// The turn after all that were taken before.
     pub(super) fn take_turn(&self) -> Turn {
         let (ended, newest) = oneshot::channel();
         Turn { previous: self.newest.lock().replace(newest), ended }
     }
 
-    /// Polls a commit once, so that it takes its turn. Any other request gets a turn that later commits wait for.
+    /// Polls a commit once, so that it takes its turn. Any other request gets a turn that later commits wait
+    /// for.
     pub(super) fn schedule(&self, key: ApiKey, answer: Answer) -> Answer {
         match (key, answer) {
             (ApiKey::Produce | ApiKey::Fetch, answer) | (_, answer @ Answer::Now(_)) => answer,
             (ApiKey::OffsetCommit, Answer::Later(commit)) => self.start(commit),
             (_, Answer::Later(request)) => {
-                // The connection polls it only after all earlier requests, so it needn't wait for their turns.
+                // The connection polls it only after all earlier requests, so it needn't wait for their
+                // turns.
                 let Turn { ended, .. } = self.take_turn();
                 Answer::later(request.inspect(|_| ended.send(()).unwrap_or_default()))
             }
         }
     }
 
-    /// Most commits are accepted at the first poll. The others continue in a task that ends with their answer's future.
+    /// Most commits are accepted at the first poll. The others continue in a task that ends with their
+    /// response's future.
     fn start(&self, mut commit: Later) -> Answer {
         if let Some(outcome) = commit.as_mut().now_or_never() {
             return Answer::Now(outcome);

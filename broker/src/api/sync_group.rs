@@ -1,4 +1,4 @@
-//! SyncGroup: the leader hands out assignments, everybody takes theirs.
+//! SyncGroup: the leader sends the assignments, and each member gets its own.
 
 use loggos_protocol::acl::Operation::Read;
 use loggos_protocol::acl::Resource;
@@ -10,7 +10,7 @@ use super::guard::{Check, Verdict};
 use super::{RequestContext, names};
 use crate::group::event::{Caller, Event, Reply, Sync};
 
-/// The first version that tells the protocol (KIP-559).
+/// The first version with the protocol's type and name (KIP-559).
 const PROTOCOLS: i16 = 5;
 
 pub(super) fn guard(request: &SyncGroupRequest, check: &mut Check<'_>) -> Verdict<SyncGroupResponse> {

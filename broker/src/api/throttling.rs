@@ -1,4 +1,4 @@
-//! Where client quotas meet requests: what each is charged, and what waits.
+//! Applies client quotas to requests: what each is charged, and how long it is delayed.
 
 use std::future::poll_fn;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use super::{Answer, Outcome, RequestContext};
 use crate::controller::AdminError;
 use crate::security::Throttle;
 
-/// How long a throttled fetch is held before it is answered without records, so that requests behind it get through.
+/// How long a throttled fetch is held before it gets an empty response, so that later requests get through.
 const FETCH_HOLD: Duration = Duration::from_secs(1);
 
 /// The quota that a request counts against besides `request_percentage`, or that one.
@@ -63,7 +63,7 @@ pub(super) fn timed<T>(throttle: &Throttle, work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// The same for a handler's second half, without the time that it waits.
+/// Charges a request's second phase too, without the time that it waits.
 pub(super) fn timed_answer(throttle: Throttle, answer: Answer) -> Answer {
     match answer {
         Answer::Later(mut later) if throttle.limit(QuotaType::Request).is_some() => {
@@ -73,7 +73,8 @@ pub(super) fn timed_answer(throttle: Throttle, answer: Answer) -> Answer {
     }
 }
 
-/// Holds a throttled fetch, and returns how many bytes it may read: a second's worth, or `None` while it is throttled.
+/// Holds a throttled fetch, and returns how many bytes it may read: a second's worth, or `None` while it is
+/// throttled.
 pub(super) async fn fetch_allowance(throttle: &Throttle) -> Option<usize> {
     let Some(rate) = throttle.limit(QuotaType::Fetch) else { return Some(usize::MAX) };
     let wait = throttle.remaining(QuotaType::Fetch);
@@ -100,7 +101,7 @@ pub(super) fn stamp_fetch(throttle: &Throttle, header: &RequestHeader, mut outco
 }
 
 impl RequestContext {
-    /// Fails while the client is throttled, if it can be told so.
+    /// Fails while the client is throttled, if the request's version has an error for that.
     pub(super) fn check_mutation_quota(&self) -> Result<(), AdminError> {
         if can_be_rejected(&self.header) && !self.throttle.remaining(QuotaType::Mutation).is_zero() {
             let message = "The quota controller_mutation_rate is exceeded; retry later.";

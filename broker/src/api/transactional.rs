@@ -30,7 +30,7 @@ impl RequestContext {
         }
     }
 
-    /// Logs an error that somebody has to act on, and returns it.
+    /// Logs an error that an operator has to act on, and returns it.
     pub(super) fn log_transaction_error(&self, id: &messages::TransactionalId, code: ErrorCode) -> ErrorCode {
         let remedy = match code {
             ErrorCode::PRODUCER_FENCED => {

@@ -1,5 +1,5 @@
-//! WriteTxnMarkers: ends transactions in the partitions that this broker leads. All markers are appended before any is
-//! awaited, so that they share the journal's writes.
+//! WriteTxnMarkers: ends transactions in the partitions that this broker leads. All markers are appended
+//! before any is awaited, so that they share the journal's writes.
 
 use std::time::Duration;
 
@@ -24,9 +24,10 @@ use super::replicas::Topic;
 use super::{Context, names};
 use crate::log::MarkerSource;
 
-/// How long a coordinator's marker is awaited. The coordinator asks again, so a slow partition holds up no other.
+/// How long a coordinator's marker is awaited. The coordinator retries, so a slow partition holds up no
+/// other.
 const COORDINATOR_WAIT: Duration = Duration::from_millis(50);
-/// How long an administrator's marker is awaited; tools don't ask again.
+/// How long an administrator's marker is awaited; tools don't retry.
 const ADMINISTRATOR_WAIT: Duration = Duration::from_secs(10);
 
 /// A marker on its way to the replicas.
@@ -98,7 +99,8 @@ pub(crate) async fn handle(context: &Context, request: WriteTxnMarkersRequest) -
     WriteTxnMarkersResponse::default().with_markers(results)
 }
 
-/// Writes one transaction's markers. Returns its result without error codes, which `written` will give in that order.
+/// Writes one transaction's markers. Returns its result without error codes, which `written` will give in
+/// that order.
 fn begin(
     context: &Context,
     entry: &WritableTxnMarker,

@@ -1,4 +1,4 @@
-//! Addresses as options and configs give them: those to listen on, and those that somebody can dial. Pure.
+//! Parses listen and advertised addresses from options and configs. Pure.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 

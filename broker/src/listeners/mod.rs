@@ -1,4 +1,5 @@
-//! A broker's listeners: the default one of `--listen`, or those of Kafka's `listeners` and its companion configs.
+//! A broker's listeners: the default one of `--listen`, or those of Kafka's `listeners` and its companion
+//! configs.
 
 pub mod address;
 
@@ -63,7 +64,7 @@ pub struct ListenerSpec {
     pub protocol: Option<Protocol>,
     /// The address to bind.
     pub listen: SocketAddr,
-    /// The address that clients are told, if one was given.
+    /// The advertised address, if one was given.
     pub advertise: Option<(String, u16)>,
     /// Whether other brokers connect here.
     pub is_inter_broker: bool,
@@ -121,7 +122,8 @@ pub enum Problem {
     Duplicate(String),
 }
 
-/// The listeners that the configs describe, at least one. A lone `PLAINTEXT` is another spelling of `default`.
+/// The listeners that the configs describe, at least one. A lone `PLAINTEXT` is another spelling of
+/// `default`.
 pub fn parse(configs: &Configs, default: ListenerSpec) -> Result<Vec<ListenerSpec>, ListenerError> {
     let protocols = entries(configs, PROTOCOLS, ":")?.into_iter().collect();
     let named = entries(configs, LISTENERS, "://")?
@@ -165,7 +167,7 @@ fn named(name: String, given: &str, protocols: &BTreeMap<String, &str>) -> Resul
     let resolve = || given.to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6);
     let listen = address::listen(given).ok().or_else(resolve);
     let listen = listen.ok_or_else(|| Problem::Address { name: name.clone(), address: given.to_owned() })?;
-    // As in Kafka, a host name to listen on is also what clients are told.
+    // As in Kafka, a host name to listen on is also advertised.
     let advertise =
         address::dialable(LISTENERS, given).ok().filter(|(host, _)| host.parse::<IpAddr>().is_err());
     Ok(ListenerSpec { name, protocol: Some(protocol), listen, advertise, is_inter_broker: false })

@@ -1,5 +1,5 @@
-//! One connection's life: the TLS handshake if its first byte asks for one, then its requests, until the client
-//! leaves, the broker stops, or what the client was accepted by no longer holds.
+//! Serves one connection: the TLS handshake if its first byte starts one, then its requests, until the client
+//! disconnects, the broker stops, or the client's credentials are revoked.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,9 +23,10 @@ use crate::authentication::{Authenticator, Grant};
 use crate::refusal_log::{self, Kind, Reason};
 use crate::security::Principal;
 
-/// Silence after which the kernel asks whether the peer is still there.
+/// The idle time after which the kernel probes the peer.
 const KEEPALIVE: Duration = Duration::from_secs(60);
-/// How long a client that must log in may take for each step: its first byte, the wait for its handshake, its login.
+/// How long a client that must log in may take for each step: its first byte, the wait for its handshake, its
+/// login.
 const LOGIN_DEADLINE: Duration = Duration::from_secs(30);
 /// The same for a connection over a limit, which stays only if it is a server's.
 const PROBATION_DEADLINE: Duration = Duration::from_secs(2);
@@ -44,7 +45,7 @@ impl Port {
     /// Serves a connection until its end.
     pub async fn serve(self: Arc<Self>, tcp: TcpStream, address: SocketAddr, slot: Slot) {
         let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE);
-        // Neither is worth refusing a connection for.
+        // Neither option is worth rejecting a connection for.
         let _ = tcp.set_nodelay(true);
         let _ = socket2::SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
         let reached = Reached { address: tcp.local_addr().ok(), listener: self.index };
@@ -150,9 +151,9 @@ impl Port {
         }
     }
 
-    /// Is done when the broker stops.
+    /// Completes when the broker stops.
     pub async fn stopped(&self) {
-        // Without a sender there is no broker any more.
+        // A dropped sender also means that the broker has stopped.
         let _ = self.stop.clone().wait_for(|stop| *stop).await;
     }
 }

@@ -1,11 +1,13 @@
-//! Divides the process's file descriptors between connections and segment files. Segment files give way as connections
-//! come, down to a minimum, and then connections are refused: a log that can't open a file refuses appends.
+//! Divides the process's file descriptors between connections and segment files. The share of segment files
+//! shrinks as connections arrive, down to a minimum. Then connections are rejected, because a log that can't
+//! open a file rejects appends.
 
 use crate::options::BrokerOptions;
 
-/// More segment files aren't kept open, however many the system allows.
+/// The most open segment files, however many the system allows.
 const SEGMENTS_MAX: usize = 128 << 10;
-/// For journals, indexes, the coordinator's files and peers, HTTP, other brokers and connections on probation.
+/// For journals, indexes, the coordinator's files and peers, HTTP, other brokers and connections on
+/// probation.
 const RESERVE_MAX: usize = 1024;
 
 /// The process's limit of open files, less those of its coordination server's clients.
@@ -24,7 +26,7 @@ impl Descriptors {
         self.shared() - self.segments_min()
     }
 
-    /// How many segment files may be open beside so many connections.
+    /// How many segment files may be open beside this many connections.
     pub fn segments(self, connections: usize) -> usize {
         self.shared().saturating_sub(connections).clamp(self.segments_min(), (self.0 / 2).min(SEGMENTS_MAX))
     }

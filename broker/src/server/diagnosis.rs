@@ -1,5 +1,4 @@
-//! Explains to a client's operator why its bytes aren't Kafka's protocol, or not a version that is served.
-//! Decides nothing. Called by `pipeline` and `gate`.
+//! Explains why a client's bytes aren't Kafka's protocol, or not a served version. It only produces messages.
 
 use bytes::{Bytes, BytesMut};
 use loggos_protocol::error::WireError;
@@ -12,7 +11,7 @@ use crate::refusal_log::{Kind, Reason};
 /// The first bytes of HTTP requests.
 const METHODS: [&[u8]; 9] = [b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI "];
 
-/// Another protocol than Kafka's, as the first bytes of a connection show it.
+/// Detects another protocol than Kafka's by the first bytes of a connection.
 pub(super) fn foreign(first: &[u8]) -> Option<Reason> {
     let first = first.first_chunk::<PREFIX_LEN>()?;
     let other = |what: &str, remedy: &str| Some(Reason::new(Kind::Protocol, what, remedy));
@@ -29,7 +28,7 @@ pub(super) fn foreign(first: &[u8]) -> Option<Reason> {
     None
 }
 
-/// A frame that is longer than may be, or of no length at all.
+/// Explains an oversized or negative frame length.
 pub(super) fn frame(error: &FrameError) -> Reason {
     match error {
         FrameError::Oversize { .. } => {
@@ -43,7 +42,7 @@ pub(super) fn frame(error: &FrameError) -> Reason {
     }
 }
 
-/// A request that can't be taken.
+/// Explains a request that can't be decoded or isn't served.
 pub(super) fn request(frame: &[u8], error: &WireError) -> Reason {
     if is_zookeeper(frame) {
         let remedy = "this port is Kafka's, the coordinator's is at --coordinator-listen";
@@ -75,15 +74,15 @@ fn malformed(error: &WireError) -> Reason {
     Reason::new(Kind::Request, error, "no client that follows the protocol sends that")
 }
 
-/// A frame that only a client that has logged in may send.
+/// Explains a frame that is too large for an unauthenticated client.
 pub(super) fn frame_before_login(error: &FrameError) -> Reason {
     let remedy = "check its security.protocol, or for a large token raise sasl.server.max.receive.size";
     Reason::new(Kind::Size, format_args!("before a login, {error}"), remedy)
 }
 
-/// The answer to a first request without TLS, after which clients report a failed authentication instead of
-/// reconnecting in silence: the code and an empty list. Some read a failed ApiVersions as version 0 and some in
-/// the version that they asked for, and the zeros suit both.
+/// The response to a first request without TLS: an error code and an empty list. It makes clients report a
+/// failed authentication instead of reconnecting silently. Some read a failed ApiVersions as version 0 and
+/// some in the requested version, and the zeros suit both.
 pub(super) fn tls_required(header: &RequestHeader) -> Option<Bytes> {
     let mut answer = BytesMut::new();
     let zeros = match (header.key(), header.version) {
@@ -96,7 +95,7 @@ pub(super) fn tls_required(header: &RequestHeader) -> Option<Bytes> {
     matches!(header.key(), ApiKey::ApiVersions | ApiKey::SaslHandshake).then(|| answer.freeze())
 }
 
-/// What a client is told of its failed login. It is the same whether or not the user exists.
+/// The error message for a failed login. It doesn't reveal whether the user exists.
 pub(super) fn failed_login(code: ErrorCode, mechanism: Option<Mechanism>) -> &'static str {
     match (code, mechanism) {
         (ErrorCode::ILLEGAL_SASL_STATE, _) => "SaslAuthenticate must follow a SaslHandshake",
@@ -107,7 +106,8 @@ pub(super) fn failed_login(code: ErrorCode, mechanism: Option<Mechanism>) -> &'s
     }
 }
 
-/// Whether a frame is what ZooKeeper's clients begin with: version 0, zxid, time-out, session, a password of 16 bytes.
+/// Whether a frame is ZooKeeper's connect request: version 0, zxid, timeout, session, and a password of 16
+/// bytes.
 fn is_zookeeper(frame: &[u8]) -> bool {
     (44..=45).contains(&frame.len()) && frame[..4] == [0; 4] && frame[24..28] == [0, 0, 0, 16]
 }

@@ -1,5 +1,5 @@
-//! Reused memory for large requests. The allocator returns such blocks to the kernel, and faulting their pages in again
-//! costs more than receiving the bytes. Called by `receive`.
+//! Reused memory for large requests. The allocator returns such blocks to the kernel, and faulting their
+//! pages in again costs more than receiving the bytes.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,7 +13,8 @@ const FREE_BYTES_MAX: usize = 8 << 20;
 /// The most recently used buffer is the last.
 static FREE: Mutex<VecDeque<MmapMut>> = Mutex::new(VecDeque::new());
 
-/// A frame that is being received. Only the filled part can be read, because the rest holds an earlier request.
+/// A frame that is being received. Only the filled part can be read, because the rest holds an earlier
+/// request.
 pub(super) struct PooledFrame {
     /// `None` only while it is dropped.
     memory: Option<MmapMut>,
@@ -22,7 +23,7 @@ pub(super) struct PooledFrame {
 }
 
 impl PooledFrame {
-    /// Room for `len` bytes. New pages become resident only as the peer fills them.
+    /// A buffer for `len` bytes. New pages become resident only as the peer fills them.
     pub(super) fn new(len: usize) -> io::Result<Self> {
         let size = len.next_power_of_two();
         let mut free = FREE.lock();
@@ -31,7 +32,7 @@ impl PooledFrame {
         Ok(Self { memory: Some(reused.map_or_else(|| MmapMut::map_anon(size), Ok)?), filled: 0, len })
     }
 
-    /// Has `read` fill some of the rest; returns its count of bytes.
+    /// Lets `read` fill more of the buffer, and returns its count of bytes.
     pub(super) fn fill(&mut self, read: impl FnOnce(&mut [u8]) -> io::Result<usize>) -> io::Result<usize> {
         let count = read(&mut self.memory.as_deref_mut().unwrap_or_default()[self.filled..self.len])?;
         self.filled += count;

@@ -40,11 +40,11 @@ pub(super) enum Verdict {
     /// It goes to the API.
     Pass,
     Reply(Bytes),
-    /// The connection ends, after this answer if there is one. The reason is logged already.
+    /// Close the connection, after this response if there is one. The reason is already logged.
     Close(Option<Bytes>),
 }
 
-/// What is fixed about a connection.
+/// The properties of a connection that never change.
 #[derive(Clone, Copy)]
 pub(super) struct Client<'a> {
     pub context: &'a Context,
@@ -111,7 +111,7 @@ impl<'a> Gate<'a> {
         }
     }
 
-    /// Tells of each new grant.
+    /// Subscribes to the connection's grants.
     pub fn grants(&self) -> watch::Receiver<Option<Grant>> {
         self.grant.subscribe()
     }
@@ -128,7 +128,7 @@ impl<'a> Gate<'a> {
             .then(|| if self.login.mechanism().is_some() { limit } else { limit.min(SMALL_FRAME) })
     }
 
-    /// Waits until so many bytes of the client may be buffered.
+    /// Waits until this many bytes of the client may be buffered.
     pub async fn make_room(&mut self, bytes: usize) {
         if let (false, None, Some(slot)) = (self.is_accepted || bytes <= SMALL_FRAME, &self.turn, &self.slot)
         {
@@ -163,7 +163,7 @@ impl<'a> Gate<'a> {
             (ApiKey::ApiVersions, _) => Ok(Verdict::Pass),
             (_, Err(failure)) => Ok(self.fail(&failure, None).await),
             (_, Ok(())) => {
-                // The API denies it everything, in words that its library shows.
+                // The API denies all its requests, with errors that its library displays.
                 self.log_mismatch(Kind::Sasl, "it has not logged in");
                 Ok(Verdict::Pass)
             }
@@ -212,7 +212,7 @@ impl<'a> Gate<'a> {
         }
     }
 
-    /// Takes a SASL message without a header, as they follow SaslHandshake version 0.
+    /// Handles a SASL message without a header, as they follow SaslHandshake version 0.
     pub async fn raw_message(&mut self, message: &[u8]) -> Verdict {
         match self.exchange(message).await {
             Ok((answer, _)) => {
@@ -224,7 +224,7 @@ impl<'a> Gate<'a> {
         }
     }
 
-    /// Runs the state machine up to its answer. The last answer comes with the end of the session.
+    /// Runs the state machine until it has a response. The final response comes with the session's expiry.
     async fn exchange(&mut self, message: &[u8]) -> Result<(Vec<u8>, Option<Instant>), Failure> {
         let listener = self.client.listener;
         if message.len() > listener.settings.frame_limit {

@@ -1,7 +1,7 @@
-//! Limits on connections: how many are open and how fast they are made, in all, per listener and per address.
+//! Limits on the number and creation rate of connections: in total, per listener and per address.
 //!
-//! Servers of the cluster are not counted. Who is one shows only after a login, so a few connections over a limit are
-//! kept on probation: they are closed unless they prove to be servers.
+//! The cluster's servers are not counted. They are known only after a login, so a few connections over a
+//! limit are kept on probation, and closed unless they authenticate as servers.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, ToSocketAddrs};
@@ -14,11 +14,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::refusal_log::{Kind, Reason};
 use crate::security::TokenBucket;
 
-/// Connections on probation, in all and per address.
+/// Connections on probation, in total and per address.
 const PROBATION: Bound = Bound { total: 256, per_address: 16 };
-/// TLS handshakes and large frames before a login that are under way, in all and per address. Others wait.
+/// Concurrent TLS handshakes and large frames before a login, in total and per address. Others wait.
 const HANDSHAKES: Bound = Bound { total: 512, per_address: 32 };
-/// A rate allows the burst of so long, and a connection waits at most so long for its address's rate.
+/// The burst that a rate allows, and the longest that a connection waits for its address's rate.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 
 struct Bound {
@@ -29,7 +29,7 @@ struct Bound {
 /// The limits that apply to one new connection.
 pub(super) struct Allowance {
     pub total: usize,
-    /// How many there are file descriptors for.
+    /// The most connections that the file descriptors allow.
     pub descriptors: usize,
     pub of_listener: usize,
     pub of_address: usize,
@@ -42,7 +42,7 @@ pub(super) struct Allowance {
 pub(super) struct Rate(Option<TokenBucket>);
 
 impl Rate {
-    /// Counts connections, and gives how long they must wait.
+    /// Counts connections, and returns how long they must wait.
     pub fn take(&mut self, count: f64, per_second: f64, now: Instant) -> Duration {
         let bucket = self.0.get_or_insert_with(|| TokenBucket::new(per_second, RATE_WINDOW, now));
         bucket.set_rate(per_second, now);
@@ -62,7 +62,7 @@ struct Counts {
     by_listener: BTreeMap<usize, usize>,
     by_address: HashMap<IpAddr, Address>,
     on_probation: usize,
-    /// Idle addresses are dropped when there are so many entries.
+    /// Idle addresses are evicted at this number of entries.
     sweep_at: usize,
 }
 
@@ -72,7 +72,7 @@ pub(super) struct Limits {
     handshakes: Arc<Semaphore>,
 }
 
-/// One connection's place in the counts, until it is dropped.
+/// Counts one connection against the limits until it is dropped.
 pub(super) struct Slot {
     limits: Arc<Limits>,
     listener: usize,
@@ -94,7 +94,7 @@ impl Limits {
         self.counts.lock().by_listener.values().sum()
     }
 
-    /// Counts a new connection, or gives the reason to close it at once.
+    /// Counts a new connection, or returns the reason to close it at once.
     pub fn admit(
         self: &Arc<Self>,
         listener: usize,
@@ -163,14 +163,14 @@ impl Address {
         if delay <= RATE_WINDOW {
             return Ok(delay);
         }
-        // A refused connection costs nothing, or a client that retries would never get in.
+        // A rejected connection costs nothing, or a client that retries would never get in.
         self.rate.take(-1.0, per_second, now);
         let what = format_args!("it opens more than {per_second} connections a second");
         Err(Reason::new(Kind::Limit, what, "let it keep them, or raise its connection_creation_rate"))
     }
 }
 
-/// The right to do expensive work for a client that is still unknown.
+/// The permits to do expensive work for an unauthenticated client.
 pub(super) type Turn = [Option<OwnedSemaphorePermit>; 2];
 
 impl Slot {

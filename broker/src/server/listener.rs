@@ -1,4 +1,4 @@
-//! Accepts connections until it is told to stop, and then waits for those that are open to end.
+//! Accepts connections until the broker stops, and then waits for the open ones to end.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -29,18 +29,18 @@ loggos_metrics::declare! {
     CONNECTIONS: Gauge(Count) = "loggos_connections", "Connected Kafka clients";
 }
 
-/// Connections that the system may hold for us before we accept them, within `net.core.somaxconn`. A client beyond
-/// that waits a second for its next try.
+/// The accept backlog, capped by `net.core.somaxconn`. A client beyond it waits a second for its next
+/// attempt.
 const BACKLOG: i32 = 16 << 10;
 /// Pause after an accept that failed, as when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How often accept failures are logged.
 const COMPLAIN: Duration = Duration::from_secs(10);
-/// How long open connections may take to send their last answers.
+/// How long open connections may take to send their last responses.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Ports that are ours. Nobody can connect yet: a client that is taken in before there is an answer waits for it, and
-/// one that is refused asks elsewhere, or again.
+/// Sockets that are bound but not listening yet. A client that connected before the broker can respond would
+/// wait, while one that can't connect tries another broker or retries.
 pub(crate) struct Listeners(Vec<Socket>);
 
 impl Listeners {
@@ -51,7 +51,7 @@ impl Listeners {
         sockets.collect::<Result<_, _>>().map(Self)
     }
 
-    /// Lets clients connect, and serves them until `stop` says so.
+    /// Starts listening, and serves clients until `stop` is set.
     pub fn serve(
         self,
         context: Arc<Context>,
@@ -77,7 +77,7 @@ impl Listeners {
                 }),
                 limits: Arc::clone(&limits),
                 descriptors,
-                // A listener that brokers have to themselves doesn't wait for the others' clients.
+                // A dedicated inter-broker listener is exempt from the broker-wide rate.
                 broker_rate: (!spec.is_inter_broker || context.listeners.len() == 1)
                     .then(|| Arc::clone(&broker_rate)),
                 own_rate: Rate::default(),
@@ -97,7 +97,7 @@ impl Listeners {
 
 fn bind(address: &mut SocketAddr) -> std::io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(*address), Type::STREAM, Some(Protocol::TCP))?;
-    // A port whose last server has just ended is free.
+    // Allows a restart while the last process's connections are in TIME_WAIT.
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&(*address).into())?;
@@ -165,7 +165,7 @@ impl Acceptor {
         }
         drop(socket);
         open.decrement(self.connections.len() as f64);
-        // Those that are left end with the set.
+        // Dropping the set aborts the remaining connections.
         let _ = tokio::time::timeout(CLOSE_DEADLINE, async {
             while self.connections.join_next().await.is_some() {}
         })

@@ -1,5 +1,5 @@
-//! One connection's SASL exchange and session, as a state machine. It asks for what it can't know, and `gate`
-//! answers with the next event. Pure.
+//! One connection's SASL exchange and session, as a state machine. `gate` performs its actions and passes the
+//! results back as events. Pure.
 
 use std::time::Instant;
 
@@ -10,13 +10,13 @@ use loggos_trust::sasl::{Mechanism, bearer, plain};
 
 use crate::authentication::{Failure, Grant};
 
-/// What happened.
+/// An input of the state machine.
 pub(super) enum Event<'a> {
     /// The client sent a SASL message.
     Message(&'a [u8]),
-    /// The answer to [`Action::LookUp`]; a decoy if the user has no credential.
+    /// The result of [`Action::LookUp`]; a decoy if the user has no credential.
     Found { credential: Credential, is_decoy: bool, nonce: String },
-    /// The answer to [`Action::CheckPassword`] or [`Action::CheckToken`].
+    /// The result of [`Action::CheckPassword`] or [`Action::CheckToken`].
     Checked(Result<Grant, Failure>),
 }
 
@@ -64,7 +64,7 @@ pub(super) struct Login {
 }
 
 impl Login {
-    /// Takes a SaslHandshake. After version 0, messages are raw frames without headers.
+    /// Handles a SaslHandshake. After one of version 0, messages are raw frames without headers.
     pub fn handshake(&mut self, name: &str, version: i16, offered: &[Mechanism]) -> Result<(), Failure> {
         if !matches!(self.stage, Stage::Idle) {
             return Err(out_of_order());
@@ -134,14 +134,14 @@ impl Login {
         Ok((Stage::Idle, Action::Succeed(message, grant)))
     }
 
-    /// Ends the session at `latest`, unless its token expires earlier. Gives the session's end.
+    /// Ends the session at `latest`, unless its token expires earlier. Returns the session's expiry.
     pub fn limit(&mut self, latest: Option<Instant>) -> Option<Instant> {
         let grant = self.grant.as_mut()?;
         grant.expires = grant.expires.into_iter().chain(latest).min();
         grant.expires
     }
 
-    /// Whether requests other than SASL's may follow. `now` is asked only for a session that ends.
+    /// Whether requests other than SASL's may follow. `now` is called only for a session that expires.
     pub fn permits(&self, now: impl FnOnce() -> Instant) -> Result<(), Failure> {
         match (&self.grant, self.mechanism) {
             (None, Some(_)) => Err(out_of_order()),

@@ -1,19 +1,17 @@
-//! Sockets: connections are accepted, frames taken off them, answers sent in the order of the requests.
+//! Sockets: connections are accepted, frames are read, and responses are sent in request order.
 //!
-//! | file | what it knows |
+//! | file | job |
 //! |---|---|
 //! | `listener`, `limits` | accepting; how many connections, and how fast |
 //! | `descriptors` | how many file descriptors are for connections, and how many for segments |
-//! | `connection` | one connection's life: TLS, deadlines, the end |
+//! | `connection` | TLS, deadlines and closing of one connection |
 //! | `gate`, `login` | which requests pass before and after a login; the SASL state machine (pure) |
-//! | `pipeline` | its two halves: requests begun in order, answers sent in order |
+//! | `pipeline` | requests begun in order, responses sent in order |
 //! | `diagnosis` | what is wrong with bytes that aren't Kafka's, in words (pure) |
 //! | `request_metrics` | how many requests there were, how large, how long |
 //! | `receive`, `frame_pool` | frames off the socket; reused memory for the large ones |
 //! | `open_connections` | closing all of them from another thread |
-//! | `send` | an answer's pieces onto the socket, those in files by sendfile |
-//!
-//! Called by `broker`.
+//! | `send` | a response's parts onto the socket, file slices by sendfile |
 
 mod connection;
 mod descriptors;

@@ -1,5 +1,5 @@
-//! The open connections of all listeners, so that a thread outside the runtime can close them. Their own tasks may be
-//! blocked in the disk. Called by `connection` and, through `broker`, by `disk_health`.
+//! The open connections of all listeners, so that a thread outside the runtime can close them. Their own
+//! tasks may be blocked on the disk.
 
 use std::collections::HashMap;
 use std::net::Shutdown;
@@ -25,7 +25,7 @@ impl OpenConnections {
         Registered { stream, all: self }
     }
 
-    /// Has each client see its connection end.
+    /// Shuts down every socket.
     pub fn close_all(&self) {
         for stream in self.0.lock().values() {
             let _ = socket2::SockRef::from(stream.tcp()).shutdown(Shutdown::Both);

@@ -1,7 +1,6 @@
-//! A connection's requests.
-//! One half takes frames and begins requests in their order; the other awaits the answers in that
-//! order and sends them. Between them lies a bounded queue: a client that doesn't read its answers is not read
-//! from, and costs no more than the queue.
+//! A connection's requests. The reader begins requests in order, and the writer awaits their responses in
+//! that order and sends them. The queue between them is bounded, so a client that doesn't read its responses
+//! is not read from either.
 
 use std::convert::Infallible;
 use std::io;
@@ -26,29 +25,29 @@ use crate::api::{self, Answer, Connection, Context, Outcome};
 use crate::log::LogSlice;
 use crate::refusal_log::{Kind, Reason};
 
-/// Requests of one connection that are under way at the same time.
+/// The most in-flight requests per connection.
 const UNDER_WAY: usize = 64;
-/// KiB of requests of one connection that are under way at the same time; a larger one goes alone.
+/// The most KiB of in-flight requests per connection. A larger request runs alone.
 const UNDER_WAY_KIB: u32 = 8 << 10;
-/// Small answers that are ready together share a send, up to about this size.
+/// Small responses that are ready together share a send, up to about this size.
 const JOINED_BYTES: usize = 16 << 10;
-/// How long a refused client has to close first. kafka-python drops an answer that arrives together with the close.
+/// How long a rejected client has to close first. kafka-python drops a response that arrives together with
+/// the close.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// A request that was begun.
 struct Begun {
     answer: Answer,
-    /// The room that it holds until its answer is sent.
+    /// Its share of the connection's memory, held until the response is sent.
     held: Option<OwnedSemaphorePermit>,
     /// Its API key, size and arrival time; `None` if it couldn't be decoded.
     asked: Option<(ApiKey, usize, Instant)>,
 }
 
-/// Why a connection is closed from here.
+/// Why the broker closes a connection.
 pub(super) enum End {
-    /// It came to its end.
+    /// An ordinary end, logged at debug level.
     Quiet(String),
-    /// The client's request was refused; this is logged.
+    /// The client was rejected, which is logged.
     Refused(Reason),
 }
 
@@ -58,7 +57,7 @@ impl From<io::Error> for End {
     }
 }
 
-/// Serves requests until the client or a refusal ends them.
+/// Serves requests until the client closes the connection or is rejected.
 pub(super) async fn run(
     stream: &Stream,
     gate: &mut Gate<'_>,
@@ -69,8 +68,8 @@ pub(super) async fn run(
     let reader =
         Reader { gate, context, connection, begun, room: Arc::new(Semaphore::new(UNDER_WAY_KIB as usize)) };
     let mut writing = std::pin::pin!(write(stream, answers));
-    // When no more requests come, the answers to those before are still sent; when answers can't be sent, no more
-    // requests are taken.
+    // After the last request, the remaining responses are still sent. After a failed send, no more requests
+    // are read.
     tokio::select! {
         // `next_begun` relies on this order.
         biased;
@@ -84,7 +83,7 @@ pub(super) async fn run(
     }
 }
 
-/// The reading half. Its steps return whether the connection goes on.
+/// The reading half. Its steps return whether the connection stays open.
 struct Reader<'a, 'client> {
     gate: &'a mut Gate<'client>,
     context: &'a Arc<Context>,
@@ -159,7 +158,7 @@ impl Reader<'_, '_> {
                 Err(error) => return self.refuse(&frame, &error).await,
             }
         }
-        // A client that sends faster than the disk takes it waits here, and holds no more memory than this.
+        // A client that sends faster than the disk writes waits here, which bounds its memory.
         let kib = u32::try_from(frame.len() >> 10).unwrap_or(u32::MAX).min(UNDER_WAY_KIB);
         let Ok(held) = Arc::clone(&self.room).acquire_many_owned(kib).await else { return Ok(false) };
         let bytes = PREFIX_LEN + frame.len();
@@ -167,11 +166,11 @@ impl Reader<'_, '_> {
         Ok(begin(self.context, self.connection, &self.begun, (request, bytes, held)).await)
     }
 
-    /// Answers a request that can't be decoded, if it has an answer.
+    /// Responds to a request that can't be decoded, if the protocol has a response for it.
     async fn refuse(&self, frame: &Bytes, error: &WireError) -> Result<bool, End> {
         let reason = diagnosis::request(frame, error);
         let Some(answer) = refuse(frame, error) else { return Err(End::Refused(reason)) };
-        // Newer clients learn from the refusal which ApiVersions to ask for: all of them begin like that.
+        // Newer clients learn from this error which ApiVersions version to use, so it is routine.
         if !frame.starts_with(&(ApiKey::ApiVersions as i16).to_be_bytes()) {
             self.gate.log(&reason);
         }
@@ -186,7 +185,7 @@ impl Reader<'_, '_> {
     }
 }
 
-/// Notices the client's close behind requests that aren't read yet, so that its stale commits rewind no group.
+/// Detects the client's close despite unread requests, so that its stale commits rewind no group.
 async fn report_hang_up(stream: &Stream, connection: &Connection) -> Infallible {
     // Unlike `READABLE`, this interest is met by the close but not by unread data.
     if stream.tcp().ready(Interest::PRIORITY).await.is_ok_and(|ready| ready.is_read_closed()) {
@@ -195,20 +194,20 @@ async fn report_hang_up(stream: &Stream, connection: &Connection) -> Infallible 
     std::future::pending().await
 }
 
-/// A request, if there is a handler for it.
+/// Rejects a request whose key is not served.
 fn served(request: Request) -> Result<Request, WireError> {
     let key = request.header.key();
     if api::is_served(key) { Ok(request) } else { Err(WireError::UnknownKey { key: key as i16 }) }
 }
 
-/// Begins a request and queues its answer; false when the connection has ended.
+/// Begins a request and queues its response; false if the connection has ended.
 async fn begin(
     context: &Arc<Context>,
     connection: &Arc<Connection>,
     begun: &mpsc::Sender<Begun>,
     (request, bytes, held): (Request, usize, OwnedSemaphorePermit),
 ) -> bool {
-    // A place for the answer first: nothing is begun that could not be answered.
+    // The queue slot comes first, so that no request begins whose response can't be sent.
     let Ok(place) = begun.reserve().await else { return false };
     if request.header.key() == ApiKey::Produce {
         context.backpressure.wait().await;
@@ -247,8 +246,8 @@ async fn write(stream: &Stream, mut answers: mpsc::Receiver<Begun>) -> Result<()
     Ok(output.flush().await?)
 }
 
-/// Receives without a waker: the only sender is in the same task, and is polled first. A task that wakes itself is
-/// queued again, which also wakes a second thread.
+/// Receives without a waker: the only sender is in the same task, and is polled first. A task that wakes
+/// itself is queued again, which also wakes a second thread.
 fn next_begun(answers: &mut mpsc::Receiver<Begun>) -> impl Future<Output = Option<Begun>> {
     std::future::poll_fn(|_| match answers.try_recv() {
         Err(mpsc::error::TryRecvError::Empty) => Poll::Pending,
@@ -256,7 +255,7 @@ fn next_begun(answers: &mut mpsc::Receiver<Begun>) -> impl Future<Output = Optio
     })
 }
 
-/// Answers that are sent as soon as no further one is ready.
+/// Buffered responses, which are sent as soon as no further one is ready.
 struct Output<'a> {
     stream: &'a Stream,
     parts: Vec<Part<LogSlice>>,
@@ -264,7 +263,7 @@ struct Output<'a> {
 }
 
 impl Output<'_> {
-    /// Adds an answer; returns its size.
+    /// Adds a response, and returns its size.
     async fn push(&mut self, parts: Vec<Part<LogSlice>>) -> io::Result<usize> {
         let bytes = parts.iter().map(length).sum();
         if self.parts.is_empty() {
@@ -288,7 +287,7 @@ impl Output<'_> {
         if let Poll::Ready(ready) = futures::poll!(&mut next) {
             return Ok(ready);
         }
-        // Once begun it may hold what others wait for, so a client that doesn't read must not stop it.
+        // A started request may hold what others wait for, so a client that doesn't read must not stall it.
         tokio::try_join!(biased; self.flush(), async { Ok(next.await) }).map(|((), ready)| ready)
     }
 

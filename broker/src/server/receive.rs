@@ -1,5 +1,5 @@
-//! Frames off a socket: one read for a small request, no copy of a large one, and no memory for an idle connection.
-//! Called by `pipeline`.
+//! Reads frames from a socket: one read for a small request, no copy of a large one, and no memory for an
+//! idle connection.
 
 use std::cell::RefCell;
 use std::io::{self, Read};
@@ -11,13 +11,13 @@ use tokio::io::Interest;
 
 use super::frame_pool::PooledFrame;
 
-/// The first read of a frame takes at most so much.
+/// The size of a frame's first read.
 const FIRST_READ_BYTES: usize = 32 << 10;
 /// A frame that lacks more than this gets pooled memory of its own.
 const LARGE_BYTES: usize = 64 << 10;
 
 thread_local! {
-    /// For first reads. A request that is parked then holds only as much memory as has come.
+    /// For first reads, so that a waiting request holds only the memory that it has received.
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; FIRST_READ_BYTES]);
 }
 
@@ -30,7 +30,7 @@ pub(super) struct Received {
 }
 
 impl Received {
-    /// The bytes from the next frame's prefix on, unless that frame is large and under way.
+    /// The bytes from the next frame's prefix on, unless a large frame is being received.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -47,8 +47,8 @@ impl Received {
         Ok(frame)
     }
 
-    /// Reads at least a byte; false at the end of the stream. The frame in [`Received::bytes`] lacks `missing` bytes.
-    /// It is safe to cancel.
+    /// Reads at least a byte; false at the end of the stream. The frame in [`Received::bytes`] lacks
+    /// `missing` bytes. It is safe to cancel.
     pub(super) async fn fill(&mut self, stream: &Stream, missing: usize) -> io::Result<bool> {
         loop {
             stream.readable().await?;
@@ -80,7 +80,8 @@ impl Received {
     }
 }
 
-/// Like [`Stream::try_read`], but a short read marks the socket as drained, which saves the read that finds it empty.
+/// Like [`Stream::try_read`], but a short read marks the socket as drained, which saves the read that finds
+/// it empty.
 fn try_read(stream: &Stream, buffer: &mut [u8]) -> io::Result<usize> {
     if stream.is_tls() {
         return stream.try_read(buffer);

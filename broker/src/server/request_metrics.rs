@@ -1,5 +1,4 @@
-//! How many requests there were of each API key, how large they and their answers were, and how long they took. Called
-//! by `connection`.
+//! The count, size and latency of requests, by API key.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -21,7 +20,7 @@ loggos_metrics::declare! {
 /// More than Kafka has keys.
 const KEYS_MAX: usize = 128;
 
-/// The numbers of one key, looked up once.
+/// The metrics of one key, looked up once.
 struct KeyMetrics {
     requests: Counter,
     bytes_in: Counter,
@@ -44,8 +43,7 @@ fn numbers(key: ApiKey) -> Option<&'static KeyMetrics> {
     }))
 }
 
-/// A request was answered, with so many bytes each way. A fetch waits for records, which says nothing of this broker:
-/// its time isn't kept.
+/// Records a completed request. A fetch's latency is left out, because it is mostly the wait for records.
 pub(super) fn answered(key: ApiKey, (bytes_in, bytes_out): (usize, usize), took: Duration) {
     let Some(numbers) = numbers(key) else { return };
     numbers.requests.increment(1);

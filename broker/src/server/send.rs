@@ -1,6 +1,6 @@
-//! An answer's pieces onto the socket: bytes by send, slices of files by sendfile, so that records never pass
-//! through this process (docs/decisions/0003). The one file that knows the platform. With TLS, slices are read and
-//! encrypted in steps that stay in the processor's cache.
+//! Sends a response's parts: bytes by `send`, and file slices by `sendfile`, so that records never pass
+//! through this process (docs/decisions/0003). With TLS, slices are read and encrypted in steps that fit the
+//! CPU's cache.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::log::LogSlice;
 
 /// Slices up to this size are read and sent together with the bytes around them: one call instead of two.
 const COPY_BYTES: usize = 16 << 10;
-/// Copied pieces are sent when so many have come together.
+/// Copied parts are sent once they reach this size.
 const GATHER_BYTES: usize = 64 << 10;
 /// The most that one sendfile moves, or one read of the disk.
 const PIECE_BYTES: usize = 1 << 20;
@@ -26,7 +26,7 @@ const PIECE_BYTES: usize = 1 << 20;
 /// The socket's; `UnexpectedEof` when a file is shorter than its slice: the connection must then be closed.
 pub(super) async fn send(stream: &Stream, parts: Vec<Part<LogSlice>>) -> io::Result<()> {
     if let [Part::Bytes(bytes)] = parts.as_slice() {
-        // An answer in one piece needs no copy.
+        // A response in one part needs no copy.
         return send_bytes(stream, bytes, false).await;
     }
     let mut gathered = BytesMut::new();
@@ -55,12 +55,12 @@ pub(super) async fn send(stream: &Stream, parts: Vec<Part<LogSlice>>) -> io::Res
     send_bytes(stream, &gathered, false).await
 }
 
-/// Whether the range can be read without waiting for the disk. Where the file system can't tell, it isn't believed.
+/// Whether the range is known to be readable without waiting for the disk.
 fn is_cached(slice: &LogSlice, position: u64, len: usize) -> bool {
     slice.file().is_cached(position, len as u64) == Some(true)
 }
 
-/// Sends bytes; `more` tells the kernel to wait for what follows.
+/// Sends bytes. With `more`, the kernel waits for what follows.
 async fn send_bytes(stream: &Stream, bytes: &[u8], more: bool) -> io::Result<()> {
     if stream.is_tls() {
         return stream.send(bytes).await;
@@ -85,12 +85,13 @@ async fn send_slice(stream: &Stream, slice: LogSlice) -> io::Result<()> {
         offset += if is_cached(&slice, offset, count) || load(&slice, offset, count).await {
             send_file(stream, &slice, offset, count).await?
         } else {
-            // They are yet to be written, or unreadable, or the file system can't tell. A network thread never waits.
+            // The bytes are unwritten, unreadable or not known to be cached, and a network thread must not
+            // block.
             let (file, theirs) = (Arc::clone(slice.file()), slice.clone());
             let read = move || {
                 let mut bytes = vec![0; count];
                 let read = file.read_exact_at(&mut bytes, offset);
-                // The next fetch finds out what is damaged.
+                // The next fetch then locates the corruption.
                 read.inspect_err(|_| theirs.doubt()).map(|()| bytes)
             };
             let bytes = tokio::task::spawn_blocking(read).await.map_err(io::Error::other)??;
@@ -101,14 +102,14 @@ async fn send_slice(stream: &Stream, slice: LogSlice) -> io::Result<()> {
     Ok(())
 }
 
-/// Waits on another thread until the range is in the page cache; whether it is.
+/// Loads the range into the page cache on another thread. Returns whether it is cached.
 async fn load(slice: &LogSlice, position: u64, len: usize) -> bool {
     let file = Arc::clone(slice.file());
     let loaded = tokio::task::spawn_blocking(move || file.load(position, len as u64)).await;
     matches!(loaded, Ok(Ok(()))) && is_cached(slice, position, len)
 }
 
-/// Has the kernel send up to `count` bytes of the file from `offset` on; gives how many it took.
+/// Sends up to `count` bytes of the file from `offset` on, and returns how many were sent.
 async fn send_file(stream: &Stream, slice: &LogSlice, offset: u64, count: usize) -> io::Result<u64> {
     if stream.is_tls() {
         return encrypt_file(stream, slice, offset, count).await;

@@ -1,7 +1,5 @@
-//! Records into one batch.
-//!
-//! Called by the client's producer, by tests, and wherever the broker writes records of its own. Sizes are exact
-//! before compression, so that an accumulator can close a batch at `batch.size`.
+//! Builds a batch from records. Sizes are exact before compression, so that an accumulator can close a batch
+//! at `batch.size`.
 
 use super::codec::compress;
 use super::header::{Attributes, BatchHeader, Compression, HEADER_LEN, TimestampType};
@@ -14,13 +12,14 @@ use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Times
 pub struct BatchProducer {
     /// The producer's number.
     pub id: ProducerId,
-    /// Which life of it.
+    /// The producer's epoch.
     pub epoch: ProducerEpoch,
     /// The number of the batch's first record.
     pub base_sequence: Sequence,
 }
 
-/// The properties of a batch, apart from its records. The default is an uncompressed batch of a plain producer.
+/// The properties of a batch, apart from its records. The default is an uncompressed batch of a plain
+/// producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchOptions {
     /// The codec.
@@ -66,7 +65,7 @@ impl BatchBuilder {
         Self::with_capacity(options, 0)
     }
 
-    /// An empty batch with room for `bytes` of records before they are compressed.
+    /// An empty batch with capacity for `bytes` of uncompressed records.
     pub fn with_capacity(options: BatchOptions, bytes: usize) -> Self {
         Self {
             options,
@@ -169,7 +168,7 @@ impl BatchBuilder {
 
     fn timestamp_delta(&self, record: &RecordView<'_>) -> i64 {
         let base = if self.count == 0 { record.timestamp } else { self.base_timestamp };
-        // Times at both ends of an i64 can't be told apart by a delta; readers add it back with the same wrap.
+        // The delta between extreme timestamps overflows, and readers add it back with the same wrap.
         record.timestamp.raw().wrapping_sub(base.raw())
     }
 

@@ -1,7 +1,6 @@
-//! The four compressions of a batch's records, each as Kafka's Java client writes and reads it.
+//! The four compression codecs, each as Kafka's Java client writes and reads it.
 //!
-//! Decompression stops at a limit: a few kilobytes can unfold to gigabytes. Called by the builder and `records`;
-//! the broker's produce and fetch paths come here only for batches whose header names no greatest time.
+//! Decompression stops at a limit, because a few kilobytes can expand to gigabytes.
 
 use std::io::{Read, Write};
 
@@ -12,15 +11,15 @@ use crate::error::BatchError;
 
 /// The header of xerial's Java binding: magic, then version 1 and lowest readable version 1.
 const XERIAL_HEADER: [u8; 16] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0, 0, 0, 0, 1, 0, 0, 0, 1];
-/// The part of it that tells framed data from a bare block; the versions behind it may grow.
+/// The prefix that distinguishes framed data from a bare block; the versions after it may grow.
 const XERIAL_MAGIC: usize = 8;
 /// Bytes of input per xerial block: the Java binding's default.
 const XERIAL_BLOCK: usize = 32 * 1024;
 /// Kafka's default level for zstd; for gzip it's zlib's own default.
 const ZSTD_LEVEL: i32 = 3;
 
-/// Compresses `plain`. `level` is what `compression.gzip.level` and `compression.zstd.level` mean; codecs without
-/// levels ignore it.
+/// Compresses `plain`. `level` is what `compression.gzip.level` and `compression.zstd.level` mean; codecs
+/// without levels ignore it.
 pub(super) fn compress(codec: Compression, level: Option<i32>, plain: Vec<u8>) -> Vec<u8> {
     const IN_MEMORY: &str = "writing to memory and compressing valid settings don't fail";
     match codec {
@@ -86,7 +85,7 @@ pub fn decompress(codec: Compression, packed: &Bytes, limit: usize) -> Result<By
 }
 
 fn read_limited(reader: impl Read, packed: usize, limit: usize) -> Result<Bytes, BatchError> {
-    // A guess at the size saves copies while growing; the guess itself must not be the bomb.
+    // An estimate saves copies while growing, and is capped so that it can't exhaust memory itself.
     let mut plain = Vec::with_capacity(packed.saturating_mul(4).min(limit).min(1 << 20));
     let mut reader = reader.take(limit as u64 + 1);
     reader.read_to_end(&mut plain).map_err(|_| BatchError::Decompress)?;

@@ -13,7 +13,7 @@
 //! | 43..57 | producer id, producer epoch, base sequence |
 //! | 57..61 | record count |
 //!
-//! Source: KIP-98 and `DefaultRecordBatch.java`. Called by `scan`, the builder, and everyone who holds a batch.
+//! Source: KIP-98 and `DefaultRecordBatch.java`.
 
 use crate::error::BatchError;
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
@@ -191,7 +191,8 @@ impl Attributes {
     }
 }
 
-/// A batch's header as values. Stamping is setting `base_offset` and `leader_epoch`: both are outside the CRC.
+/// A batch's header as values. Stamping is setting `base_offset` and `leader_epoch`: both are outside the
+/// CRC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
     /// The first record's offset.
@@ -212,7 +213,7 @@ pub struct BatchHeader {
     pub max_timestamp: Timestamp,
     /// The idempotent producer, or `ProducerId::NONE`.
     pub producer_id: ProducerId,
-    /// Which life of the producer, or -1.
+    /// The producer's epoch, or -1.
     pub producer_epoch: ProducerEpoch,
     /// The first record's sequence number, or -1.
     pub base_sequence: Sequence,
@@ -221,12 +222,14 @@ pub struct BatchHeader {
 }
 
 impl BatchHeader {
-    /// Reads the header that `bytes` begin with. The length, the magic and the codec are looked at, the CRC is not.
+    /// Reads the header that `bytes` begin with. The length, the magic and the codec are checked, the CRC is
+    /// not.
     ///
     /// # Errors
-    /// `Cut` with fewer than [`HEADER_LEN`] bytes, `Magic` for another message format, `Length` below a header.
+    /// `Cut` with fewer than [`HEADER_LEN`] bytes, `Magic` for another message format, `Length` below a
+    /// header.
     pub fn decode(bytes: &[u8]) -> Result<Self, BatchError> {
-        // Formats 0 and 1 have shorter headers with the magic at the same place: tell them apart first.
+        // Formats 0 and 1 have shorter headers with the magic at the same position, so check it first.
         if let Some(&magic) = bytes.get(MAGIC_AT)
             && magic as i8 != MAGIC
         {
@@ -279,8 +282,8 @@ impl BatchHeader {
         LENGTH_PREFIX + self.batch_length as usize
     }
 
-    /// Whether the greatest timestamp can be believed. Some clients name the first record's alone and leave this one at
-    /// -1 or 0; then only the records tell.
+    /// Whether the max timestamp is valid. Some clients set only the first record's and leave this one at -1
+    /// or 0; then it must be computed from the records.
     pub const fn has_max_timestamp(&self) -> bool {
         let (base, max) = (self.base_timestamp.raw(), self.max_timestamp.raw());
         match self.attributes.timestamp_type() {

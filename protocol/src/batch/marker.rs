@@ -1,6 +1,7 @@
 //! The control batch that ends a transaction in one partition (KIP-98).
 //!
-//! It has one record. The key is a version and a type, both `i16`; the value is a version and the coordinator epoch.
+//! It has one record. The key is a version and a type, both `i16`; the value is a version and the coordinator
+//! epoch.
 
 use super::{Batch, BatchBuilder, BatchOptions, BatchProducer, RecordView, records};
 use crate::ids::{ProducerEpoch, ProducerId, Sequence, Timestamp};

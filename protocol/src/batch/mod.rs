@@ -10,8 +10,8 @@
 //! | `rewrite` | a stored batch with fewer records |
 //! | `codec` | the four compressions |
 //!
-//! The broker's hot path is `validate`, then setting two fields of the header: payloads are slices of what the
-//! socket gave and are never copied or decompressed. Called by the broker's api and log, and by the client.
+//! The broker's hot path is `validate`, then setting two fields of the header: payloads are slices of what
+//! the socket gave and are never copied or decompressed.
 
 mod builder;
 mod codec;
@@ -39,7 +39,7 @@ pub use validate::{Limits, validate};
 
 use crate::ids::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 
-/// One batch: the header as values, which the broker stamps, and the bytes after it, which nobody touches.
+/// One batch: the decoded header, which the broker stamps, and the payload, which is never changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
     /// The decoded header. Call [`Batch::seal`] after changing a field that the CRC covers.
@@ -49,7 +49,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Takes the batch that `bytes` begin with, and nothing after it. The CRC isn't looked at.
+    /// Takes the batch that `bytes` begin with, and nothing after it. The CRC isn't checked.
     ///
     /// # Errors
     /// As [`BatchHeader::decode`], and `Cut` when `bytes` end before the batch does.
@@ -84,16 +84,16 @@ impl Batch {
         self.header.crc = self.header.checksum(&self.payload);
     }
 
-    /// Gives all records the time of the append, as topics with `message.timestamp.type=LogAppendTime` ask, and
-    /// computes the CRC anew. The records' own bytes stay as they are: readers take the max timestamp instead.
+    /// Gives all records the time of the append, for `message.timestamp.type=LogAppendTime`, and recomputes
+    /// the CRC. The records' own bytes are unchanged, because readers use the max timestamp instead.
     pub fn restamp_append_time(&mut self, now: Timestamp) {
         self.header.attributes = self.header.attributes.with_timestamp_type(TimestampType::LogAppendTime);
         self.header.max_timestamp = now;
         self.seal();
     }
 
-    /// The greatest time of the records, `NONE` where none has one: what the header says, or what the records say where
-    /// the header leaves it out. Only then are they decompressed.
+    /// The greatest time of the records, `NONE` where none has one: what the header says, or what the records
+    /// say where the header leaves it out. Only then are they decompressed.
     ///
     /// # Errors
     /// As [`records`].
@@ -104,7 +104,8 @@ impl Batch {
         records(self)?.try_fold(Timestamp::NONE, |greatest, record| Ok(greatest.max(record?.timestamp)))
     }
 
-    /// Has the header name the greatest time of the records, where a client left that out, and computes the CRC anew.
+    /// Has the header name the greatest time of the records, where a client left that out, and computes the
+    /// CRC anew.
     ///
     /// # Errors
     /// As [`records`].
@@ -126,7 +127,8 @@ impl Batch {
         self.seal();
     }
 
-    /// The batch as one piece of memory. The broker never needs it: it writes header and payload side by side.
+    /// The batch as one piece of memory. The broker never needs it: it writes header and payload side by
+    /// side.
     pub fn to_bytes(&self) -> Bytes {
         let mut whole = Vec::with_capacity(self.len());
         whole.extend_from_slice(&self.header.encode());

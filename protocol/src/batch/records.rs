@@ -1,7 +1,5 @@
-//! One batch into records, one at a time and without copying: keys and values share the memory of the batch, or
-//! of what it was decompressed into.
-//!
-//! Called by the client's consumers and by the broker where it must look inside (time lookups, control records).
+//! Reads a batch's records one at a time and without copying: keys and values share the memory of the batch,
+//! or of its decompressed payload.
 
 use std::borrow::Cow;
 
@@ -13,13 +11,13 @@ use super::{Batch, varint};
 use crate::error::BatchError;
 use crate::ids::{Offset, Timestamp};
 
-/// How many bytes a batch may unfold to unless the caller says otherwise: Kafka's largest request, 100 MiB.
+/// The default limit on a batch's decompressed size: Kafka's largest request, 100 MiB.
 pub const DEFAULT_RECORDS_LIMIT: usize = 100 * 1024 * 1024;
 
 /// A record's header: a name, which may occur several times, and a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordHeader {
-    /// The name; UTF-8 by agreement, which nobody checks.
+    /// The name; UTF-8 by convention, which is not checked.
     pub key: Bytes,
     /// The value.
     pub value: Option<Bytes>,
@@ -35,7 +33,7 @@ impl RecordHeader {
 /// One record as a consumer sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Its place in the partition.
+    /// Its offset in the partition.
     pub offset: Offset,
     /// When it was made, or appended where the topic says `LogAppendTime`.
     pub timestamp: Timestamp,
@@ -50,7 +48,8 @@ pub struct Record {
 /// The records of `batch`, decompressed into at most [`DEFAULT_RECORDS_LIMIT`] bytes.
 ///
 /// # Errors
-/// `Codec`, `Decompress` and `Bomb` at once; `Record` from the iterator, which ends with it. The CRC isn't checked.
+/// `Codec`, `Decompress` and `Bomb` at once; `Record` from the iterator, which ends with it. The CRC isn't
+/// checked.
 pub fn records(batch: &Batch) -> Result<Records, BatchError> {
     records_within(batch, DEFAULT_RECORDS_LIMIT)
 }
@@ -91,7 +90,7 @@ impl Iterator for Records {
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.index >= self.count {
-            // Bytes behind the last record mean that the count lies: records would be lost silently.
+            // Bytes after the last record mean that the count is wrong, and records would be lost silently.
             let leftover = self.position < self.data.len() && self.index == self.count;
             return leftover.then(|| Err(self.fail()));
         }
@@ -146,7 +145,7 @@ impl Records {
 
     fn take_headers(&self, fields: &mut &[u8]) -> Option<Vec<RecordHeader>> {
         let count = usize::try_from(varint::take_i32(fields)?).ok()?;
-        // A header takes two bytes at least: a count beyond that is a lie, found before memory is spent on it.
+        // A header takes at least two bytes, so a larger count is rejected before memory is reserved.
         if count > fields.len() / 2 {
             return None;
         }
@@ -161,7 +160,8 @@ impl Records {
     fn take_bytes(&self, fields: &mut &[u8]) -> Option<Option<Bytes>> {
         let length = varint::take_i32(fields)?;
         if length < 0 {
-            // Only -1 means null; the Java client takes any negative number for it, and so must a reader of logs.
+            // Only -1 means null; the Java client takes any negative number for it, and so must a reader of
+            // logs.
             return Some(None);
         }
         let (bytes, rest) = fields.split_at_checked(length as usize)?;

@@ -1,7 +1,5 @@
-//! Rewriting a stored batch with fewer records, as compaction does. Offsets, timestamps, the codec and the producer's
-//! fields are preserved, and keys, values and headers are copied without being decoded.
-//!
-//! Called by the broker's cleaner, its followers and its check for keys.
+//! Rewrites a stored batch with fewer records, as compaction does. Offsets, timestamps, the codec and the
+//! producer's fields are preserved, and keys, values and headers are copied without being decoded.
 
 use bytes::Bytes;
 
@@ -48,8 +46,8 @@ impl Decompressed {
         })
     }
 
-    /// The records. An error is the last item: a record is malformed, the count is wrong, or offsets don't rise within
-    /// the batch's range.
+    /// The records. An error is the last item: a record is malformed, the count is wrong, or offsets don't
+    /// rise within the batch's range.
     pub fn records(&self) -> impl Iterator<Item = Result<RawRecord<'_>, BatchError>> {
         let (mut rest, mut index, mut previous) = (Some(&self.data[..]), 0, None);
         std::iter::from_fn(move || {

@@ -1,7 +1,5 @@
-//! Walks whole batches that lie one after another, as they do in a fetch response and in a segment file. A last
-//! batch that is cut short is no error: a fetch ends where its byte limit falls, a segment where the power went.
-//!
-//! Called by the client's fetcher, the followers, the log's recovery and `validate`.
+//! Iterates over consecutive batches, as in a fetch response or a segment file. A truncated last batch is no
+//! error: a fetch ends at its byte limit, and a segment may end at a power failure.
 
 use bytes::{Buf, Bytes};
 
@@ -9,7 +7,7 @@ use super::Batch;
 use super::header::{BatchHeader, CRC_START};
 use crate::error::BatchError;
 
-/// A batch in place: its header, and all its bytes.
+/// A borrowed batch: its header, and all its bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchView<'a> {
     /// The decoded header.
@@ -31,8 +29,8 @@ impl BatchView<'_> {
     }
 }
 
-/// Walks the batches in `bytes` without copying. Ends at a cut batch, silently; and after an error, as nothing
-/// behind it can be found.
+/// Iterates over the batches in `bytes` without copying. Ends silently at a truncated batch, and after an
+/// error, because the next batch can't be located.
 pub const fn scan(bytes: &[u8]) -> Scan<'_> {
     Scan { bytes, position: 0, failed: false }
 }
@@ -46,7 +44,7 @@ pub struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// How many bytes the batches so far take: where the next one, whole, cut or broken, begins.
+    /// The bytes consumed so far: where the next batch begins, be it whole, truncated or corrupt.
     pub const fn position(&self) -> usize {
         self.position
     }
@@ -75,7 +73,8 @@ impl<'a> Iterator for Scan<'a> {
     }
 }
 
-/// Takes the batches in `bytes` apart; the same walk as [`scan`], giving batches that share the memory of `bytes`.
+/// Takes the batches in `bytes` apart; the same walk as [`scan`], giving batches that share the memory of
+/// `bytes`.
 pub const fn split(bytes: Bytes) -> Split {
     Split { rest: bytes }
 }

@@ -1,12 +1,11 @@
-//! The checks that bytes from a producer must pass before they become part of a log: Kafka's `UnifiedLog` and
-//! `LogValidator`, as far as they go without decompression.
+//! The checks that a producer's bytes must pass before they are appended: those of Kafka's `UnifiedLog` and
+//! `LogValidator` that need no decompression.
 //!
-//! The order is Kafka's, so that the same broken batch gets the same code. Kafka also decompresses each batch and
-//! checks each record: its bytes, its timestamp, that offset deltas run from 0 without gaps.
-//! These checks are left out: the CRC covers the producer's own bytes, a consumer checks them again, and the
-//! broker doesn't read payloads (docs/decisions/0003). The one exception are batches whose header leaves out the
-//! greatest timestamp, as some clients do: it is worked out from the records and put into the header, as Kafka does.
-//! Called by the broker's produce handler and followers.
+//! The order is Kafka's, so that the same invalid batch gets the same code. Kafka also decompresses each
+//! batch and checks each record's bytes, timestamp and offset delta. Those checks are left out: the CRC
+//! covers the producer's own bytes, a consumer checks them again, and the broker doesn't read payloads
+//! (docs/decisions/0003). The exception is a batch whose header omits the max timestamp, as some clients do:
+//! it is computed from the records and put into the header, as in Kafka.
 
 use bytes::Bytes;
 
@@ -23,10 +22,11 @@ pub struct Limits {
     pub min_timestamp: Timestamp,
     /// The latest timestamp allowed (`message.timestamp.after.max.ms` after now).
     pub max_timestamp: Timestamp,
-    /// Whether the sender is a leader whose log we copy: many batches, any base offset, control batches, gaps that
-    /// compaction left, and no limit on size or time, for these were checked when the leader took them.
+    /// Whether the sender is a leader whose log we copy: many batches, any base offset, control batches, gaps
+    /// that compaction left, and no limit on size or time, for these were checked when the leader took them.
     pub replicated: bool,
-    /// Whether a producer's batch says at which offset it goes, and may skip offsets; otherwise its base offset is 0.
+    /// Whether a producer's batch says at which offset it goes, and may skip offsets; otherwise its base
+    /// offset is 0.
     pub offsets_given: bool,
 }
 
@@ -62,8 +62,8 @@ impl Limits {
 
 /// Walks `bytes` and checks every batch; the batches share the memory of `bytes`.
 ///
-/// From a producer there must be exactly one batch and nothing after it. From a leader a last batch that is cut
-/// by the fetch's byte limit is left out, and no batch at all is fine.
+/// From a producer there must be exactly one batch and nothing after it. From a leader a last batch that is
+/// truncated by the fetch's byte limit is left out, and no batch at all is fine.
 ///
 /// # Errors
 /// The first thing that is wrong; none is worth a retry with the same bytes.
@@ -114,7 +114,8 @@ fn produced(batch: &mut Batch, limits: &Limits) -> Result<(), BatchError> {
     if header.record_count <= 0 {
         return Err(InvalidBatch::Empty.into());
     }
-    // The count is one more than the last delta: the subtraction can't overflow, as the count is positive here.
+    // The count is one more than the last delta: the subtraction can't overflow, as the count is positive
+    // here.
     let skips_offsets =
         limits.offsets_given && (header.record_count..i32::MAX).contains(&header.last_offset_delta);
     if header.record_count - 1 != header.last_offset_delta && !skips_offsets {

@@ -1,6 +1,4 @@
-//! The zigzag numbers of variable length inside records (protocol buffers' `sint32` and `sint64`).
-//!
-//! Called by the builder and by `records`.
+//! The zigzag varints inside records (protocol buffers' `sint32` and `sint64`).
 
 /// The longest number in bytes: ten groups of seven bits.
 const VARLONG_LIMIT: usize = 10;
@@ -22,7 +20,7 @@ pub(super) const fn len(value: i64) -> usize {
     bits.div_ceil(7)
 }
 
-/// Takes a number off the front of `bytes`; `None` when it is cut or too long.
+/// Takes a number off the front of `bytes`; `None` if it is truncated or too long.
 pub(super) fn take(bytes: &mut &[u8]) -> Option<i64> {
     // Nine of ten numbers in a record fit in one byte: a length, a delta, a count of headers.
     if let Some((&first, rest)) = bytes.split_first()

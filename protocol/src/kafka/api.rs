@@ -1,8 +1,7 @@
-//! The table of Kafka's API keys that Loggos knows, with the versions it can read and write.
+//! The Kafka API keys that Loggos knows, with the versions that it can read and write.
 //!
-//! A key being here doesn't mean that it's served: the broker's table of handlers says that, within these ranges.
-//! Keys of KRaft's own business (votes, broker registration, snapshots) are absent, as are keys that ended with
-//! Kafka 3. Called by `codec`, and by the broker's api to answer ApiVersions.
+//! The broker's own table decides which of them are served. KRaft's internal keys (votes, broker
+//! registration, snapshots) are absent, as are keys that ended with Kafka 3.
 
 pub use kafka_protocol::messages::ApiKey;
 
@@ -29,11 +28,12 @@ pub struct Api {
     pub key: ApiKey,
     /// Kafka's name of the key.
     pub name: &'static str,
-    /// The versions that can be decoded and answered.
+    /// The versions that can be decoded and encoded.
     pub versions: VersionRange,
-    /// The first version to tell clients of, where it's below the first that can be decoded.
+    /// The first advertised version, which may be below the first that can be decoded.
     pub advertised_min: i16,
-    /// The first version with compact lengths and tagged fields (KIP-482); above the range when there is none.
+    /// The first version with compact lengths and tagged fields (KIP-482); above the range when there is
+    /// none.
     pub flexible_from: i16,
 }
 
@@ -48,8 +48,8 @@ impl Api {
         if self.is_flexible(version) { 2 } else { 1 }
     }
 
-    /// The version of the header in front of a response of `version`. ApiVersions' is always 0: a client that
-    /// asked with a version too new must be able to read the refusal.
+    /// The version of the header in front of a response of `version`. That of ApiVersions is always 0, so
+    /// that a client whose version is too new can read the error.
     pub const fn response_header_version(&self, version: i16) -> i16 {
         if self.is_flexible(version) && !matches!(self.key, ApiKey::ApiVersions) { 1 } else { 0 }
     }

@@ -1,8 +1,7 @@
-//! Frames to messages and back: the header in front, the body in the version that the header names.
+//! Converts between frames and messages: the header, then the body in the version that the header names.
 //!
-//! The message structs' own decoder and encoder return catch-all errors; they are wrapped here, and nowhere else.
-//! A whole frame, length prefix included, is what the encoders give; what the decoders take has lost its prefix
-//! (`frame` has taken it off). Called by the broker's server and api, and by the client's connection.
+//! The catch-all errors of the message structs are wrapped here, and nowhere else. Encoders return a whole
+//! frame with its length prefix, while decoders take a frame without it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages;
@@ -17,7 +16,7 @@ use crate::frame::PREFIX_LEN;
 /// The trait of all requests: an API key, and the type of the response.
 pub use kafka_protocol::protocol::Request as KafkaRequest;
 
-/// Room for most answers, so that small ones take one allocation.
+/// The initial capacity, so that small messages take one allocation.
 const RESPONSE_GUESS: usize = 256;
 
 /// A request's header, checked against the table of keys.
@@ -25,11 +24,11 @@ const RESPONSE_GUESS: usize = 256;
 pub struct RequestHeader {
     /// The key and what is known of it.
     pub api: &'static Api,
-    /// The version of the request and of its answer.
+    /// The version of the request and of its response.
     pub version: i16,
-    /// The client's number for the request, to be given back with the answer.
+    /// The client's id for the request, which the response repeats.
     pub correlation_id: i32,
-    /// The client's name for itself.
+    /// The `client.id`.
     pub client_id: Option<StrBytes>,
 }
 
@@ -67,7 +66,7 @@ impl Request {
 /// Decodes the header in front of `frame`, and checks that the key is known and the version in its range.
 ///
 /// # Errors
-/// `UnknownKey`, `UnsupportedVersion` and `Malformed`. Some are to be answered: see [`refuse`](super::refuse);
+/// `UnknownKey`, `UnsupportedVersion` and `Malformed`. Some get a response: see [`refuse`](super::refuse);
 /// all others close the connection.
 pub fn decode_request(frame: Bytes) -> Result<Request, WireError> {
     const WHAT: &str = "a request header";
@@ -87,10 +86,10 @@ pub fn decode_request(frame: Bytes) -> Result<Request, WireError> {
     Ok(Request { header: RequestHeader { api, version, correlation_id, client_id: header.client_id }, body })
 }
 
-/// Encodes `body` as the answer to the request of `header`: a whole frame, length prefix included.
+/// Encodes `body` as the response to the request of `header`: a whole frame, length prefix included.
 ///
 /// # Errors
-/// `Unwritable` when `body` holds a field that this version cannot say.
+/// `Unwritable` when `body` holds a field that this version lacks.
 pub fn encode_response<T>(header: &RequestHeader, body: &T) -> Result<Bytes, WireError>
 where
     T: Encodable + HeaderVersion,
@@ -100,7 +99,7 @@ where
     Ok(end_frame(out))
 }
 
-/// A frame's beginning: room for the length, and the response header.
+/// Starts a frame with a placeholder for the length, and the response header.
 pub(super) fn begin_response(header: &RequestHeader) -> BytesMut {
     let mut out = BytesMut::with_capacity(RESPONSE_GUESS);
     out.put_i32(0);
@@ -122,7 +121,7 @@ pub(super) fn end_frame(mut out: BytesMut) -> Bytes {
 /// Encodes a request in `version`: a whole frame, length prefix included.
 ///
 /// # Errors
-/// `Unwritable` when `body` holds a field that this version cannot say, `UnsupportedVersion` for a version that
+/// `Unwritable` when `body` holds a field that this version lacks, `UnsupportedVersion` for a version that
 /// no request of this key has.
 pub fn encode_request<T: KafkaRequest>(
     version: i16,
@@ -143,12 +142,12 @@ pub fn encode_request<T: KafkaRequest>(
     Ok(end_frame(out))
 }
 
-/// The correlation id that a response's frame begins with, which says what request it answers.
+/// The correlation id that a response's frame begins with.
 pub fn correlation_id(frame: &[u8]) -> Option<i32> {
     frame.first_chunk::<4>().map(|raw| i32::from_be_bytes(*raw))
 }
 
-/// Decodes the answer to a request of type `T` that was sent in `version`; gives the correlation id with it.
+/// Decodes the response to a request of type `T` that was sent in `version`, and its correlation id.
 ///
 /// # Errors
 /// `Malformed`, `TooManyElements`, and `UnsupportedVersion` as [`encode_request`].
@@ -161,7 +160,8 @@ pub fn decode_response<T: KafkaRequest>(frame: Bytes, version: i16) -> Result<(i
     messages::ResponseHeader::decode(&mut guarded, api.response_header_version(version))
         .map_err(|error| malformed(WHAT, &error))?;
     let body = guarded.into_rest();
-    // A broker that doesn't know our version of ApiVersions says so in version 0 (KIP-511). So does a port that wants TLS.
+    // A broker that doesn't know our version of ApiVersions responds in version 0 (KIP-511), as does a
+    // listener that requires TLS.
     let refused = api.key == ApiKey::ApiVersions
         && matches!(
             error_code_in_front(&body),
@@ -185,8 +185,8 @@ fn known<T: KafkaRequest>(version: i16, correlation_id: i32) -> Result<&'static 
     }
 }
 
-/// Decodes a struct that stands alone, without a header: the bytes inside JoinGroup and SyncGroup, for instance.
-/// `flexible` says whether this version has compact lengths.
+/// Decodes a struct that stands alone, without a header: the bytes inside JoinGroup and SyncGroup, for
+/// instance. `flexible` says whether this version has compact lengths.
 ///
 /// # Errors
 /// `Malformed` and `TooManyElements`.
@@ -222,7 +222,7 @@ pub(super) fn encode_into<T: Encodable>(
     })
 }
 
-/// Bytes behind the message are ignored, as Kafka ignores them.
+/// Trailing bytes are ignored, as in Kafka.
 fn decode_guarded<T: Decodable>(
     what: &'static str,
     bytes: &Bytes,

@@ -1,5 +1,5 @@
-//! A replica's compaction status. It travels as JSON in a tagged field of DescribeLogDirs, and only to clients that
-//! put the same tag into their request. Apache Kafka ignores the tag.
+//! A replica's compaction status. It travels as JSON in a tagged field of DescribeLogDirs, and only to
+//! clients that put the same tag into their request. Apache Kafka ignores the tag.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,6 @@
-//! The consumer protocol inside JoinGroup and SyncGroup: subscriptions and assignments. The broker reads them only to
-//! show or convert them. A version stands in front of each. Source: `ConsumerProtocolSubscription.json` and
-//! `ConsumerProtocolAssignment.json` of Kafka 4.1.
-//!
-//! Called by the broker's groups and by the client's tools.
+//! The consumer protocol inside JoinGroup and SyncGroup: subscriptions and assignments, each prefixed by its
+//! version. The broker reads them only to show or convert them. Source: `ConsumerProtocolSubscription.json`
+//! and `ConsumerProtocolAssignment.json` of Kafka 4.1.
 
 use std::collections::BTreeMap;
 

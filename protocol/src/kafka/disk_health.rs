@@ -1,5 +1,5 @@
-//! The health of a broker's disk. It travels as JSON in a tagged field of DescribeLogDirs, and only to clients that put
-//! the same tag into their request. Apache Kafka ignores the tag.
+//! The health of a broker's disk. It travels as JSON in a tagged field of DescribeLogDirs, and only to
+//! clients that put the same tag into their request. Apache Kafka ignores the tag.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use super::messages::describe_log_dirs_response::DescribeLogDirsResult;
 /// The tag, in the request and in each result of the response.
 pub const HEALTH_TAG: i32 = 10_029;
 
-/// How a disk is.
+/// The state of a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -57,7 +57,7 @@ pub struct DiskHealth {
 }
 
 impl DiskHealth {
-    /// A request for all partitions that also asks for the health.
+    /// A request for all partitions and the disk's health.
     pub fn request() -> DescribeLogDirsRequest {
         let request = DescribeLogDirsRequest::default().with_topics(None);
         request.with_unknown_tagged_field(HEALTH_TAG, bytes::Bytes::new())
@@ -68,7 +68,7 @@ impl DiskHealth {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    /// That of a log directory. A broker that doesn't know the tag only tells whether it is offline.
+    /// The health of a log directory. A broker that doesn't know the tag only reports whether it is offline.
     pub fn of(dir: &DescribeLogDirsResult) -> Self {
         let tagged = dir.unknown_tagged_fields.get(&HEALTH_TAG);
         tagged.and_then(|bytes| serde_json::from_slice(bytes).ok()).unwrap_or_else(|| {

@@ -1,13 +1,12 @@
-//! Kafka's error codes: what a response says when it says no, and whether asking again can help.
+//! Kafka's error codes, whether each is retriable, and the codes for this crate's errors.
 //!
-//! Source: `Errors.java` of Kafka 4.3; `protocol/tests/golden/errors.txt` holds its own listing. Called by every
-//! handler of the broker and by the client. The map from this crate's errors to codes stands here too.
+//! Source: `Errors.java` of Kafka 4.3.
 
 use std::fmt;
 
 use crate::error::{BatchError, InvalidBatch, WireError};
 
-/// A code as it stands in responses. Codes of the future are carried, and named by their number.
+/// An error code of a response. Unknown codes are preserved, and shown by their number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ErrorCode(i16);
 
@@ -193,7 +192,7 @@ impl ErrorCode {
         self.0
     }
 
-    /// Whether it says that nothing went wrong.
+    /// Whether it means success.
     pub const fn is_none(self) -> bool {
         self.0 == 0
     }
@@ -206,8 +205,8 @@ impl ErrorCode {
         if self.is_none() { Ok(()) } else { Err(self) }
     }
 
-    /// Whether the client must refresh its metadata before it asks again: the answer came from the wrong broker,
-    /// or the broker knows a newer or older cluster.
+    /// Whether the client must refresh its metadata before it retries: the request went to the wrong broker,
+    /// or the broker's metadata is newer or older.
     pub const fn stale_metadata(self) -> bool {
         matches!(
             self,

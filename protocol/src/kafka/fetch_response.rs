@@ -1,8 +1,5 @@
-//! A fetch's answer around slices of files: the bytes between the records are made here, the records stay where
-//! they are and are sent by whoever has the socket. Byte-equal to the message structs' own encoder (a test says
-//! so), which would want the records in memory.
-//!
-//! Called by the broker's fetch handler.
+//! Encodes a fetch response around file slices, which stay on disk until the socket's owner sends them. The
+//! bytes equal those of the message structs' encoder, which needs the records in memory.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -16,10 +13,10 @@ use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, ProducerId, TopicId
 const FLEXIBLE: i16 = 12;
 /// The first version that names topics by their ids.
 const TOPIC_IDS: i16 = 13;
-/// The first version that can say where the leaders are that lead instead.
+/// The first version with the endpoints of new leaders.
 const ENDPOINTS: i16 = 16;
 
-/// Records that can tell their length.
+/// Records of a known length.
 pub trait Records {
     /// Bytes.
     fn len(&self) -> usize;
@@ -35,7 +32,7 @@ impl Records for Bytes {
     }
 }
 
-/// The answer.
+/// A fetch response.
 #[derive(Debug)]
 pub struct FetchAnswer<R> {
     /// The error of the request as a whole.
@@ -44,11 +41,11 @@ pub struct FetchAnswer<R> {
     pub session_id: i32,
     /// Its topics.
     pub topics: Vec<FetchedTopic<R>>,
-    /// Where the leaders are that its partitions name (KIP-951); told from version 16 on.
+    /// The endpoints of the leaders that its partitions name (KIP-951); sent from version 16 on.
     pub endpoints: Vec<NodeEndpoint>,
 }
 
-/// A topic of the answer.
+/// A topic of the response.
 #[derive(Debug)]
 pub struct FetchedTopic<R> {
     /// Its name.
@@ -59,18 +56,18 @@ pub struct FetchedTopic<R> {
     pub partitions: Vec<FetchedPartition<R>>,
 }
 
-/// A partition of the answer.
+/// A partition of the response.
 #[derive(Debug)]
 pub struct FetchedPartition<R> {
-    /// Which.
+    /// Its id.
     pub partition: PartitionId,
     /// The partition's error.
     pub error: ErrorCode,
-    /// Consumers see nothing at or behind it.
+    /// Consumers see nothing at or after it.
     pub high_watermark: Offset,
     /// The first offset that can be read.
     pub log_start: Offset,
-    /// Where the follower's log goes another way (KIP-595).
+    /// Where the follower's log diverges (KIP-595).
     pub diverging: Option<(LeaderEpoch, Offset)>,
     /// The current leader, if it is another broker (KIP-951).
     pub leader: Option<(BrokerId, LeaderEpoch)>,
@@ -80,7 +77,7 @@ pub struct FetchedPartition<R> {
     pub records: Option<R>,
 }
 
-/// What the answer says of a partition's transactions.
+/// The transaction state of a partition in the response.
 #[derive(Clone, Debug)]
 pub struct Transactions {
     /// Every transaction before it has ended.
@@ -89,7 +86,7 @@ pub struct Transactions {
     pub aborted: Option<Vec<(ProducerId, Offset)>>,
 }
 
-/// A piece of the answer, in order.
+/// One part of the encoded response.
 #[derive(Debug)]
 pub enum Part<R> {
     /// Bytes.
@@ -98,7 +95,7 @@ pub enum Part<R> {
     Records(R),
 }
 
-/// A builder that counts what it hasn't in its buffer.
+/// A builder that also counts the bytes outside its buffer.
 struct Parts<R> {
     done: Vec<Part<R>>,
     buffer: BytesMut,
@@ -126,7 +123,7 @@ impl<R: Records> Parts<R> {
         if self.flexible { self.uvarint(count + 1) } else { self.buffer.put_u32(count) }
     }
 
-    /// A text of a flexible version.
+    /// Writes a compact string.
     fn text(&mut self, text: &str) {
         self.count(text.len());
         self.buffer.put_slice(text.as_bytes());
@@ -139,15 +136,16 @@ impl<R: Records> Parts<R> {
     }
 }
 
-/// The answer's pieces, the length prefix first.
+/// The response's parts, the length prefix first.
 ///
 /// # Panics
-/// When the answer is 2 GiB or longer: a fetch is bounded far below.
+/// If the response is 2 GiB or longer; a fetch is bounded far below that.
 pub fn encode_fetch<R: Records>(header: &RequestHeader, answer: FetchAnswer<R>) -> Vec<Part<R>> {
     encode_fetch_with_transactions(header, answer, Vec::new())
 }
 
-/// As [`encode_fetch`], with the `transactions` of the partitions in their order. Partitions beyond the list have none.
+/// As [`encode_fetch`], with the `transactions` of the partitions in their order. Partitions beyond the list
+/// have none.
 pub fn encode_fetch_with_transactions<R: Records>(
     header: &RequestHeader,
     answer: FetchAnswer<R>,
@@ -256,7 +254,7 @@ fn put_partition<R: Records>(
     }
 }
 
-/// The one tagged field of the answer itself: its length goes before it.
+/// The response's only top-level tagged field, prefixed by its length.
 fn put_endpoints<R: Records>(out: &mut Parts<R>, endpoints: &[NodeEndpoint]) {
     let before = out.buffer.split();
     out.count(endpoints.len());

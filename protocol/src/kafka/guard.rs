@@ -1,23 +1,25 @@
-//! A buffer that message structs are decoded from, and that doesn't believe lengths before it has seen the bytes.
+//! A buffer for decoding that doesn't trust a length before it has seen the bytes.
 //!
-//! The decoders reserve memory for as many elements as an array's length field announces, before the first element
-//! is read: four bytes could ask for hundreds of gigabytes, and failing to get them ends the process. A buffer
-//! can't know whether a number is an array's length, so it does this. A number that would be too much for an array
-//! is handed out smaller, and noted. If the next thing read is that many bytes, the number was the length of a
-//! string or of bytes, and the true length is served. If not, then it was an array's length, and the elements run
-//! out of bytes, as more were handed out than bytes are left and each takes one at least; or it was a plain integer
-//! of an old version, and nothing else depended on it: then the message is whole, every array's length was true,
-//! and decoding once more without the guard is safe. Versions with compact lengths never need that second pass.
+//! The decoders reserve memory for an array's announced length before they read an element, so four bytes
+//! could claim hundreds of gigabytes and abort the process. The buffer can't know whether a number is an
+//! array's length, so it caps every number that is too large for one, and looks at the next read:
 //!
-//! The number of fields read is bounded as well, as elements of two bytes on the wire take a hundred in memory.
-//! Called by `codec` alone.
+//! - If that takes as many bytes, the number was the length of a string or of bytes, and the true length is
+//!   used.
+//! - If it was an array's length, the elements run out of bytes, because the cap exceeds the bytes left and
+//!   each element takes at least one.
+//! - Otherwise it was a plain integer of a non-flexible version. Then the message decodes, every array's
+//!   length was true, and it is safe to decode again without the guard.
+//!
+//! The number of fields is bounded too, because an element of two bytes on the wire takes a hundred in
+//! memory.
 
 use bytes::{Buf, Bytes, TryGetError};
 use kafka_protocol::protocol::buf::{ByteBuf, NotEnoughBytesError};
 
 /// No array has more elements than this: the limit that Kafka 4.4 set.
 const ELEMENTS_LIMIT: usize = 1_000_000;
-/// Below this many elements an array's length is harmless even when it's a lie.
+/// Below this many elements, a false array length is harmless.
 const HARMLESS: usize = 16 * 1024;
 /// No request has more fields than this: some twenty thousand topics with fifty partitions each.
 pub(super) const REQUEST_FIELDS: usize = 4_000_000;
@@ -27,21 +29,20 @@ pub(super) const RESPONSE_FIELDS: usize = 64_000_000;
 /// The guard's finding at the end of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Every number was handed out as it is.
+    /// No number was capped.
     Exact,
-    /// Some plain integer was handed out smaller: decode again, without the guard.
+    /// A plain integer was capped: decode again without the guard.
     Altered,
-    /// The message asks for too much.
+    /// The message exceeds a limit.
     Excessive,
 }
 
-/// See the module.
 pub(super) struct GuardedBytes {
     rest: Bytes,
     flexible: bool,
     /// How many more fields may be read.
     fields_left: usize,
-    /// The number handed out last, if it was handed out smaller than the bytes say.
+    /// The last number, if it was capped.
     doubted: Option<Doubt>,
     altered: bool,
     excessive: bool,
@@ -82,7 +83,7 @@ impl GuardedBytes {
         self.rest
     }
 
-    /// To be asked once the decoder is done, whether it succeeded or not.
+    /// Call this once the decoder is done, whether it succeeded or not.
     pub(super) fn verdict(mut self) -> Verdict {
         self.settle_doubt();
         // Compact lengths can't be mistaken for integers: what was altered there was an array's length.
@@ -95,7 +96,7 @@ impl GuardedBytes {
         }
     }
 
-    /// Something else than bytes was read after a doubted number: it wasn't a length of bytes.
+    /// Something other than bytes was read after a capped number, so it wasn't a length of bytes.
     fn settle_doubt(&mut self) {
         if let Some(doubt) = self.doubted.take() {
             self.altered = true;
@@ -103,7 +104,7 @@ impl GuardedBytes {
         }
     }
 
-    /// Counts a field. Fails once there are too many, or when a lie was found out, which ends the decoder's loops.
+    /// Counts a field. Fails after too many fields or a false length, which ends the decoder's loops.
     fn count(&mut self) -> Result<(), TryGetError> {
         self.settle_doubt();
         if self.fields_left == 0 {
@@ -117,7 +118,7 @@ impl GuardedBytes {
         Ok(())
     }
 
-    /// The number to hand out for `told`, which may be a length.
+    /// The number to return for `announced`, which may be a length.
     fn doubt(&mut self, told: usize) -> usize {
         let left = self.rest.len();
         if told <= HARMLESS.max(left.min(ELEMENTS_LIMIT)) {
@@ -128,7 +129,7 @@ impl GuardedBytes {
         served
     }
 
-    /// The next byte of a number of variable length, altered where the whole number is beyond belief.
+    /// The next byte of a varint, which is capped if it is implausible.
     fn varint_byte(&mut self) -> Result<u8, TryGetError> {
         if self.varint.left == 0 {
             self.begin_varint()?;
@@ -150,7 +151,7 @@ impl GuardedBytes {
         Ok(())
     }
 
-    /// The true length behind a request for `size` bytes, if that was doubted.
+    /// The true length for a read of `size` bytes, if that was capped.
     fn true_size(&mut self, size: usize) -> usize {
         match self.doubted.take() {
             Some(doubt) if doubt.served == size => doubt.told,

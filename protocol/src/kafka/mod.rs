@@ -8,15 +8,14 @@
 //! | [`compaction`] | a replica's compaction status inside DescribeLogDirs |
 //! | [`disk_health`] | a disk's health inside DescribeLogDirs |
 //! | [`corruption`] | repairs inside Fetch, and missing offsets inside DescribeLogDirs |
-//! | `refusal` | answers to requests in versions that are not served |
-//! | `guard` | lengths that an attacker sends, told from lengths that are true, before memory is spent |
-//! | [`fetch_response`] | a fetch's answer around slices of files |
+//! | `unsupported_version` | responses to requests in unsupported versions |
+//! | `guard` | rejects false lengths before memory is reserved for them |
+//! | [`fetch_response`] | a fetch response around file slices |
 //! | [`messages`], `schema` | the message structs; those that we declare ourselves |
 //! | `error_code` | every code, its name, whether a retry can help |
 //!
-//! A request's way: `frame` → [`decode_request`] → [`Request::body`] for the type that the key names →
-//! [`encode_response`]. Messages are [`messages`]' structs, one module per message. Called by the broker's server
-//! and api, and by the client's connection.
+//! A request's path: `frame` → [`decode_request`] → [`Request::body`] for the type that the key names →
+//! [`encode_response`]. Messages are [`messages`]' structs, one module per message.
 
 pub mod api;
 mod codec;
@@ -28,8 +27,8 @@ pub mod error_code;
 pub mod fetch_response;
 mod guard;
 pub mod messages;
-mod refusal;
 mod schema;
+mod unsupported_version;
 pub mod write_txn_markers;
 
 pub use api::{Api, ApiKey, VersionRange};
@@ -40,4 +39,4 @@ pub use codec::{
 pub use error_code::ErrorCode;
 
 pub use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, StrBytes};
-pub use refusal::refuse;
+pub use unsupported_version::refuse;

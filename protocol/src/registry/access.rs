@@ -6,7 +6,7 @@
 //! /kafka-acl{,-extended}-changes/acl_changes_<n>  notifications for Kafka's brokers
 //! /config/users/<user>[/clients/<client>]         SCRAM credentials and quotas
 //! /config/{clients,ips}/<name>                    quotas
-//! /cluster/client_reports/<broker>                who would be refused (ours)
+//! /cluster/client_reports/<broker>                clients that would be rejected (ours)
 //! ```
 
 use std::fmt;
@@ -33,7 +33,8 @@ pub const PREFIXED_CHANGES: &str = "/kafka-acl-extended-changes";
 /// The parent of the brokers' client reports.
 pub const CLIENT_REPORTS: &str = "/cluster/client_reports";
 
-/// Marks a resource name that is percent-encoded because ZooKeeper doesn't take it. Kafka can't store such ACLs.
+/// Marks a resource name that is percent-encoded because ZooKeeper doesn't take it. Kafka can't store such
+/// ACLs.
 const ENCODED: &str = "%encoded%";
 
 /// The node with a pattern's ACLs.
@@ -62,7 +63,7 @@ pub fn pattern_at(path: &str) -> Option<ResourcePattern> {
     Some(ResourcePattern { resource_type, name, pattern_type })
 }
 
-/// The parent and the value of the node that tells Kafka's brokers to read a pattern's ACLs again.
+/// The parent and the value of the node that makes Kafka's brokers reload a pattern's ACLs.
 pub fn acl_notification(pattern: &ResourcePattern) -> (&'static str, String) {
     let resource_type = pattern.resource_type.word().replace('-', "_").to_uppercase();
     let path = acl_path(pattern);
@@ -132,14 +133,14 @@ impl Record for AclRecord {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClientReport {
-    /// The clients that it serves in open mode and would refuse if security were required.
+    /// The clients that it serves in open mode and would reject if security were required.
     pub refusals: Vec<Refusal>,
     /// Whether there were more of them than it keeps.
     pub is_truncated: bool,
 }
 
 impl ClientReport {
-    /// How long a refusal is reported after it was last seen.
+    /// How long a [`Refusal`] is reported after it was last seen.
     pub const REFUSALS_KEPT_MS: i64 = 60 * 60 * 1000;
 }
 
@@ -147,7 +148,7 @@ impl Record for ClientReport {
     const WHAT: &'static str = "a client report";
 }
 
-/// A client that would be refused.
+/// A client that would be rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
     /// Its principal.

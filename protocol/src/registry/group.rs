@@ -1,7 +1,7 @@
-//! A consumer group's records in the registry: the mark that says how it is run, its offsets, its consumers.
+//! A consumer group's records in the registry: how it is coordinated, its offsets and its consumers.
 //!
-//! A group is run by a broker, for Kafka's clients, or by its own members straight on the registry (the 2011
-//! algorithm). The first comer marks the group's node; the other kind is refused.
+//! A group is coordinated by a broker, for Kafka's clients, or by its own members directly on the registry
+//! (the 2011 algorithm). The first to join sets the kind in the group's node, and the other kind is rejected.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::record::Record;
 use super::transaction::{Outcome, TransactionRecord, TransactionState};
 use crate::ids::{LeaderEpoch, Offset, ProducerId, Timestamp, TopicId, TransactionalId};
 
-/// The party that runs a group.
+/// Who coordinates a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RunBy {
@@ -25,12 +25,12 @@ pub enum RunBy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupMark {
     version: i32,
-    /// The party that runs it.
+    /// Who coordinates it.
     pub run_by: RunBy,
 }
 
 impl GroupMark {
-    /// A mark.
+    /// The record of a group of this kind.
     pub const fn new(run_by: RunBy) -> Self {
         Self { version: 1, run_by }
     }
@@ -83,7 +83,8 @@ pub struct TransactionKey {
 }
 
 impl TransactionKey {
-    /// What to do with this transaction's pending offsets, by a record that was read after them; `None` while it is ongoing.
+    /// What to do with this transaction's pending offsets, by a record that was read after them; `None` while
+    /// it is ongoing.
     pub fn resolve(self, record: Option<&TransactionRecord>) -> Option<Outcome> {
         match record
             .filter(|record| record.number == self.number)
@@ -138,7 +139,7 @@ impl OffsetRecord {
         self.topic_id.as_ref().is_none_or(|id| *id == topic.to_string())
     }
 
-    /// Whether it says the same, whenever it was committed.
+    /// Whether the two are equal apart from their commit times.
     pub fn says_the_same(&self, other: &Self) -> bool {
         let said = |record: &Self| {
             (record.offset, record.leader_epoch, record.metadata.clone(), record.topic_id.clone())
@@ -183,7 +184,8 @@ impl OffsetRecord {
         record
     }
 
-    /// The record after a transaction has ended; `None` if nothing is left. A commit supersedes the offsets that arrived before its own.
+    /// The record after a transaction has ended; `None` if nothing is left. A commit supersedes the offsets
+    /// that arrived before its own.
     pub fn end_transaction(mut self, key: TransactionKey, outcome: Outcome) -> Option<Self> {
         if let Some(at) = self.pending.iter().position(|one| one.key == key) {
             let ended = self.pending.remove(at);

@@ -1,5 +1,5 @@
-//! The nodes in which brokers and consumers keep what they share: paths and values as Kafka 0.8 to 3.9 kept them in
-//! ZooKeeper, so that its tools can read ours.
+//! The nodes in which brokers and consumers keep what they share: paths and values as Kafka 0.8 to 3.9 kept
+//! them in ZooKeeper, so that its tools can read ours.
 //!
 //! | file | job |
 //! |---|---|
@@ -9,8 +9,6 @@
 //! | [`access`] | paths and values of ACLs, users and quotas |
 //! | [`group`] | values of consumer groups |
 //! | [`transaction`] | the value of a transactional id |
-//!
-//! Called by the client's registry.
 
 pub mod access;
 pub mod endpoints;

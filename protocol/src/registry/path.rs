@@ -12,7 +12,7 @@
 //! /config/{topics,brokers}/<name>, /config/changes/config_change_<n>
 //! /admin/delete_topics/<topic>
 //! /latest_producer_id_block
-//! /consumers/<group>                                          who runs a group; what a broker-run one is
+//! /consumers/<group>                                          who coordinates a group; a broker-run group's state
 //! /consumers/<group>/ids/<member>                             a member; ephemeral where members run the group
 //! /consumers/<group>/owners/<topic>/<p>                       who holds a partition; ephemeral likewise
 //! /consumers/<group>/offsets/<topic>/<p>                      what was committed
@@ -27,9 +27,9 @@ use crate::ids::{BrokerId, GroupId, MemberId, PartitionId, TopicId, TopicName, T
 pub const BROKER_IDS: &str = "/brokers/ids";
 /// Topics.
 pub const TOPICS: &str = "/brokers/topics";
-/// How often each broker has registered: the one node among the brokers' that Kafka has not.
+/// How often each broker has registered. Kafka has no such node.
 pub const BROKER_LIVES: &str = "/brokers/lives";
-/// Broker ids come of its version.
+/// Its version generates broker ids.
 pub const SEQID: &str = "/brokers/seqid";
 /// The node that names the controller.
 pub const CONTROLLER: &str = "/controller";
@@ -45,7 +45,7 @@ pub const BROKER_CONFIGS: &str = "/config/brokers";
 pub const CLIENT_METRICS_CONFIGS: &str = "/config/client-metrics";
 /// Where changes of configs are announced.
 pub const CONFIG_CHANGES: &str = "/config/changes";
-/// Topics that are to go.
+/// Topics that are marked for deletion.
 pub const DELETE_TOPICS: &str = "/admin/delete_topics";
 /// Which producer ids are given out.
 pub const PRODUCER_IDS: &str = "/latest_producer_id_block";
@@ -92,7 +92,8 @@ pub fn topic(topic: &TopicName) -> String {
     format!("{TOPICS}/{topic}")
 }
 
-/// A node that lives exactly as long as this topic. Node versions start over with the next topic of the same name.
+/// A node that lives exactly as long as this topic. Node versions start over with the next topic of the same
+/// name.
 pub fn identity(topic: &TopicName, id: TopicId) -> String {
     format!("{TOPICS}/{topic}/{id}")
 }
@@ -135,7 +136,7 @@ pub fn client_metrics_of(name: &str) -> Option<String> {
     decoded(name)
 }
 
-/// A topic that is to go.
+/// A topic's deletion marker.
 pub fn deletion(topic: &TopicName) -> String {
     format!("{DELETE_TOPICS}/{topic}")
 }
@@ -211,7 +212,8 @@ pub fn offset(id: &GroupId, topic: &TopicName, partition: PartitionId) -> String
     format!("{}/offsets/{topic}/{partition}", group(id))
 }
 
-/// The bucket of a transactional id, `00` to `ff`. Buckets keep child lists short, and are the unit that brokers share out.
+/// The bucket of a transactional id, `00` to `ff`. Buckets keep child lists short, and are the unit that
+/// brokers share out.
 pub fn transaction_bucket(id: &TransactionalId) -> String {
     format!("{:02x}", crc_fast::crc32_iscsi(id.as_str().as_bytes()) & 0xff)
 }
@@ -246,13 +248,13 @@ pub enum Subject {
     BrokerConfigs,
     /// The controller's identity.
     Controller,
-    /// Topics that are to go.
+    /// Topics that are marked for deletion.
     Deletions,
     /// Nothing that a broker's view holds.
     Other,
 }
 
-/// Tells what a path is about.
+/// Classifies a changed path.
 pub fn subject(path: &str) -> Subject {
     let parts: Vec<&str> = path.trim_start_matches('/').split('/').collect();
     match parts.as_slice() {

@@ -1,4 +1,5 @@
-//! Every node's value as JSON, with the fields and versions of Kafka 3.9. Fields that we don't know are ignored.
+//! Every node's value as JSON, with the fields and versions of Kafka 3.9. Fields that we don't know are
+//! ignored.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use thiserror::Error;
 use super::endpoints::{Endpoint, Endpoints, REPLICATION};
 use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
-/// A node's bytes that aren't what they should be.
+/// A node's value that can't be decoded.
 #[derive(Debug, Error)]
 #[error("{what}: {reason}")]
 pub struct RecordError {
@@ -62,7 +63,7 @@ pub struct BrokerRecord {
     pub rack: Option<String>,
     #[serde(default)]
     features: BTreeMap<String, serde_json::Value>,
-    /// The lives of which its data directory holds everything, this one last (ours).
+    /// The incarnations whose data its data directory holds completely, this one last (ours).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lives: Vec<String>,
     /// Ours, as [`Endpoints::inter_broker`].
@@ -104,7 +105,7 @@ impl BrokerRecord {
         }
     }
 
-    /// The same broker, with the lives of which its data directory holds everything.
+    /// The same broker, with the incarnations whose data its data directory holds completely.
     pub fn with_lives(mut self, lives: &[String]) -> Self {
         self.lives = lives.to_vec();
         self
@@ -183,7 +184,7 @@ impl Record for BrokerRecord {
     }
 }
 
-/// The last life of a broker, whether it lasts or not. A node without data is that of a life without a name.
+/// A broker's latest incarnation, live or not. A node without data stands for an unnamed one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LifeRecord {
     version: i32,
@@ -192,7 +193,7 @@ pub struct LifeRecord {
 }
 
 impl LifeRecord {
-    /// The life of that name.
+    /// The record of the incarnation with that name.
     pub const fn new(life: String) -> Self {
         Self { version: 1, life }
     }
@@ -245,12 +246,12 @@ pub struct PartitionState {
     pub leader: BrokerId,
     /// In which epoch.
     pub leader_epoch: LeaderEpoch,
-    /// Which controller said so.
+    /// The epoch of the controller that wrote it.
     pub controller_epoch: i32,
     /// The replicas in sync.
     pub isr: Vec<BrokerId>,
-    /// Replicas that have everything too, in a data directory that isn't there: who they are, and the life that it was
-    /// used in last (ours). Empty as long as anybody leads.
+    /// Replicas that are also complete, but in a missing data directory, each with the last incarnation that
+    /// used it (ours). Empty while there is a leader.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub awaited: BTreeMap<BrokerId, String>,
     /// The eligible leader replicas (ours).
@@ -258,8 +259,8 @@ pub struct PartitionState {
     pub elr: Elr,
 }
 
-/// The eligible leader replicas (KIP-966): outside the ISR, but with every committed record, because the high watermark
-/// stands still while there are any.
+/// The eligible leader replicas (KIP-966): outside the ISR, but with every committed record, because the high
+/// watermark stands still while there are any.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Elr {
     /// Their brokers, in ascending order.

@@ -208,9 +208,10 @@ pub struct TransactionRecord {
     pub timed_out: bool,
     /// How long a transaction may stay ongoing.
     pub timeout_ms: i32,
-    /// The number of the latest transaction. It tells transactions of one epoch apart.
+    /// The number of the latest transaction. It distinguishes transactions of one epoch.
     pub number: i32,
-    /// The number from which on all decisions were commits; `None` if the last one was an abort, or is not known.
+    /// The number from which on all decisions were commits; `None` if the last one was an abort, or is not
+    /// known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commits_since: Option<i32>,
     /// The state of that transaction.

@@ -41,7 +41,7 @@ pub mod op {
     pub const CHECK: i32 = 13;
     /// Several writes, all or nothing.
     pub const MULTI: i32 = 14;
-    /// As create, answering with a stat too.
+    /// As create, and returns a stat too.
     pub const CREATE2: i32 = 15;
     /// Change the ensemble's members.
     pub const RECONFIG: i32 = 16;
@@ -106,9 +106,9 @@ codes! {
     SYSTEM_ERROR = -1;
     /// The code of a multi's parts after the one that failed.
     RUNTIME_INCONSISTENCY = -2;
-    /// The connection broke; clients make it up themselves.
+    /// The connection broke; only clients generate this code.
     CONNECTION_LOSS = -4;
-    /// The request's bytes make no sense.
+    /// The request can't be decoded.
     MARSHALLING_ERROR = -5;
     /// The operation isn't served.
     UNIMPLEMENTED = -6;
@@ -126,7 +126,7 @@ codes! {
     NO_NODE = -101;
     /// The ACL forbids it.
     NO_AUTH = -102;
-    /// The node's version is another.
+    /// The node has another version.
     BAD_VERSION = -103;
     /// An ephemeral node can't have children.
     NO_CHILDREN_FOR_EPHEMERALS = -108;
@@ -136,11 +136,11 @@ codes! {
     NOT_EMPTY = -111;
     /// The session has expired.
     SESSION_EXPIRED = -112;
-    /// The client's own complaint about its callback.
+    /// The client's callback is invalid.
     INVALID_CALLBACK = -113;
-    /// An ACL that can't be.
+    /// The ACL is invalid.
     INVALID_ACL = -114;
-    /// The credentials were refused; the connection closes.
+    /// The credentials were rejected; the connection closes.
     AUTH_FAILED = -115;
     /// The session has moved to another server.
     SESSION_MOVED = -118;
@@ -154,11 +154,11 @@ codes! {
     REQUEST_TIMEOUT = -122;
     /// Changes of the configuration are switched off.
     RECONFIG_DISABLED = -123;
-    /// The server wants SASL.
+    /// The server requires SASL.
     SESSION_CLOSED_REQUIRE_SASL_AUTH = -124;
     /// A hard quota would be exceeded.
     QUOTA_EXCEEDED = -125;
-    /// The server has too much to do.
+    /// The server is overloaded.
     THROTTLED_OP = -127;
 }
 

@@ -1,16 +1,15 @@
-//! Jute, ZooKeeper's serialisation: big-endian integers, buffers and strings behind a length (-1 is null),
-//! vectors behind a count (-1 is null).
+//! Jute, ZooKeeper's serialisation: big-endian integers, buffers and strings after a length, and vectors
+//! after a count. A length or count of -1 is null.
 //!
-//! Source: ZooKeeper's `jute` (`BinaryInputArchive`, `BinaryOutputArchive`) and `zookeeper.jute`. Called by
-//! `request` and `reply`. A count is believed only as far as bytes are there for it, so that a short frame can't
-//! ask for memory.
+//! Source: ZooKeeper's `jute` (`BinaryInputArchive`, `BinaryOutputArchive`) and `zookeeper.jute`. A count is
+//! checked against the remaining bytes, so that a short frame can't reserve much memory.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::stat::{Acl, Id, Stat};
 use crate::ids::{SessionId, Zxid};
 
-/// Why bytes are no record.
+/// Why a record can't be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JuteError {
     /// The bytes end too early.
@@ -19,19 +18,19 @@ pub enum JuteError {
         /// How many more bytes the field at hand needs.
         missing: usize,
     },
-    /// A length or a count that can't be.
+    /// An invalid length or count.
     #[error("a length of {length} can't be")]
     Length {
         /// As it was announced.
         length: i32,
     },
-    /// A part of a multi that may not stand there.
+    /// An operation that is not allowed in this multi.
     #[error("operation {op} may not stand in this multi")]
     Part {
         /// The part's operation code.
         op: i32,
     },
-    /// An operation without a number of ours.
+    /// An unknown operation.
     #[error("there is no operation {op}")]
     UnknownOperation {
         /// The code in the header.
@@ -92,14 +91,14 @@ impl Reader {
         Ok(Some(self.bytes.split_to(count)))
     }
 
-    /// A string that may be null. Invalid UTF-8 becomes a replacement character, as in Java; no valid path contains
-    /// one.
+    /// A string that may be null. Invalid UTF-8 becomes a replacement character, as in Java; no valid path
+    /// contains one.
     pub fn nullable_string(&mut self) -> Result<Option<String>, JuteError> {
         let bytes = self.buffer()?;
         Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
     }
 
-    /// A string that has to be there: where ZooKeeper stumbles over a null one.
+    /// A string that must not be null, where ZooKeeper fails on a null one.
     pub fn present_string(&mut self) -> Result<String, JuteError> {
         self.nullable_string()?.ok_or(JuteError::Length { length: -1 })
     }
@@ -161,7 +160,7 @@ pub struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// A writer behind what `out` holds already.
+    /// A writer that appends to `out`.
     pub const fn new(out: &'a mut BytesMut) -> Self {
         Self { out }
     }

@@ -8,8 +8,6 @@
 //! | [`jute`] | integers, buffers, strings and vectors, read with checks and written |
 //! | [`request`] | the connect request and every operation's body |
 //! | [`reply`] | the connect response, every reply's body, notifications |
-//!
-//! Called by the coordinator's server and tree.
 
 pub mod broker_session;
 pub mod code;
@@ -26,6 +24,6 @@ pub use request::{
 };
 pub use stat::{Acl, EventType, Id, Stat, WatchEvent, perms};
 
-/// A secured coordinator's answer to a four-letter word other than `ruok` and `isro`.
+/// A secured coordinator's response to a four-letter word other than `ruok` and `isro`.
 pub const WORD_REFUSED: &str =
     "This server requires TLS and a login. Its commands are on its HTTP port, under /commands/.\n";

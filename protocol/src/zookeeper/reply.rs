@@ -1,7 +1,7 @@
-//! The server's frames: the connect response, replies behind a header of xid, zxid and error, and notifications.
+//! The server's frames: the connect response, replies after a header of xid, zxid and error, and
+//! notifications.
 //!
-//! Source: `zookeeper.jute` of ZooKeeper 3.9 and `MultiResponse`. Called by the coordinator's connections, which
-//! append whole frames to a connection's outbox.
+//! Source: `zookeeper.jute` of ZooKeeper 3.9 and `MultiResponse`.
 
 use bytes::{Bytes, BytesMut};
 
@@ -14,23 +14,23 @@ use crate::ids::{SessionId, Zxid};
 /// `SyncConnected`, the one state that a notification of ours carries.
 const STATE_SYNC_CONNECTED: i32 = 3;
 
-/// The answer to a connection's first frame.
+/// The response to a connection's first frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectResponse {
     /// Always 0 so far.
     pub protocol_version: i32,
-    /// The time-out that was settled on, in milliseconds; 0 says that the session is no more.
+    /// The negotiated timeout in milliseconds; 0 if the session has expired.
     pub timeout_ms: i32,
-    /// The session; 0 when it is no more.
+    /// The session; 0 if it has expired.
     pub session: SessionId,
     /// The password with which the client resumes the session.
     pub password: [u8; 16],
-    /// Present exactly if the request said something about it.
+    /// Present only if the request had the field.
     pub read_only: Option<bool>,
 }
 
 impl ConnectResponse {
-    /// The answer to a session that is no more, or whose password is another.
+    /// The response for an expired session or a wrong password.
     pub const fn refused(read_only: Option<bool>) -> Self {
         Self { protocol_version: 0, timeout_ms: 0, session: SessionId::new(0), password: [0; 16], read_only }
     }
@@ -71,7 +71,7 @@ pub struct ReplyHeader {
     pub xid: i32,
     /// A write's own, or the newest that a read has seen.
     pub zxid: Zxid,
-    /// A body follows 0 alone.
+    /// A body follows only if this is 0.
     pub error: ErrorCode,
 }
 

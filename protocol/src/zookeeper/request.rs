@@ -1,7 +1,7 @@
-//! The clients' frames: the connect request, and every operation behind a header of xid and type.
+//! The clients' frames: the connect request, and every operation after a header of xid and type.
 //!
-//! Source: `zookeeper.jute` of ZooKeeper 3.9 and `Request`/`MultiOperationRecord`. Called by the coordinator's
-//! connections. A malformed body leaves the header readable, so that it can be answered with -5.
+//! Source: `zookeeper.jute` of ZooKeeper 3.9 and `Request`/`MultiOperationRecord`. A malformed body leaves
+//! the header readable, so that the reply can be `MARSHALLING_ERROR`.
 
 use bytes::{Bytes, BytesMut};
 
@@ -15,15 +15,15 @@ use crate::ids::{SessionId, Zxid};
 pub struct ConnectRequest {
     /// Always 0 so far.
     pub protocol_version: i32,
-    /// The newest zxid that the client has seen; a server behind it may not serve it.
+    /// The newest zxid that the client has seen. A server with an older one must not serve it.
     pub last_zxid_seen: Zxid,
-    /// The session's time-out that it wishes for, in milliseconds.
+    /// The requested session timeout in milliseconds.
     pub timeout_ms: i32,
-    /// The session to take up again, or 0.
+    /// The session to resume, or 0.
     pub session: SessionId,
     /// That session's password; may be empty.
     pub password: Bytes,
-    /// Whether a server without a leader will do; old clients don't say.
+    /// Whether a read-only server is acceptable; old clients omit it.
     pub read_only: Option<bool>,
 }
 
@@ -57,11 +57,11 @@ impl ConnectRequest {
 
 /// The shortest session that a ZooKeeper gives by default, in milliseconds: two of its ticks.
 pub const USUAL_SESSION_MIN_MS: i32 = 4000;
-/// The last digit of a shorter time-out that is meant.
+/// The last digit that marks a short timeout as intended.
 const MEANT: i32 = 1;
 
-/// The time-out to ask for by somebody who wants it as short as this. Clients that were written for ZooKeeper ask for a
-/// second, and never notice that they get four; a last digit of 1 tells those who do from them.
+/// The timeout to request in order to really get one this short. Clients written for ZooKeeper request a
+/// second and never notice that they get four, so a last digit of 1 marks the short timeout as intended.
 pub const fn meant_session_ms(timeout_ms: i32) -> i32 {
     match timeout_ms {
         1..USUAL_SESSION_MIN_MS => timeout_ms / 10 * 10 + MEANT,
@@ -69,7 +69,7 @@ pub const fn meant_session_ms(timeout_ms: i32) -> i32 {
     }
 }
 
-/// Whether whoever asks for this time-out wants it no longer.
+/// Whether this timeout is marked as intended, and must not be raised.
 pub const fn is_meant_session_ms(timeout_ms: i32) -> bool {
     timeout_ms >= USUAL_SESSION_MIN_MS || timeout_ms % 10 == MEANT
 }
@@ -103,7 +103,7 @@ pub struct Create {
 /// Body of setWatches and setWatches2.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SetWatches {
-    /// The newest zxid that the client had seen: changes behind it are told now.
+    /// The newest zxid that the client had seen. Later changes trigger the watches at once.
     pub relative_zxid: Zxid,
     /// Watches on data.
     pub data: Vec<String>,

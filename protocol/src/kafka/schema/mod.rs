@@ -13,8 +13,8 @@ pub mod write_txn_markers_response;
 /// name / setter: Type = default, versions, tag: N, ignorable: true;
 /// ```
 ///
-/// where the default, the tag and `ignorable` are optional. Encoding fails if a field differs from its default
-/// in a version that lacks it, unless it is ignorable.
+/// where the default, the tag and `ignorable` are optional. Encoding fails if a field differs from its
+/// default in a version that lacks it, unless it is ignorable.
 macro_rules! message {
     (
         versions $min:literal..=$max:literal, flexible $flexible:literal..;

@@ -1,10 +1,10 @@
-//! Answers to requests in versions that are not served. Most such requests end the connection, as in Kafka; two
-//! have an answer that their clients wait for.
+//! Responses to requests in unsupported versions. Most such requests close the connection, as in Kafka, but
+//! two keys get a response.
 //!
-//! *ApiVersions*: a client asks in its newest version and learns from the refusal, always in version 0, what to ask
-//! instead (KIP-511). *Produce* below 3: advertised for the sake of old librdkafka, which then sends version 2 to
-//! nobody; a client that does send it carries message formats 0 or 1 and is told that per partition. Called by the
-//! broker's connection when `decode_request` fails.
+//! - ApiVersions: a client sends its newest version, and learns from the error, always in version 0, which
+//!   one to use instead (KIP-511).
+//! - Produce below 3: advertised for old librdkafka, which never sends it. A client that does uses message
+//!   format 0 or 1, and gets an error per partition.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -13,11 +13,11 @@ use super::codec::end_frame;
 use super::error_code::ErrorCode;
 use crate::error::WireError;
 
-/// More topics or partitions than this are no honest Produce of an old client.
+/// The most topics or partitions in a plausible Produce of an old client.
 const ENTRIES_LIMIT: i32 = 100_000;
 
-/// The frame to answer the request in `frame` with, which `decode_request` refused with `error`; `None` when the
-/// connection is to be closed instead.
+/// The response to the request in `frame`, which `decode_request` rejected with `error`; `None` if the
+/// connection must be closed instead.
 pub fn refuse(frame: &Bytes, error: &WireError) -> Option<Bytes> {
     let WireError::UnsupportedVersion { key, version, correlation_id } = *error else { return None };
     if key == ApiKey::ApiVersions as i16 {
@@ -49,7 +49,7 @@ fn refuse_produce(frame: &Bytes, version: i16, correlation_id: i32) -> Option<By
     request.try_advance(8)?;
     request.take_text()?;
     let acks = request.try_get_i16().ok()?;
-    // Nobody waits for an answer to acks=0: what is left is to close the connection.
+    // With acks=0 there is no response, so only closing the connection reports the error.
     if acks == 0 {
         return None;
     }
