@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::{self, MetadataRequest};
-use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
+use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
 use loggos_trust::client::Security;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -22,6 +22,7 @@ use crate::config::ClusterConfig;
 use crate::connection::Connection;
 use crate::error::ClientError;
 use crate::metadata::LeaderHint;
+use crate::wire::{check, wire_name};
 
 pub use crate::metadata::{Metadata, Node, PartitionMetadata, TopicMetadata};
 
@@ -298,9 +299,7 @@ impl Cluster {
             .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
             .with_allow_auto_topic_creation(may_create);
         let response = self.ask_any(&request, None).await?;
-        ErrorCode::new(response.error_code)
-            .ok()
-            .map_err(|code| ClientError::refused("asking for metadata", code))?;
+        check(response.error_code, "fetching metadata")?;
         if is_withheld(&response) {
             return Err(ClientError::login_required(&self.inner.config.bootstrap.join(",")));
         }
@@ -507,13 +506,4 @@ fn is_withheld(response: &messages::MetadataResponse) -> bool {
     response.cluster_id.is_none()
         && response.controller_id.0 < 0
         && response.topics.iter().all(|topic| topic.error_code == denied)
-}
-
-/// A topic's name as the message structs carry it.
-pub(crate) fn wire_name(topic: &TopicName) -> messages::TopicName {
-    messages::TopicName::from(wire_text(topic.as_str()))
-}
-
-pub(crate) fn wire_text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }

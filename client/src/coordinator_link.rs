@@ -4,21 +4,55 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::ids::{BrokerId, GroupId, TransactionalId};
-use loggos_protocol::kafka::messages::FindCoordinatorRequest;
+use loggos_protocol::kafka::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
 
-use crate::cluster::{Cluster, Lane, wire_text};
+use crate::cluster::{Cluster, Lane};
 use crate::connection::Connection;
 use crate::error::ClientError;
 use crate::metadata::Metadata;
+use crate::wire::{check, wire_text};
 
-/// The version of FindCoordinator that asks with a list, and gives a message.
-const FIND_VERSION: i16 = 4;
+/// The first version of FindCoordinator with a list of keys.
+pub const BATCHED_VERSION: i16 = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Key {
     Group(GroupId),
     Transaction(TransactionalId),
+}
+
+impl Key {
+    fn parts(&self) -> (i8, &'static str, &str) {
+        match self {
+            Self::Group(group) => (0, "group", group.as_str()),
+            Self::Transaction(id) => (1, "transactional id", id.as_str()),
+        }
+    }
+
+    pub fn request(&self, is_batched: bool) -> FindCoordinatorRequest {
+        let (key_type, _, name) = self.parts();
+        let request = FindCoordinatorRequest::default().with_key_type(key_type);
+        match is_batched {
+            true => request.with_coordinator_keys(vec![wire_text(name)]),
+            false => request.with_key(wire_text(name)),
+        }
+    }
+
+    pub fn coordinator(
+        &self,
+        response: &FindCoordinatorResponse,
+        is_batched: bool,
+    ) -> Result<BrokerId, ClientError> {
+        let (code, id) = match response.coordinators.first() {
+            Some(found) => (found.error_code, found.node_id),
+            None if is_batched => (ErrorCode::COORDINATOR_NOT_AVAILABLE.raw(), response.node_id),
+            None => (response.error_code, response.node_id),
+        };
+        let (_, kind, name) = self.parts();
+        check(code, format_args!("finding the coordinator of {kind} '{name}'"))?;
+        Ok(BrokerId::new(id.0))
+    }
 }
 
 #[derive(Debug)]
@@ -54,7 +88,10 @@ impl CoordinatorLink {
     async fn connection(&mut self, cluster: &Cluster) -> Result<Arc<Connection>, ClientError> {
         let broker = match self.known {
             Some(broker) => broker,
-            None => self.find(cluster).await?,
+            None => {
+                let response = cluster.ask_any(&self.key.request(true), Some(BATCHED_VERSION)).await?;
+                self.key.coordinator(&response, true)?
+            }
         };
         if !cluster.known().brokers.contains_key(&broker) {
             cluster.refresh(&[]).await?;
@@ -62,21 +99,5 @@ impl CoordinatorLink {
         let connection = cluster.connection(broker, Lane::Control).await?;
         self.known = Some(broker);
         Ok(connection)
-    }
-
-    async fn find(&self, cluster: &Cluster) -> Result<BrokerId, ClientError> {
-        let (key_type, kind, name) = match &self.key {
-            Key::Group(group) => (0, "group", group.as_str()),
-            Key::Transaction(id) => (1, "transactional id", id.as_str()),
-        };
-        let request = FindCoordinatorRequest::default()
-            .with_key_type(key_type)
-            .with_coordinator_keys(vec![wire_text(name)]);
-        let response = cluster.ask_any(&request, Some(FIND_VERSION)).await?;
-        let refused = |code| ClientError::refused(format!("finding the broker of {kind} '{name}'"), code);
-        let found =
-            response.coordinators.first().ok_or_else(|| refused(ErrorCode::COORDINATOR_NOT_AVAILABLE))?;
-        ErrorCode::new(found.error_code).ok().map_err(refused)?;
-        Ok(BrokerId::new(found.node_id.0))
     }
 }

@@ -1,29 +1,42 @@
-//! Consumer groups, as an administrator handles them: what there is, who holds what, where it stands, and where it is
-//! to go on. The half of [`Admin`] that talks to the groups' own brokers. Called by the tools.
+//! Administration of consumer groups: listing, describing and deleting them, and their committed offsets.
 
 use std::collections::BTreeMap;
+use std::slice::from_ref;
 
-use loggos_protocol::ids::{BrokerId, GroupId, LeaderEpoch, Offset, PartitionId, TopicName, TopicPartition};
+use loggos_protocol::ids::{BrokerId, GroupId, Offset, TopicPartition};
 use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::messages::consumer_group_describe_response::DescribedGroup as DescribedConsumerGroup;
 use loggos_protocol::kafka::messages::describe_groups_response::DescribedGroup;
+use loggos_protocol::kafka::messages::leave_group_request::MemberIdentity;
 use loggos_protocol::kafka::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use loggos_protocol::kafka::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use loggos_protocol::kafka::messages::{
-    self, ConsumerGroupDescribeRequest, DeleteGroupsRequest, DescribeGroupsRequest, ListGroupsRequest,
-    OffsetCommitRequest, OffsetFetchRequest,
+    self, ConsumerGroupDescribeRequest, DeleteGroupsRequest, DescribeGroupsRequest, LeaveGroupRequest,
+    ListGroupsRequest, OffsetCommitRequest, OffsetFetchRequest,
 };
 use loggos_protocol::kafka::{ApiKey, ErrorCode, StrBytes};
 
-use crate::admin::Admin;
-use crate::admin::CoordinatorKey::Group;
-use crate::cluster::{Lane, wire_name, wire_text};
+use crate::admin::{Admin, BrokerAdmin, Results, only};
+use crate::coordinator_link::Key;
 use crate::error::ClientError;
+use crate::wire::{by_topic, check, partition_of, wire_text};
 
-/// The first version of OffsetFetch that asks for many at once.
-const MANY: i16 = 8;
+/// The first version of OffsetFetch with a list of groups.
+const BATCHED_VERSION: i16 = 8;
+
+/// A committed offset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OffsetAndMetadata {
+    /// The next offset to consume.
+    pub offset: Offset,
+    /// What the committer stored with it.
+    pub metadata: String,
+}
+
+/// A group's committed offsets.
+pub type CommittedOffsets = BTreeMap<TopicPartition, OffsetAndMetadata>;
 
 /// A group in a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,19 +87,9 @@ impl Admin {
     /// # Errors
     /// `Refused`, `Unreachable`.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>, ClientError> {
-        let timeout = self.cluster().config().request_timeout;
-        let metadata = self.cluster().refresh_all().await?;
         let mut found = BTreeMap::new();
-        for broker in metadata.brokers.keys() {
-            let connection = self.cluster().connection(*broker, Lane::Control).await?;
-            let response = connection.call(&ListGroupsRequest::default(), timeout).await?;
-            let code = ErrorCode::new(response.error_code);
-            code.ok().map_err(|code| ClientError::refused("listing groups", code))?;
-            for group in response.groups {
-                let id = GroupId::new(group.group_id.0.as_str());
-                let (kind, state) = (group.group_type.to_string(), group.group_state.to_string());
-                found.insert(id.clone(), GroupListing { id, kind, state });
-            }
+        for listed in self.each_broker(BrokerAdmin::list_groups).await?.into_values() {
+            found.extend(listed?.into_iter().map(|(listing, _)| (listing.id.clone(), listing)));
         }
         Ok(found.into_values().collect())
     }
@@ -96,44 +99,20 @@ impl Admin {
     /// # Errors
     /// `Refused` with `GROUP_ID_NOT_FOUND`.
     pub async fn describe_group(&self, group: &GroupId) -> Result<GroupDescription, ClientError> {
-        let what = format!("describing group '{group}'");
-        let name = messages::GroupId(wire_text(group.as_str()));
-        let newer = self.cluster().any().await?.version_of(ApiKey::ConsumerGroupDescribe).is_some();
-        if newer {
-            let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![name.clone()]);
-            let code = |response: &messages::ConsumerGroupDescribeResponse| {
-                response
-                    .groups
-                    .first()
-                    .map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |group| group.error_code)
-            };
-            match self.ask_coordinator(Group(group), &what, &request, code).await {
-                Ok((broker, response)) => {
-                    let described = response.groups.into_iter().next();
-                    return described
-                        .map(|described| of_consumer(group, broker, described))
-                        .ok_or_else(|| ClientError::refused(what, ErrorCode::UNKNOWN_SERVER_ERROR));
-                }
-                // A broker that knows the request may have the protocol switched off: it has classic groups alone.
-                Err(error)
-                    if matches!(
-                        error.code(),
-                        Some(ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::UNSUPPORTED_VERSION)
-                    ) => {}
-                Err(error) => return Err(error),
+        let (key, ids, what) = (Key::Group(group.clone()), from_ref(group), "describing a group");
+        if self.cluster().any().await?.version_of(ApiKey::ConsumerGroupDescribe).is_some() {
+            let describe =
+                |broker| async move { only(BrokerAdmin::describe_consumer_groups(broker, ids).await?, what) };
+            match self.on_coordinator(key.clone(), describe).await {
+                Err(error) if is_other_kind(&error) => {}
+                result => return result,
             }
         }
-        let request = DescribeGroupsRequest::default().with_groups(vec![name]);
-        let code = |response: &messages::DescribeGroupsResponse| {
-            response.groups.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |group| group.error_code)
-        };
-        let (broker, response) = self.ask_coordinator(Group(group), &what, &request, code).await?;
-        match response.groups.into_iter().next() {
-            Some(described) if described.group_state.as_str() != "Dead" => {
-                Ok(of_classic(group, broker, described))
-            }
-            _ => Err(ClientError::refused(what, ErrorCode::GROUP_ID_NOT_FOUND)),
-        }
+        self.on_coordinator(
+            key,
+            |broker| async move { only(broker.describe_classic_groups(ids).await?, what) },
+        )
+        .await
     }
 
     /// Where a group is to go on reading, as far as it has said.
@@ -145,27 +124,12 @@ impl Admin {
         group: &GroupId,
     ) -> Result<BTreeMap<TopicPartition, Offset>, ClientError> {
         let what = format!("fetching the offsets of group '{group}'");
-        let version = self.cluster().any().await?.version_of(ApiKey::OffsetFetch);
-        if version.is_none_or(|version| version < MANY) {
+        if self.cluster().any().await?.version_of(ApiKey::OffsetFetch) < Some(BATCHED_VERSION) {
             return Err(ClientError::refused(what, ErrorCode::UNSUPPORTED_VERSION));
         }
-        let asked = OffsetFetchRequestGroup::default()
-            .with_group_id(messages::GroupId(wire_text(group.as_str())))
-            .with_topics(None);
-        let request = OffsetFetchRequest::default().with_groups(vec![asked]);
-        let code = |response: &messages::OffsetFetchResponse| {
-            response.groups.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |group| group.error_code)
-        };
-        let (_, response) = self.ask_coordinator(Group(group), &what, &request, code).await?;
-        let mut found = BTreeMap::new();
-        for topic in response.groups.into_iter().flat_map(|group| group.topics) {
-            let name = TopicName::new(topic.name.0.as_str());
-            for partition in topic.partitions.iter().filter(|partition| partition.committed_offset >= 0) {
-                let place = TopicPartition::new(name.clone(), PartitionId::new(partition.partition_index));
-                found.insert(place, Offset::new(partition.committed_offset));
-            }
-        }
-        Ok(found)
+        let offsets =
+            self.on_coordinator(Key::Group(group.clone()), |broker| broker.group_offsets(group)).await?;
+        Ok(offsets.into_iter().map(|(partition, committed)| (partition, committed.offset)).collect())
     }
 
     /// Says where a group without members is to go on reading.
@@ -177,29 +141,9 @@ impl Admin {
         group: &GroupId,
         offsets: &BTreeMap<TopicPartition, Offset>,
     ) -> Result<(), ClientError> {
-        let mut topics: BTreeMap<&TopicName, Vec<OffsetCommitRequestPartition>> = BTreeMap::new();
-        for (place, offset) in offsets {
-            topics.entry(&place.topic).or_default().push(
-                OffsetCommitRequestPartition::default()
-                    .with_partition_index(place.partition.raw())
-                    .with_committed_offset(offset.raw())
-                    .with_committed_leader_epoch(LeaderEpoch::NONE.raw())
-                    .with_committed_metadata(Some(StrBytes::default())),
-            );
-        }
-        let topics = topics.into_iter().map(|(name, partitions)| {
-            OffsetCommitRequestTopic::default().with_name(wire_name(name)).with_partitions(partitions)
-        });
-        let request = OffsetCommitRequest::default()
-            .with_group_id(messages::GroupId(wire_text(group.as_str())))
-            .with_generation_id_or_member_epoch(-1)
-            .with_topics(topics.collect());
-        let code = |response: &messages::OffsetCommitResponse| {
-            let codes = response.topics.iter().flat_map(|topic| &topic.partitions);
-            codes.map(|partition| partition.error_code).find(|code| *code != 0).unwrap_or(0)
-        };
-        let what = format!("setting the offsets of group '{group}'");
-        self.ask_coordinator(Group(group), &what, &request, code).await.map(|_| ())
+        let plain = |offset| OffsetAndMetadata { offset, metadata: String::new() };
+        let offsets = offsets.iter().map(|(partition, offset)| (partition.clone(), plain(*offset))).collect();
+        self.on_coordinator(Key::Group(group.clone()), |broker| broker.commit_offsets(group, &offsets)).await
     }
 
     /// Removes a group that has no members, with its offsets.
@@ -207,25 +151,172 @@ impl Admin {
     /// # Errors
     /// `Refused` with `GROUP_ID_NOT_FOUND`, `NON_EMPTY_GROUP`.
     pub async fn delete_group(&self, group: &GroupId) -> Result<(), ClientError> {
-        let names = vec![messages::GroupId(wire_text(group.as_str()))];
-        let request = DeleteGroupsRequest::default().with_groups_names(names);
-        let code = |response: &messages::DeleteGroupsResponse| {
-            response.results.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |result| result.error_code)
-        };
-        self.ask_coordinator(Group(group), &format!("deleting group '{group}'"), &request, code)
-            .await
-            .map(|_| ())
+        let request = &DeleteGroupsRequest::default().with_groups_names(vec![wire_id(group)]);
+        self.on_coordinator(Key::Group(group.clone()), |broker| async move {
+            let result = broker.call(request).await?.results.pop();
+            let code = result.map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |result| result.error_code);
+            check(code, format_args!("deleting group '{group}'"))
+        })
+        .await
     }
+}
+
+impl BrokerAdmin<'_> {
+    /// The groups that this broker coordinates, each with its protocol type, such as `consumer` or `connect`.
+    pub async fn list_groups(self) -> Result<Vec<(GroupListing, String)>, ClientError> {
+        let response = self.call(&ListGroupsRequest::default()).await?;
+        check(response.error_code, "listing groups")?;
+        let groups = response.groups.iter().map(|group| {
+            let id = GroupId::new(group.group_id.as_str());
+            let (kind, state) = (group.group_type.to_string(), group.group_state.to_string());
+            (GroupListing { id, kind, state }, group.protocol_type.to_string())
+        });
+        Ok(groups.collect())
+    }
+
+    /// Describes groups of the classic protocol. For the others see [`is_other_kind`].
+    pub async fn describe_classic_groups(
+        self,
+        ids: &[GroupId],
+    ) -> Result<Results<GroupId, GroupDescription>, ClientError> {
+        let request = DescribeGroupsRequest::default().with_groups(ids.iter().map(wire_id).collect());
+        let results = self.call(&request).await?.groups.into_iter().map(|mut group| {
+            if group.error_code == 0 && group.group_state.as_str() == "Dead" {
+                group.error_code = ErrorCode::GROUP_ID_NOT_FOUND.raw();
+            }
+            // Connect and others assign things that are not partitions.
+            if group.protocol_type.as_str() != "consumer" {
+                group.members.iter_mut().for_each(|member| member.member_assignment.clear());
+            }
+            let id = GroupId::new(group.group_id.as_str());
+            let result = check(group.error_code, format_args!("describing group '{id}'"));
+            (id.clone(), result.map(|()| of_classic(&id, self.id(), group)))
+        });
+        Ok(results.collect())
+    }
+
+    /// Describes groups of the consumer protocol (KIP-848). For the others see [`is_other_kind`].
+    pub async fn describe_consumer_groups(
+        self,
+        ids: &[GroupId],
+    ) -> Result<Results<GroupId, GroupDescription>, ClientError> {
+        let request =
+            ConsumerGroupDescribeRequest::default().with_group_ids(ids.iter().map(wire_id).collect());
+        let results = self.call(&request).await?.groups.into_iter().map(|group| {
+            let id = GroupId::new(group.group_id.as_str());
+            let result = check(group.error_code, format_args!("describing group '{id}'"));
+            (id.clone(), result.map(|()| of_consumer(&id, self.id(), group)))
+        });
+        Ok(results.collect())
+    }
+
+    /// The committed offsets of several groups. Needs Kafka 3.0 or later.
+    pub async fn fetch_offsets(
+        self,
+        ids: &[GroupId],
+    ) -> Result<Results<GroupId, CommittedOffsets>, ClientError> {
+        let all_of = |id| OffsetFetchRequestGroup::default().with_group_id(wire_id(id)).with_topics(None);
+        let request = OffsetFetchRequest::default().with_groups(ids.iter().map(all_of).collect());
+        let results = self.call(&request).await?.groups.into_iter().map(|group| {
+            let offsets = group.topics.iter().flat_map(|topic| {
+                let partitions = topic.partitions.iter();
+                partitions.filter_map(|one| {
+                    committed(&topic.name, one.partition_index, one.committed_offset, &one.metadata)
+                })
+            });
+            let id = GroupId::new(group.group_id.as_str());
+            let result = check(group.error_code, format_args!("fetching the offsets of group '{id}'"));
+            (id, result.map(|()| offsets.collect()))
+        });
+        Ok(results.collect())
+    }
+
+    /// The committed offsets of one group, also from older brokers.
+    pub async fn group_offsets(self, id: &GroupId) -> Result<CommittedOffsets, ClientError> {
+        let what = format!("fetching the offsets of group '{id}'");
+        if self.connection().await?.version_of(ApiKey::OffsetFetch) >= Some(BATCHED_VERSION) {
+            return only(self.fetch_offsets(from_ref(id)).await?, &what);
+        }
+        let response =
+            self.call(&OffsetFetchRequest::default().with_group_id(wire_id(id)).with_topics(None)).await?;
+        check(response.error_code, what)?;
+        let offsets = response.topics.iter().flat_map(|topic| {
+            let partitions = topic.partitions.iter();
+            partitions.filter_map(|one| {
+                committed(&topic.name, one.partition_index, one.committed_offset, &one.metadata)
+            })
+        });
+        Ok(offsets.collect())
+    }
+
+    /// Commits offsets for a group without members. Fails with the first partition's error.
+    pub async fn commit_offsets(self, id: &GroupId, offsets: &CommittedOffsets) -> Result<(), ClientError> {
+        let entries = offsets.iter().map(|(partition, committed)| {
+            let entry = OffsetCommitRequestPartition::default()
+                .with_partition_index(partition.partition.raw())
+                .with_committed_offset(committed.offset.raw())
+                .with_committed_metadata(Some(wire_text(&committed.metadata)));
+            (partition, entry)
+        });
+        let topics = by_topic(entries, |name, partitions| {
+            OffsetCommitRequestTopic::default().with_name(name).with_partitions(partitions)
+        });
+        let request = OffsetCommitRequest::default()
+            .with_group_id(wire_id(id))
+            .with_generation_id_or_member_epoch(-1)
+            .with_topics(topics);
+        let response = self.call(&request).await?;
+        let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
+        results.try_for_each(|one| check(one.error_code, format_args!("setting the offsets of group '{id}'")))
+    }
+
+    /// Removes a member from a group. A static member also needs its `instance` id.
+    pub async fn remove_member(
+        self,
+        id: &GroupId,
+        member: &str,
+        instance: Option<&str>,
+        reason: &str,
+    ) -> Result<(), ClientError> {
+        let identity = MemberIdentity::default()
+            .with_member_id(wire_text(member))
+            .with_group_instance_id(instance.map(wire_text))
+            .with_reason(Some(wire_text(reason)));
+        let request = LeaveGroupRequest::default().with_group_id(wire_id(id)).with_members(vec![identity]);
+        let response = self.call(&request).await?;
+        let mut codes = response.members.iter().map(|member| member.error_code).chain([response.error_code]);
+        codes.try_for_each(|code| check(code, "removing the member"))
+    }
+}
+
+/// Whether describing a group failed because it is absent or uses the other protocol. A broker may know
+/// ConsumerGroupDescribe and still have that protocol disabled.
+pub const fn is_other_kind(error: &ClientError) -> bool {
+    matches!(error.code(), Some(ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::UNSUPPORTED_VERSION))
+}
+
+fn wire_id(group: &GroupId) -> messages::GroupId {
+    wire_text(group.as_str()).into()
+}
+
+fn committed(
+    topic: &messages::TopicName,
+    index: i32,
+    offset: i64,
+    metadata: &Option<StrBytes>,
+) -> Option<(TopicPartition, OffsetAndMetadata)> {
+    let metadata = metadata.as_deref().unwrap_or_default().to_owned();
+    (offset >= 0)
+        .then(|| (partition_of(topic, index), OffsetAndMetadata { offset: Offset::new(offset), metadata }))
 }
 
 /// A group in `broker`'s response to ConsumerGroupDescribe.
 pub fn of_consumer(group: &GroupId, broker: BrokerId, told: DescribedConsumerGroup) -> GroupDescription {
     let members = told.members.into_iter().map(|member| {
-        let held = member.assignment.topic_partitions.iter().flat_map(|topic| {
-            let name = TopicName::new(topic.topic_name.0.as_str());
-            let place = move |id: &i32| TopicPartition::new(name.clone(), PartitionId::new(*id));
-            topic.partitions.iter().map(place)
-        });
+        let held =
+            member.assignment.topic_partitions.iter().flat_map(|topic| {
+                topic.partitions.iter().map(|index| partition_of(&topic.topic_name, *index))
+            });
         GroupMember {
             partitions: held.collect(),
             id: member.member_id.to_string(),

@@ -12,7 +12,7 @@
 //! | [`reader`], [`simple`], `fetched` | reading without a group; decoding of fetched batches |
 //! | [`admin`], [`group_admin`] | topics, partitions and configs; groups and their offsets |
 //! | [`lock`] | locks, semaphores, elections and sequencers on the coordinator |
-//! | [`cluster`], [`metadata`], [`connection`], `failover`, `coordinator_link` | partition leaders, and the connections to them |
+//! | [`cluster`], [`metadata`], [`connection`], `failover`, `coordinator_link`, `wire` | partition leaders, and the connections to them |
 //! | [`config`], [`error`] | settings with their defaults; errors |
 
 pub mod admin;
@@ -32,6 +32,7 @@ pub mod producer;
 pub mod reader;
 pub mod simple;
 pub mod transaction;
+mod wire;
 
 pub use admin::Admin;
 pub use cluster::{Cluster, Lane};

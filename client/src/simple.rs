@@ -12,21 +12,17 @@ use loggos_protocol::ids::{
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
-use loggos_protocol::kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use loggos_protocol::kafka::messages::{self, FetchRequest, ListOffsetsRequest};
+use loggos_protocol::kafka::messages::{self, FetchRequest};
 use loggos_trust::client::Security;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::cluster::{Cluster, Lane, wire_name};
+use crate::admin::{BrokerAdmin, EARLIEST, LATEST};
+use crate::cluster::{Cluster, Lane};
 use crate::config::{ConsumerConfig, Isolation};
 use crate::error::ClientError;
 use crate::fetched::FetchedBatches;
 use crate::metadata::{LeaderHint, Metadata};
-
-/// The ListOffsets timestamp for the end of a partition.
-const LATEST: i64 = -1;
-/// The ListOffsets timestamp for its start.
-const EARLIEST: i64 = -2;
+use crate::wire::{by_topic, check, millis};
 
 /// A place in a partition, by meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,7 +162,7 @@ impl SimpleConsumer {
         };
         let response =
             self.cluster.answer_unless_replaced((&connection, pending), max_wait, topics, leads_some).await?;
-        ErrorCode::new(response.error_code).ok().map_err(|code| ClientError::refused("fetching", code))?;
+        check(response.error_code, "fetching")?;
         self.cluster.take_hints(response.responses.iter().flat_map(|topic| {
             topic.partitions.iter().map(|data| LeaderHint {
                 topic: topic.topic.as_str(),
@@ -199,39 +195,29 @@ impl SimpleConsumer {
 
     fn fetch_request(&self, wanted: &[FetchFrom], max_wait: Duration) -> FetchRequest {
         let known = self.cluster.known();
-        let mut topics: BTreeMap<&TopicName, Vec<FetchPartition>> = BTreeMap::new();
-        for FetchFrom { partition, offset, max_bytes } in wanted {
+        let entries = wanted.iter().map(|FetchFrom { partition, offset, max_bytes }| {
             let metadata = known.topics.get(&partition.topic);
             let epoch = metadata
                 .and_then(|topic| topic.partitions.get(&partition.partition))
                 .map_or(LeaderEpoch::NONE, |partition| partition.leader_epoch);
-            let wanted = FetchPartition::default()
+            let entry = FetchPartition::default()
                 .with_partition(partition.partition.raw())
                 .with_current_leader_epoch(epoch.raw())
                 .with_fetch_offset(offset.raw())
                 .with_partition_max_bytes(clamp(*max_bytes));
-            topics.entry(&partition.topic).or_default().push(wanted);
-        }
-        let topic = |(name, partitions): (&TopicName, _)| {
-            FetchTopic::default().with_topic(wire_name(name)).with_partitions(partitions)
-        };
+            (partition, entry)
+        });
+        let topic = |name, partitions| FetchTopic::default().with_topic(name).with_partitions(partitions);
         FetchRequest::default()
             .with_replica_id(messages::BrokerId(-1))
             .with_max_wait_ms(millis(max_wait))
             .with_min_bytes(clamp(self.config.min_bytes))
             .with_max_bytes(clamp(self.config.max_bytes))
-            .with_isolation_level(self.isolation_level())
+            .with_isolation_level(i8::from(self.config.isolation == Isolation::ReadCommitted))
             // Every request stands for itself: no fetch session (KIP-227).
             .with_session_id(0)
             .with_session_epoch(-1)
-            .with_topics(topics.into_iter().map(topic).collect())
-    }
-
-    const fn isolation_level(&self) -> i8 {
-        match self.config.isolation {
-            Isolation::ReadUncommitted => 0,
-            Isolation::ReadCommitted => 1,
-        }
+            .with_topics(by_topic(entries, topic))
     }
 
     /// The batches in a partition's answer.
@@ -241,9 +227,7 @@ impl SimpleConsumer {
         offset: Offset,
         data: &PartitionData,
     ) -> Result<FetchedBatches, ClientError> {
-        let code = ErrorCode::new(data.error_code);
-        code.ok()
-            .map_err(|code| ClientError::refused(format!("reading {partition} at offset {offset}"), code))?;
+        check(data.error_code, format_args!("reading {partition} at offset {offset}"))?;
         FetchedBatches::new(&self.config, offset, data)
     }
 
@@ -276,7 +260,7 @@ impl SimpleConsumer {
             OffsetSpec::Exactly(offset) => return Ok(offset),
             OffsetSpec::Earliest => EARLIEST,
             OffsetSpec::Latest => LATEST,
-            OffsetSpec::At(timestamp) => timestamp.raw(),
+            OffsetSpec::At(timestamp) => timestamp,
         };
         let found =
             self.retrying(&partition.topic, deadline, || self.list_offset(partition, timestamp)).await?;
@@ -328,28 +312,13 @@ impl SimpleConsumer {
     async fn list_offset(
         &self,
         partition: &TopicPartition,
-        timestamp: i64,
+        timestamp: Timestamp,
     ) -> Result<Option<Offset>, ClientError> {
-        let leader = self.cluster.leader(partition).await?;
-        let connection = self.cluster.connection(leader, Lane::Control).await?;
-        let wanted = ListOffsetsPartition::default()
-            .with_partition_index(partition.partition.raw())
-            .with_current_leader_epoch(LeaderEpoch::NONE.raw())
-            .with_timestamp(timestamp);
-        let topic =
-            ListOffsetsTopic::default().with_name(wire_name(&partition.topic)).with_partitions(vec![wanted]);
-        let request = ListOffsetsRequest::default()
-            .with_replica_id(messages::BrokerId(-1))
-            .with_isolation_level(self.isolation_level())
-            .with_topics(vec![topic])
-            .with_timeout_ms(millis(self.cluster.config().request_timeout));
-        let response = connection.call(&request, self.cluster.config().request_timeout).await?;
-        let answer = response.topics.iter().flat_map(|topic| &topic.partitions).next();
-        let answer = answer.ok_or_else(|| left_out(partition))?;
-        let code = ErrorCode::new(answer.error_code);
-        code.ok()
-            .map_err(|code| ClientError::refused(format!("asking for an offset of {partition}"), code))?;
-        Ok((answer.offset >= 0).then(|| Offset::new(answer.offset)))
+        let leader = BrokerAdmin::new(&self.cluster, Some(self.cluster.leader(partition).await?));
+        let mut results =
+            leader.list_offsets(std::slice::from_ref(partition), timestamp, self.config.isolation).await?;
+        let (offset, _) = results.remove(partition).ok_or_else(|| left_out(partition))??;
+        Ok((offset.raw() >= 0).then_some(offset))
     }
 
     /// For as long as a request may take.
@@ -400,8 +369,4 @@ fn left_out(partition: &TopicPartition) -> ClientError {
 
 fn clamp(bytes: usize) -> i32 {
     i32::try_from(bytes).unwrap_or(i32::MAX)
-}
-
-pub(crate) fn millis(duration: Duration) -> i32 {
-    i32::try_from(duration.as_millis()).unwrap_or(i32::MAX)
 }

@@ -12,8 +12,8 @@ use loggos_protocol::kafka::messages::{
 };
 
 use super::Admin;
-use crate::cluster::wire_text;
 use crate::error::ClientError;
+use crate::wire::wire_text;
 
 impl Admin {
     /// Creates ACLs. One that exists already is no error.
@@ -36,7 +36,7 @@ impl Admin {
             let failed = response.results.iter().find(|result| result.error_code != 0);
             failed.map(|result| (result.error_code, result.error_message.clone())).unwrap_or_default()
         };
-        self.ask("creating ACLs", &request, code).await.map(drop)
+        self.call("creating ACLs", &request, code).await.map(drop)
     }
 
     /// The ACLs that `filter` selects, sorted.
@@ -55,7 +55,7 @@ impl Admin {
             .with_permission_type(filter.permission_type);
         let code = |response: &DescribeAclsResponse| (response.error_code, response.error_message.clone());
         let mut acls = Vec::new();
-        for found in self.ask("listing ACLs", &request, code).await?.resources {
+        for found in self.call("listing ACLs", &request, code).await?.resources {
             let pattern =
                 ResourcePattern::from_wire(found.resource_type, &found.resource_name, found.pattern_type)
                     .map_err(malformed)?;
@@ -82,7 +82,7 @@ impl Admin {
             });
             codes.find(|(code, _)| *code != 0).unwrap_or_default()
         };
-        let response = self.ask("deleting ACLs", &request, code).await?;
+        let response = self.call("deleting ACLs", &request, code).await?;
         let deleted = response.filter_results.iter().flat_map(|result| &result.matching_acls).map(|acl| {
             Ok(Acl {
                 pattern: ResourcePattern::from_wire(acl.resource_type, &acl.resource_name, acl.pattern_type)?,

@@ -11,8 +11,8 @@ use loggos_protocol::kafka::messages::describe_log_dirs_request::DescribableLogD
 use tokio::time::{Instant, timeout_at};
 
 use super::Admin;
-use crate::cluster::{Lane, wire_name};
 use crate::error::ClientError;
+use crate::wire::wire_name;
 
 /// How long each broker is waited for.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -36,8 +36,7 @@ impl Admin {
             .with_unknown_tagged_field(STATUS_TAG, Bytes::new());
         let deadline = Instant::now() + TIMEOUT;
         let ask = |broker| async move {
-            let connection =
-                timeout_at(deadline, self.cluster().connection(broker, Lane::Control)).await.ok()?.ok()?;
+            let connection = timeout_at(deadline, self.broker(broker).connection()).await.ok()?.ok()?;
             Some((broker, connection.call(request, TIMEOUT).await.ok()?))
         };
         let brokers: BTreeSet<BrokerId> =

@@ -1,9 +1,9 @@
-//! Topics, partitions, configurations and the cluster itself, as an administrator handles them.
+//! Administration of topics, partitions, configs and the cluster.
 //!
-//! Requests go to any broker; one that isn't the controller and minds says so, and the controller is asked then.
-//! Called by the tools.
+//! Requests go to any broker, and to the controller after `NOT_CONTROLLER`.
 
 mod acls;
+mod broker;
 mod compaction;
 mod coordinator;
 mod quotas;
@@ -24,17 +24,19 @@ use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use loggos_protocol::kafka::messages::{
-    CreatePartitionsRequest, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest,
+    self, CreatePartitionsRequest, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest,
     DescribeClusterRequest, DescribeConfigsRequest, IncrementalAlterConfigsRequest,
 };
-use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
+use loggos_protocol::kafka::{ApiKey, ErrorCode, KafkaRequest, StrBytes};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Cluster, Lane, wire_name};
+use crate::cluster::Cluster;
 use crate::error::ClientError;
 use crate::metadata::{Node, TopicMetadata};
+use crate::wire::{check, check_with, millis, wire_name, wire_text};
 
-pub(crate) use coordinator::CoordinatorKey;
+pub(crate) use broker::only;
+pub use broker::{BrokerAdmin, EARLIEST, LATEST, Results};
 pub use reassignment::{Election, Outcome, Reassignment};
 pub use transaction::{ActiveProducer, TransactionDescription, TransactionListing, UNFINISHED_STATES};
 
@@ -72,8 +74,8 @@ pub enum ConfigOwner {
 impl ConfigOwner {
     fn on_the_wire(&self) -> (i8, StrBytes) {
         match self {
-            Self::Topic(name) => (TOPIC_RESOURCE, StrBytes::from_string(name.as_str().to_owned())),
-            Self::Broker(id) => (BROKER_RESOURCE, StrBytes::from_string(id.to_string())),
+            Self::Topic(name) => (TOPIC_RESOURCE, wire_text(name.as_str())),
+            Self::Broker(id) => (BROKER_RESOURCE, wire_text(&id.to_string())),
         }
     }
 }
@@ -131,40 +133,44 @@ impl Admin {
     }
 
     fn timeout_ms(&self) -> i32 {
-        i32::try_from(self.cluster.config().request_timeout.as_millis()).unwrap_or(i32::MAX)
+        millis(self.cluster.config().request_timeout)
     }
 
-    /// Asks any broker, and the controller if that one says it must be. `code` finds the answer's error.
-    async fn ask<T: KafkaRequest>(
+    /// Runs `call` on any broker, and on the controller after `NOT_CONTROLLER`, until the request timeout.
+    async fn on_controller<'a, T, F: Future<Output = Result<T, ClientError>>>(
+        &'a self,
+        call: impl Fn(BrokerAdmin<'a>) -> F,
+    ) -> Result<T, ClientError> {
+        let deadline = Instant::now() + self.cluster.config().request_timeout;
+        let (mut controller, mut failures) = (None, 0);
+        loop {
+            let error = match call(BrokerAdmin::new(&self.cluster, controller)).await {
+                Err(error) if error.code() == Some(ErrorCode::NOT_CONTROLLER) => error,
+                result => return result,
+            };
+            failures += 1;
+            let pause = self.cluster.backoff(failures);
+            if Instant::now() + pause >= deadline {
+                return Err(error);
+            }
+            sleep(pause).await;
+            controller = self.cluster.refresh_all().await?.controller;
+        }
+    }
+
+    /// Sends one request that way. `code` finds the response's error.
+    async fn call<T: KafkaRequest>(
         &self,
         what: &str,
         request: &T,
         code: impl Fn(&T::Response) -> (i16, Option<StrBytes>),
     ) -> Result<T::Response, ClientError> {
-        let timeout = self.cluster.config().request_timeout;
-        let deadline = Instant::now() + timeout;
-        let mut connection = self.cluster.any().await?;
-        let mut failures = 0;
-        loop {
-            let response = connection.call(request, timeout).await?;
-            let (raw, message) = code(&response);
-            let code = ErrorCode::new(raw);
-            if code.is_none() {
-                return Ok(response);
-            }
-            failures += 1;
-            let pause = self.cluster.backoff(failures);
-            if code != ErrorCode::NOT_CONTROLLER || Instant::now() + pause >= deadline {
-                let message = message.map(|message| message.to_string());
-                return Err(ClientError::Refused { what: what.to_owned(), code, message });
-            }
-            sleep(pause).await;
-            let metadata = self.cluster.refresh_all().await?;
-            connection = match metadata.controller {
-                Some(controller) => self.cluster.connection(controller, Lane::Control).await?,
-                None => self.cluster.any().await?,
-            };
-        }
+        let code = &code;
+        self.on_controller(|broker| async move {
+            let response = broker.call(request).await?;
+            check_with(code(&response), what).map(|()| response)
+        })
+        .await
     }
 
     /// Creates a topic.
@@ -173,9 +179,7 @@ impl Admin {
     /// `Refused` with `TOPIC_ALREADY_EXISTS` and others of Kafka's.
     pub async fn create_topic(&self, topic: &NewTopic) -> Result<(), ClientError> {
         let config = |(name, value): (&String, &String)| {
-            CreatableTopicConfig::default()
-                .with_name(StrBytes::from_string(name.clone()))
-                .with_value(Some(StrBytes::from_string(value.clone())))
+            CreatableTopicConfig::default().with_name(wire_text(name)).with_value(Some(wire_text(value)))
         };
         let wanted = CreatableTopic::default()
             .with_name(wire_name(&topic.name))
@@ -185,10 +189,10 @@ impl Admin {
         let request =
             CreateTopicsRequest::default().with_topics(vec![wanted]).with_timeout_ms(self.timeout_ms());
         let what = format!("creating topic '{}'", topic.name);
-        let code = |response: &loggos_protocol::kafka::messages::CreateTopicsResponse| {
+        let code = |response: &messages::CreateTopicsResponse| {
             first(response.topics.iter().map(|topic| (topic.error_code, topic.error_message.clone())))
         };
-        self.ask(&what, &request, code).await.map(|_| ())
+        self.call(&what, &request, code).await.map(|_| ())
     }
 
     /// Every topic.
@@ -218,17 +222,17 @@ impl Admin {
     /// `Refused` with `UNKNOWN_TOPIC_OR_PARTITION`.
     pub async fn delete_topic(&self, topic: &TopicName) -> Result<(), ClientError> {
         // Up to version 5 names stand in a list of their own; the encoder takes the field that the version has.
-        let version = self.cluster.any().await?.version_of(loggos_protocol::kafka::ApiKey::DeleteTopics);
+        let version = self.cluster.any().await?.version_of(ApiKey::DeleteTopics);
         let request = DeleteTopicsRequest::default().with_timeout_ms(self.timeout_ms());
         let request = if version.is_some_and(|version| version >= 6) {
             request.with_topics(vec![DeleteTopicState::default().with_name(Some(wire_name(topic)))])
         } else {
             request.with_topic_names(vec![wire_name(topic)])
         };
-        let code = |response: &loggos_protocol::kafka::messages::DeleteTopicsResponse| {
+        let code = |response: &messages::DeleteTopicsResponse| {
             first(response.responses.iter().map(|topic| (topic.error_code, topic.error_message.clone())))
         };
-        self.ask(&format!("deleting topic '{topic}'"), &request, code).await.map(|_| ())
+        self.call(&format!("deleting topic '{topic}'"), &request, code).await.map(|_| ())
     }
 
     /// Gives a topic more partitions, `count` in all.
@@ -242,10 +246,10 @@ impl Admin {
             .with_assignments(None);
         let request =
             CreatePartitionsRequest::default().with_topics(vec![wanted]).with_timeout_ms(self.timeout_ms());
-        let code = |response: &loggos_protocol::kafka::messages::CreatePartitionsResponse| {
+        let code = |response: &messages::CreatePartitionsResponse| {
             first(response.results.iter().map(|topic| (topic.error_code, topic.error_message.clone())))
         };
-        self.ask(&format!("adding partitions to '{topic}'"), &request, code).await.map(|_| ())
+        self.call(&format!("adding partitions to '{topic}'"), &request, code).await.map(|_| ())
     }
 
     /// All configurations of a topic or a broker.
@@ -253,33 +257,14 @@ impl Admin {
     /// # Errors
     /// `Refused`.
     pub async fn describe_configs(&self, owner: &ConfigOwner) -> Result<Vec<ConfigValue>, ClientError> {
-        let (kind, name) = owner.on_the_wire();
-        let what = format!("describing the configuration of '{name}'");
-        let resource = DescribeConfigsResource::default()
-            .with_resource_type(kind)
-            .with_resource_name(name)
-            .with_configuration_keys(None);
-        let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
-        let code = |response: &loggos_protocol::kafka::messages::DescribeConfigsResponse| {
-            first(response.results.iter().map(|result| (result.error_code, result.error_message.clone())))
+        let broker = match owner {
+            ConfigOwner::Topic(_) => None,
+            // Only the broker itself knows its static configs.
+            ConfigOwner::Broker(id) => self.cluster.refresh_all().await.map(|_| Some(*id))?,
         };
-        let response = match owner {
-            ConfigOwner::Topic(_) => self.ask(&what, &request, code).await?,
-            // Only the broker itself knows its static configuration.
-            ConfigOwner::Broker(broker) => {
-                self.cluster.refresh_all().await?;
-                let connection = self.cluster.connection(*broker, Lane::Control).await?;
-                let response = connection.call(&request, self.cluster.config().request_timeout).await?;
-                let (refusal, message) = code(&response);
-                let message = message.map(|message| message.to_string());
-                let code = ErrorCode::new(refusal);
-                if !code.is_none() {
-                    return Err(ClientError::Refused { what, code, message });
-                }
-                response
-            }
-        };
-        Ok(response.results.iter().flat_map(|result| &result.configs).map(config_value).collect())
+        let broker = BrokerAdmin::new(&self.cluster, broker);
+        let results = broker.describe_configs(std::slice::from_ref(owner), &[], false).await?;
+        Ok(only(results, "describing a configuration")?.iter().map(config_value).collect())
     }
 
     /// Changes some configurations, and leaves the others alone.
@@ -295,11 +280,11 @@ impl Admin {
         let what = format!("changing the configuration of '{name}'");
         let change = |change: &ConfigChange| match change {
             ConfigChange::Set(name, value) => AlterableConfig::default()
-                .with_name(StrBytes::from_string(name.clone()))
+                .with_name(wire_text(name))
                 .with_config_operation(0)
-                .with_value(Some(StrBytes::from_string(value.clone()))),
+                .with_value(Some(wire_text(value))),
             ConfigChange::Delete(name) => AlterableConfig::default()
-                .with_name(StrBytes::from_string(name.clone()))
+                .with_name(wire_text(name))
                 .with_config_operation(1)
                 .with_value(None),
         };
@@ -308,10 +293,10 @@ impl Admin {
             .with_resource_name(name)
             .with_configs(changes.iter().map(change).collect());
         let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-        let code = |response: &loggos_protocol::kafka::messages::IncrementalAlterConfigsResponse| {
+        let code = |response: &messages::IncrementalAlterConfigsResponse| {
             first(response.responses.iter().map(|result| (result.error_code, result.error_message.clone())))
         };
-        self.ask(&what, &request, code).await.map(|_| ())
+        self.call(&what, &request, code).await.map(|_| ())
     }
 
     /// Deletes a partition's records before `offset`; gives the first offset that is left.
@@ -331,14 +316,12 @@ impl Admin {
             .with_partitions(vec![wanted]);
         let request =
             DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(self.timeout_ms());
-        let leader = self.cluster.leader(partition).await?;
-        let connection = self.cluster.connection(leader, Lane::Control).await?;
-        let response = connection.call(&request, self.cluster.config().request_timeout).await?;
+        let response = self.broker(self.cluster.leader(partition).await?).call(&request).await?;
         let what = format!("deleting records of {partition}");
         let Some(answer) = response.topics.iter().flat_map(|topic| &topic.partitions).next() else {
             return Err(ClientError::refused(what, ErrorCode::UNKNOWN_SERVER_ERROR));
         };
-        ErrorCode::new(answer.error_code).ok().map_err(|code| ClientError::refused(what, code))?;
+        check(answer.error_code, what)?;
         Ok(Offset::new(answer.low_watermark))
     }
 
@@ -347,24 +330,44 @@ impl Admin {
     /// # Errors
     /// `Refused`, `Unreachable`.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription, ClientError> {
-        let code = |response: &loggos_protocol::kafka::messages::DescribeClusterResponse| {
+        let code = |response: &messages::DescribeClusterResponse| {
             (response.error_code, response.error_message.clone())
         };
-        let response = self.ask("describing the cluster", &DescribeClusterRequest::default(), code).await?;
-        let node =
-            |broker: &loggos_protocol::kafka::messages::describe_cluster_response::DescribeClusterBroker| {
-                Node {
-                    id: BrokerId::new(broker.broker_id.0),
-                    host: broker.host.to_string(),
-                    port: broker.port,
-                    rack: broker.rack.as_ref().map(ToString::to_string),
-                }
-            };
+        let response = self.call("describing the cluster", &DescribeClusterRequest::default(), code).await?;
+        let node = |broker: &messages::describe_cluster_response::DescribeClusterBroker| Node {
+            id: BrokerId::new(broker.broker_id.0),
+            host: broker.host.to_string(),
+            port: broker.port,
+            rack: broker.rack.as_ref().map(ToString::to_string),
+        };
         Ok(ClusterDescription {
             cluster_id: response.cluster_id.to_string(),
             controller: BrokerId::new(response.controller_id.0),
             brokers: response.brokers.iter().map(node).collect(),
         })
+    }
+}
+
+impl BrokerAdmin<'_> {
+    /// The configs in `keys`, or all if it is empty, of some topics or of this broker, by the owner's name.
+    pub async fn describe_configs(
+        self,
+        owners: &[ConfigOwner],
+        keys: &[&str],
+        with_documentation: bool,
+    ) -> Result<Results<String, Vec<DescribeConfigsResourceResult>>, ClientError> {
+        let keys = (!keys.is_empty()).then(|| keys.iter().map(|key| wire_text(key)).collect());
+        let resource = DescribeConfigsResource::default().with_configuration_keys(keys);
+        let resource = |(kind, name)| resource.clone().with_resource_type(kind).with_resource_name(name);
+        let request = DescribeConfigsRequest::default()
+            .with_resources(owners.iter().map(ConfigOwner::on_the_wire).map(resource).collect())
+            .with_include_documentation(with_documentation);
+        let results = self.call(&request).await?.results.into_iter().map(|found| {
+            let (name, error) = (found.resource_name, (found.error_code, found.error_message));
+            let result = check_with(error, format_args!("describing the configuration of '{name}'"));
+            (name.to_string(), result.map(|()| found.configs))
+        });
+        Ok(results.collect())
     }
 }
 

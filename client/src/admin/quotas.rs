@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use loggos_protocol::error::WireError;
 use loggos_protocol::ids::BrokerId;
-use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use loggos_protocol::kafka::messages::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, DescribeClientQuotasRequest,
@@ -13,8 +12,8 @@ use loggos_protocol::kafka::messages::{
 use loggos_protocol::quota::{ClientEntity, QuotaType, Throttled};
 
 use super::{Admin, first};
-use crate::cluster::{Lane, wire_text};
 use crate::error::ClientError;
+use crate::wire::{check, wire_text};
 
 impl Admin {
     /// All quotas, by entity.
@@ -26,7 +25,7 @@ impl Admin {
     ) -> Result<BTreeMap<ClientEntity, BTreeMap<QuotaType, f64>>, ClientError> {
         let code =
             |response: &DescribeClientQuotasResponse| (response.error_code, response.error_message.clone());
-        let response = self.ask("listing quotas", &DescribeClientQuotasRequest::default(), code).await?;
+        let response = self.call("listing quotas", &DescribeClientQuotasRequest::default(), code).await?;
         let mut quotas = BTreeMap::new();
         for entry in response.entries.unwrap_or_default() {
             let components: Vec<_> = entry
@@ -52,11 +51,9 @@ impl Admin {
         let request = DescribeClientQuotasRequest::default()
             .with_strict(true)
             .with_unknown_tagged_field(Throttled::TAG, Default::default());
-        let connection = self.cluster.connection(broker, Lane::Control).await?;
+        let connection = self.broker(broker).connection().await?;
         let response = connection.call(&request, self.cluster.config().request_timeout).await?;
-        ErrorCode::new(response.error_code)
-            .ok()
-            .map_err(|code| ClientError::refused("listing throttled clients".to_owned(), code))?;
+        check(response.error_code, "listing throttled clients")?;
         let list =
             response.unknown_tagged_fields.get(&Throttled::TAG).and_then(|bytes| Throttled::decode(bytes));
         list.ok_or_else(|| ClientError::Unsupported {
@@ -90,6 +87,6 @@ impl Admin {
         let code = |response: &AlterClientQuotasResponse| {
             first(response.entries.iter().map(|entry| (entry.error_code, entry.error_message.clone())))
         };
-        self.ask(&format!("changing the quotas of {entity}"), &request, code).await.map(drop)
+        self.call(&format!("changing the quotas of {entity}"), &request, code).await.map(drop)
     }
 }

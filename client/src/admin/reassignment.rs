@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use loggos_protocol::ids::{BrokerId, PartitionId, TopicName, TopicPartition};
+use loggos_protocol::ids::{BrokerId, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -10,12 +10,12 @@ use loggos_protocol::kafka::messages::alter_partition_reassignments_request::{
 use loggos_protocol::kafka::messages::elect_leaders_request::TopicPartitions;
 use loggos_protocol::kafka::messages::{
     self, AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ElectLeadersRequest,
-    ElectLeadersResponse, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
+    ElectLeadersResponse, ListPartitionReassignmentsRequest,
 };
 
-use super::Admin;
-use crate::cluster::wire_name;
+use super::{Admin, BrokerAdmin};
 use crate::error::ClientError;
+use crate::wire::{by_topic, check_with, indexes_by_topic, millis, partition_of};
 
 /// Which replica is to lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,22 +58,18 @@ impl Admin {
         partitions: &[TopicPartition],
         election: Election,
     ) -> Result<Vec<Outcome>, ClientError> {
-        let mut topics: BTreeMap<&TopicName, Vec<i32>> = BTreeMap::new();
-        for partition in partitions {
-            topics.entry(&partition.topic).or_default().push(partition.partition.raw());
-        }
-        let asked = topics.into_iter().map(|(name, partitions)| {
-            TopicPartitions::default().with_topic(wire_name(name)).with_partitions(partitions)
+        let topics = indexes_by_topic(partitions, |name, indexes| {
+            TopicPartitions::default().with_topic(name).with_partitions(indexes)
         });
         let request = ElectLeadersRequest::default()
             .with_election_type(i8::from(election == Election::Unclean))
-            .with_topic_partitions(Some(asked.collect()))
+            .with_topic_partitions(Some(topics))
             .with_timeout_ms(self.timeout_ms());
         let code = |response: &ElectLeadersResponse| (response.error_code, None);
-        let response = self.ask("electing leaders", &request, code).await?;
+        let response = self.call("electing leaders", &request, code).await?;
         let results = response.replica_election_results.iter().flat_map(|topic| {
             topic.partition_result.iter().map(|result| Outcome {
-                partition: named(&topic.topic, result.partition_id),
+                partition: partition_of(&topic.topic, result.partition_id),
                 code: ErrorCode::new(result.error_code),
                 message: result.error_message.as_ref().map(ToString::to_string),
             })
@@ -89,30 +85,24 @@ impl Admin {
         &self,
         moves: &BTreeMap<TopicPartition, Option<Vec<BrokerId>>>,
     ) -> Result<Vec<Outcome>, ClientError> {
-        let mut topics: BTreeMap<&TopicName, Vec<ReassignablePartition>> = BTreeMap::new();
-        for (partition, replicas) in moves {
-            let replicas = replicas.as_ref().map(|replicas| {
-                replicas.iter().map(|broker| messages::BrokerId(broker.raw())).collect::<Vec<_>>()
-            });
-            topics.entry(&partition.topic).or_default().push(
-                ReassignablePartition::default()
-                    .with_partition_index(partition.partition.raw())
-                    .with_replicas(replicas),
-            );
-        }
-        let topics = topics.into_iter().map(|(name, partitions)| {
-            ReassignableTopic::default().with_name(wire_name(name)).with_partitions(partitions)
+        let entries = moves.iter().map(|(id, replicas)| {
+            let replicas = replicas.as_ref().map(|ids| ids.iter().map(|id| id.raw().into()).collect());
+            let entry = ReassignablePartition::default().with_partition_index(id.partition.raw());
+            (id, entry.with_replicas(replicas))
+        });
+        let topics = by_topic(entries, |name, partitions| {
+            ReassignableTopic::default().with_name(name).with_partitions(partitions)
         });
         let request = AlterPartitionReassignmentsRequest::default()
-            .with_topics(topics.collect())
+            .with_topics(topics)
             .with_timeout_ms(self.timeout_ms());
         let code = |response: &AlterPartitionReassignmentsResponse| {
             (response.error_code, response.error_message.clone())
         };
-        let response = self.ask("moving partitions", &request, code).await?;
+        let response = self.call("moving partitions", &request, code).await?;
         let results = response.responses.iter().flat_map(|topic| {
             topic.partitions.iter().map(|result| Outcome {
-                partition: named(&topic.name, result.partition_index),
+                partition: partition_of(&topic.name, result.partition_index),
                 code: ErrorCode::new(result.error_code),
                 message: result.error_message.as_ref().map(ToString::to_string),
             })
@@ -125,12 +115,18 @@ impl Admin {
     /// # Errors
     /// `Refused`, `Unreachable`.
     pub async fn reassignments(&self) -> Result<BTreeMap<TopicPartition, Reassignment>, ClientError> {
-        let request =
-            ListPartitionReassignmentsRequest::default().with_topics(None).with_timeout_ms(self.timeout_ms());
-        let code = |response: &ListPartitionReassignmentsResponse| {
-            (response.error_code, response.error_message.clone())
-        };
-        let response = self.ask("listing the partitions that move", &request, code).await?;
+        self.on_controller(BrokerAdmin::reassignments).await
+    }
+}
+
+impl BrokerAdmin<'_> {
+    /// The reassignments in progress.
+    pub async fn reassignments(self) -> Result<BTreeMap<TopicPartition, Reassignment>, ClientError> {
+        let request = ListPartitionReassignmentsRequest::default()
+            .with_topics(None)
+            .with_timeout_ms(millis(self.timeout));
+        let response = self.call(&request).await?;
+        check_with((response.error_code, response.error_message), "listing reassignments")?;
         let moving = response.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|moving| {
                 let reassignment = Reassignment {
@@ -138,15 +134,11 @@ impl Admin {
                     adding: brokers(&moving.adding_replicas),
                     removing: brokers(&moving.removing_replicas),
                 };
-                (named(&topic.name, moving.partition_index), reassignment)
+                (partition_of(&topic.name, moving.partition_index), reassignment)
             })
         });
         Ok(moving.collect())
     }
-}
-
-fn named(topic: &messages::TopicName, partition: i32) -> TopicPartition {
-    TopicPartition { topic: TopicName::new(topic.0.as_str()), partition: PartitionId::new(partition) }
 }
 
 fn brokers(ids: &[messages::BrokerId]) -> Vec<BrokerId> {

@@ -3,24 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_protocol::ids::{
-    BrokerId, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicName, TopicPartition,
-    TransactionalId,
+    BrokerId, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition, TransactionalId,
 };
+use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_producers_request::TopicRequest;
 use loggos_protocol::kafka::messages::describe_producers_response::PartitionResponse;
+use loggos_protocol::kafka::messages::describe_transactions_response::TransactionState;
 use loggos_protocol::kafka::messages::write_txn_markers_request::{
     WritableTxnMarker, WritableTxnMarkerTopic,
 };
 use loggos_protocol::kafka::messages::{
-    self, DescribeProducersRequest, DescribeTransactionsRequest, DescribeTransactionsResponse,
-    InitProducerIdRequest, ListTransactionsRequest, WriteTxnMarkersRequest,
+    DescribeProducersRequest, DescribeTransactionsRequest, InitProducerIdRequest, ListTransactionsRequest,
+    WriteTxnMarkersRequest,
 };
-use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
 
-use super::Admin;
-use super::coordinator::CoordinatorKey;
-use crate::cluster::{Lane, wire_name, wire_text};
+use super::{Admin, BrokerAdmin, Results, only};
+use crate::coordinator_link::Key;
 use crate::error::ClientError;
+use crate::wire::{check, indexes_by_topic, partition_of, wire_name, wire_text};
 
 /// The states of a transaction that may hold consumers back.
 pub const UNFINISHED_STATES: [&str; 3] = ["Ongoing", "PrepareCommit", "PrepareAbort"];
@@ -81,20 +81,9 @@ impl Admin {
     /// # Errors
     /// `Refused`, `Unreachable`.
     pub async fn list_transactions(&self, states: &[&str]) -> Result<Vec<TransactionListing>, ClientError> {
-        let request = ListTransactionsRequest::default()
-            .with_state_filters(states.iter().map(|state| wire_text(state)).collect());
         let mut found = BTreeMap::new();
-        for &coordinator in self.cluster.refresh_all().await?.brokers.keys() {
-            let response = self.call_broker(coordinator, &request).await?;
-            ErrorCode::new(response.error_code)
-                .ok()
-                .map_err(|code| ClientError::refused("listing transactions", code))?;
-            for listed in response.transaction_states {
-                let id = TransactionalId::new(listed.transactional_id.as_str());
-                let (producer_id, state) =
-                    (ProducerId::new(listed.producer_id.0), listed.transaction_state.to_string());
-                found.insert(id.clone(), TransactionListing { id, coordinator, producer_id, state });
-            }
+        for listed in self.each_broker(|broker| broker.list_transactions(states, &[])).await?.into_values() {
+            found.extend(listed?.into_iter().map(|listing| (listing.id.clone(), listing)));
         }
         Ok(found.into_values().collect())
     }
@@ -107,32 +96,13 @@ impl Admin {
         &self,
         id: &TransactionalId,
     ) -> Result<TransactionDescription, ClientError> {
-        let request = DescribeTransactionsRequest::default()
-            .with_transactional_ids(vec![wire_text(id.as_str()).into()]);
-        let code = |response: &DescribeTransactionsResponse| {
-            response
-                .transaction_states
-                .first()
-                .map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |state| state.error_code)
-        };
-        let what = format!("describing transactional id '{id}'");
-        let (coordinator, response) =
-            self.ask_coordinator(CoordinatorKey::Transaction(id), &what, &request, code).await?;
-        let found = response.transaction_states.into_iter().next().unwrap_or_default();
-        let partitions = found
-            .topics
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(|index| partition_of(&topic.topic, *index)));
-        let (producer_id, state) =
-            (ProducerId::new(found.producer_id.0), found.transaction_state.to_string());
-        Ok(TransactionDescription {
-            listing: TransactionListing { id: id.clone(), coordinator, producer_id, state },
-            producer_epoch: ProducerEpoch::new(found.producer_epoch),
-            timeout_ms: found.transaction_timeout_ms,
-            started: (found.transaction_start_time_ms >= 0)
-                .then_some(Timestamp::new(found.transaction_start_time_ms)),
-            partitions: partitions.collect(),
+        self.on_coordinator(Key::Transaction(id.clone()), |broker| async move {
+            only(
+                broker.describe_transactions(std::slice::from_ref(id)).await?,
+                "describing a transactional id",
+            )
         })
+        .await
     }
 
     /// Fences an id's producer and aborts its ongoing transaction, if it has one. Returns the description from before.
@@ -142,12 +112,12 @@ impl Admin {
     pub async fn fence_producer(&self, id: &TransactionalId) -> Result<TransactionDescription, ClientError> {
         // InitProducerId alone would create a mistyped id.
         let before = self.describe_transaction(id).await?;
-        let request = InitProducerIdRequest::default()
+        let request = &InitProducerIdRequest::default()
             .with_transactional_id(Some(wire_text(id.as_str()).into()))
             .with_transaction_timeout_ms(before.timeout_ms.min(self.timeout_ms()));
-        let what = format!("fencing transactional id '{id}'");
-        self.ask_coordinator(CoordinatorKey::Transaction(id), &what, &request, |response| {
-            response.error_code
+        self.on_coordinator(Key::Transaction(id.clone()), |broker| async move {
+            let code = broker.call(request).await?.error_code;
+            check(code, format_args!("fencing transactional id '{id}'"))
         })
         .await?;
         Ok(before)
@@ -161,26 +131,14 @@ impl Admin {
         &self,
         partitions: &[TopicPartition],
     ) -> Result<Vec<ActiveProducer>, ClientError> {
-        let mut by_leader: BTreeMap<BrokerId, BTreeMap<&TopicName, Vec<i32>>> = BTreeMap::new();
-        for wanted in partitions {
-            let leader = self.cluster.leader(wanted).await?;
-            by_leader
-                .entry(leader)
-                .or_default()
-                .entry(&wanted.topic)
-                .or_default()
-                .push(wanted.partition.raw());
+        let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
+        for partition in partitions {
+            by_leader.entry(self.cluster.leader(partition).await?).or_default().push(partition.clone());
         }
         let mut producers = Vec::new();
-        for (leader, topics) in by_leader {
-            let topics = topics.into_iter().map(|(name, ids)| {
-                TopicRequest::default().with_name(wire_name(name)).with_partition_indexes(ids)
-            });
-            let request = DescribeProducersRequest::default().with_topics(topics.collect());
-            for topic in self.call_broker(leader, &request).await?.topics {
-                for described in &topic.partitions {
-                    producers.extend(producers_in(&topic.name, described)?);
-                }
+        for (leader, partitions) in by_leader {
+            for result in self.broker(leader).describe_producers(&partitions).await?.into_values() {
+                producers.extend(result?);
             }
         }
         Ok(producers)
@@ -235,42 +193,98 @@ impl Admin {
             .with_topics(vec![topic]);
         let leader = self.cluster.leader(&open.partition).await?;
         let response =
-            self.call_broker(leader, &WriteTxnMarkersRequest::default().with_markers(vec![marker])).await?;
+            self.broker(leader).call(&WriteTxnMarkersRequest::default().with_markers(vec![marker])).await?;
         let result = response
             .markers
             .iter()
             .flat_map(|marker| &marker.topics)
             .find_map(|topic| topic.partitions.first());
-        let code = result.map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |result| ErrorCode::new(result.error_code));
-        code.ok().map_err(|code| {
-            ClientError::refused(format!("aborting a transaction in {}", open.partition), code)
-        })
-    }
-
-    async fn call_broker<T: KafkaRequest>(
-        &self,
-        broker: BrokerId,
-        request: &T,
-    ) -> Result<T::Response, ClientError> {
-        self.cluster
-            .connection(broker, Lane::Control)
-            .await?
-            .call(request, self.cluster.config().request_timeout)
-            .await
+        let code = result.map_or(ErrorCode::UNKNOWN_SERVER_ERROR.raw(), |result| result.error_code);
+        check(code, format_args!("aborting a transaction in {}", open.partition))
     }
 }
 
-fn partition_of(topic: &messages::TopicName, index: i32) -> TopicPartition {
-    TopicPartition { topic: TopicName::new(topic.as_str()), partition: PartitionId::new(index) }
+impl BrokerAdmin<'_> {
+    /// The transactional ids that this broker coordinates, filtered by state and by producer id. An empty
+    /// filter selects all.
+    pub async fn list_transactions(
+        self,
+        states: &[&str],
+        producers: &[ProducerId],
+    ) -> Result<Vec<TransactionListing>, ClientError> {
+        let request = ListTransactionsRequest::default()
+            .with_state_filters(states.iter().map(|state| wire_text(state)).collect())
+            .with_producer_id_filters(producers.iter().map(|id| id.raw().into()).collect());
+        let response = self.call(&request).await?;
+        check(response.error_code, "listing transactions")?;
+        let listings = response.transaction_states.iter().map(|listed| TransactionListing {
+            id: TransactionalId::new(listed.transactional_id.as_str()),
+            coordinator: self.id(),
+            producer_id: ProducerId::new(listed.producer_id.0),
+            state: listed.transaction_state.to_string(),
+        });
+        Ok(listings.collect())
+    }
+
+    /// Describes transactional ids that this broker coordinates.
+    pub async fn describe_transactions(
+        self,
+        ids: &[TransactionalId],
+    ) -> Result<Results<TransactionalId, TransactionDescription>, ClientError> {
+        let ids = ids.iter().map(|id| wire_text(id.as_str()).into()).collect();
+        let response = self.call(&DescribeTransactionsRequest::default().with_transactional_ids(ids)).await?;
+        let results = response.transaction_states.iter().map(|found| {
+            let id = TransactionalId::new(found.transactional_id.as_str());
+            let result = check(found.error_code, format_args!("describing transactional id '{id}'"));
+            (id.clone(), result.map(|()| description_of(id, self.id(), found)))
+        });
+        Ok(results.collect())
+    }
+
+    /// The active producers of partitions that this broker leads.
+    pub async fn describe_producers(
+        self,
+        partitions: &[TopicPartition],
+    ) -> Result<Results<TopicPartition, Vec<ActiveProducer>>, ClientError> {
+        let topics = indexes_by_topic(partitions, |name, indexes| {
+            TopicRequest::default().with_name(name).with_partition_indexes(indexes)
+        });
+        let mut results = Results::new();
+        for topic in self.call(&DescribeProducersRequest::default().with_topics(topics)).await?.topics {
+            for described in &topic.partitions {
+                let partition = partition_of(&topic.name, described.partition_index);
+                results.insert(partition.clone(), producers_in(&partition, described));
+            }
+        }
+        Ok(results)
+    }
+}
+
+fn description_of(
+    id: TransactionalId,
+    coordinator: BrokerId,
+    found: &TransactionState,
+) -> TransactionDescription {
+    let partitions = found
+        .topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|index| partition_of(&topic.topic, *index)));
+    let (producer_id, state) = (ProducerId::new(found.producer_id.0), found.transaction_state.to_string());
+    TransactionDescription {
+        listing: TransactionListing { id, coordinator, producer_id, state },
+        producer_epoch: ProducerEpoch::new(found.producer_epoch),
+        timeout_ms: found.transaction_timeout_ms,
+        started: (found.transaction_start_time_ms >= 0)
+            .then_some(Timestamp::new(found.transaction_start_time_ms)),
+        partitions: partitions.collect(),
+    }
 }
 
 fn producers_in(
-    topic: &messages::TopicName,
+    partition: &TopicPartition,
     described: &PartitionResponse,
 ) -> Result<Vec<ActiveProducer>, ClientError> {
-    let partition = partition_of(topic, described.partition_index);
-    let refused = |code| ClientError::refused(format!("describing the producers of {partition}"), code);
-    ErrorCode::new(described.error_code).ok().map_err(refused)?;
+    check(described.error_code, format_args!("describing the producers of {partition}"))?;
     let producers = described.active_producers.iter().map(|state| ActiveProducer {
         partition: partition.clone(),
         producer_id: ProducerId::new(state.producer_id.0),

@@ -15,8 +15,8 @@ use loggos_trust::sasl::nonce;
 use loggos_trust::sasl::scram::{Hash, ITERATIONS};
 
 use super::{Admin, first};
-use crate::cluster::wire_text;
 use crate::error::ClientError;
+use crate::wire::wire_text;
 
 impl Admin {
     /// The users that have a password, each with the names of its mechanisms.
@@ -32,7 +32,7 @@ impl Admin {
             let hashes = result.credential_infos.iter().filter_map(|info| Hash::from_code(info.mechanism));
             (result.user.to_string(), hashes.map(|hash| hash.mechanism().name()).collect())
         };
-        Ok(self.ask("listing users", &request, code).await?.results.iter().map(user).collect())
+        Ok(self.call("listing users", &request, code).await?.results.iter().map(user).collect())
     }
 
     /// Creates a user or changes its password, for SCRAM-SHA-256 and SCRAM-SHA-512.
@@ -88,6 +88,6 @@ impl Admin {
         let code = |response: &AlterUserScramCredentialsResponse| {
             first(response.results.iter().map(|result| (result.error_code, result.error_message.clone())))
         };
-        self.ask(&format!("changing user '{user}'"), &request, code).await.map(drop)
+        self.call(&format!("changing user '{user}'"), &request, code).await.map(drop)
     }
 }

@@ -24,12 +24,13 @@ use tokio::time::{Instant, sleep};
 
 use super::RecordMeta;
 use super::accumulator::{Accumulator, Failure, OutgoingBatch, Settings};
-use crate::cluster::{Cluster, Lane, wire_name, wire_text};
+use crate::cluster::{Cluster, Lane};
 use crate::config::{Acks, ProducerConfig};
 use crate::connection::Connection;
 use crate::error::ClientError;
 use crate::failover::FAILOVER_CHECK;
 use crate::metadata::LeaderHint;
+use crate::wire::{by_topic, millis, wire_text};
 
 /// How often the supervisor looks for what is too old.
 const SUPERVISOR_TICK: Duration = Duration::from_millis(100);
@@ -506,18 +507,16 @@ fn unsent(error: ClientError) -> ClientError {
 }
 
 fn request_of(config: &ProducerConfig, sendings: &[OutgoingBatch]) -> ProduceRequest {
-    let mut topics: BTreeMap<&TopicName, Vec<PartitionProduceData>> = BTreeMap::new();
-    for sending in sendings {
+    let entries = sendings.iter().map(|sending| {
         let data = PartitionProduceData::default()
             .with_index(sending.partition.partition.raw())
             .with_records(sending.sealed().map(loggos_protocol::batch::Batch::to_bytes));
-        topics.entry(&sending.partition.topic).or_default().push(data);
-    }
-    let topic = |(name, partitions): (&TopicName, _)| {
-        TopicProduceData::default().with_name(wire_name(name)).with_partition_data(partitions)
-    };
+        (&sending.partition, data)
+    });
+    let topic =
+        |name, partitions| TopicProduceData::default().with_name(name).with_partition_data(partitions);
     ProduceRequest::default()
         .with_acks(config.acks.raw())
-        .with_timeout_ms(i32::try_from(config.cluster.request_timeout.as_millis()).unwrap_or(i32::MAX))
-        .with_topic_data(topics.into_iter().map(topic).collect())
+        .with_timeout_ms(millis(config.cluster.request_timeout))
+        .with_topic_data(by_topic(entries, topic))
 }

@@ -1,9 +1,8 @@
 //! A transactional producer's requests to the coordinators of its id and of groups. Each is retried until `max_block` has passed.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use loggos_protocol::ids::{GroupId, TopicName, TopicPartition, TransactionalId};
+use loggos_protocol::ids::{GroupId, TopicPartition, TransactionalId};
 use loggos_protocol::kafka::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use loggos_protocol::kafka::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
@@ -16,11 +15,11 @@ use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
 use loggos_protocol::registry::transaction::{Outcome, Producer};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Cluster, wire_name, wire_text};
+use crate::cluster::Cluster;
 use crate::consumer::GroupOffsets;
 use crate::coordinator_link::{CoordinatorLink, Key};
 use crate::error::ClientError;
-use crate::simple::millis;
+use crate::wire::{by_topic, millis, wire_name, wire_text};
 
 /// The first version of ApiVersions that lists features.
 const FEATURES_VERSION: i16 = 3;
@@ -149,16 +148,13 @@ impl Coordinators {
                 .with_group_id(group.clone());
             self.send(None, &what, (&request, i16::MAX), |response| response.error_code).await?;
         }
-        let mut topics: BTreeMap<&TopicName, Vec<_>> = BTreeMap::new();
-        for (TopicPartition { topic, partition }, offset) in &consumed.offsets {
-            let one = TxnOffsetCommitRequestPartition::default()
-                .with_partition_index(partition.raw())
-                .with_committed_offset(offset.raw());
-            topics.entry(topic).or_default().push(one);
-        }
-        let topic = |(name, partitions)| {
-            TxnOffsetCommitRequestTopic::default().with_name(wire_name(name)).with_partitions(partitions)
-        };
+        let entries = consumed.offsets.iter().map(|(id, offset)| {
+            let entry = TxnOffsetCommitRequestPartition::default().with_partition_index(id.partition.raw());
+            (id, entry.with_committed_offset(offset.raw()))
+        });
+        let topics = by_topic(entries, |name, partitions| {
+            TxnOffsetCommitRequestTopic::default().with_name(name).with_partitions(partitions)
+        });
         let request = TxnOffsetCommitRequest::default()
             .with_transactional_id(self.wire_id())
             .with_producer_id(self.producer.id.raw().into())
@@ -167,7 +163,7 @@ impl Coordinators {
             .with_member_id(wire_text(&consumed.member))
             .with_generation_id(consumed.epoch)
             .with_group_instance_id(consumed.instance.as_deref().map(wire_text))
-            .with_topics(topics.into_iter().map(topic).collect());
+            .with_topics(topics);
         let code = |response: &messages::TxnOffsetCommitResponse| {
             first_error(
                 response

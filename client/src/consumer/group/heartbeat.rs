@@ -16,11 +16,10 @@ use tokio::time::{Instant, sleep_until};
 use super::requests::{
     GroupBroker, JOIN_EPOCH, decode_assignment, encode_partitions, is_fenced, is_transient,
 };
-use crate::cluster::{wire_name, wire_text};
 use crate::consumer::error::ConsumerError;
 use crate::consumer::mailbox::{Mailbox, Reply, commit_timer};
 use crate::error::ClientError;
-use crate::simple::millis;
+use crate::wire::{millis, wire_name, wire_text};
 
 /// Heartbeats without a partition before a warning. The first few may wait for other members to release theirs.
 const IDLE_HEARTBEATS: u32 = 4;

@@ -18,11 +18,12 @@ use loggos_protocol::kafka::messages::{
 };
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
-use crate::cluster::{Cluster, wire_name, wire_text};
+use crate::cluster::Cluster;
 use crate::consumer::prefetch::{Offsets, Positions};
 use crate::coordinator_link::{CoordinatorLink, Key};
 use crate::error::ClientError;
 use crate::metadata::Metadata;
+use crate::wire::{by_topic, check, check_with, indexes_by_topic, partition_of, wire_text};
 
 /// The version of OffsetCommit and OffsetFetch that knows member epochs and still names topics.
 const OFFSETS_VERSION: i16 = 9;
@@ -74,12 +75,8 @@ impl GroupBroker {
         request.instance_id = self.instance.as_deref().map(wire_text);
         let timeout = self.cluster.config().request_timeout.min(HEARTBEAT_TIMEOUT);
         let response = self.link.send(&self.cluster, &request, i16::MAX, timeout).await?;
-        let code = ErrorCode::new(response.error_code);
-        code.ok().map_err(|code| ClientError::Refused {
-            what: format!("taking part in group '{}'", self.group),
-            code,
-            message: response.error_message.as_ref().map(ToString::to_string),
-        })?;
+        let error = (response.error_code, response.error_message.clone());
+        check_with(error, format_args!("taking part in group '{}'", self.group))?;
         Ok(response)
     }
 
@@ -100,38 +97,34 @@ impl GroupBroker {
         if offsets.is_empty() {
             return Ok(gone);
         }
-        let mut topics: BTreeMap<&TopicName, Vec<OffsetCommitRequestPartition>> = BTreeMap::new();
-        for (partition, (offset, leader_epoch)) in offsets {
-            let wanted = OffsetCommitRequestPartition::default()
+        let entries = offsets.iter().map(|(partition, (offset, leader_epoch))| {
+            let entry = OffsetCommitRequestPartition::default()
                 .with_partition_index(partition.partition.raw())
                 .with_committed_offset(offset.raw())
                 .with_committed_leader_epoch(leader_epoch.raw())
                 .with_committed_metadata(Some(StrBytes::default()));
-            topics.entry(&partition.topic).or_default().push(wanted);
-        }
-        let topic = |(name, partitions): (&TopicName, _)| {
-            OffsetCommitRequestTopic::default().with_name(wire_name(name)).with_partitions(partitions)
-        };
+            (partition, entry)
+        });
+        let topics = by_topic(entries, |name, partitions| {
+            OffsetCommitRequestTopic::default().with_name(name).with_partitions(partitions)
+        });
         let request = OffsetCommitRequest::default()
             .with_group_id(messages::GroupId(wire_text(self.group.as_str())))
             .with_generation_id_or_member_epoch(self.epoch)
             .with_member_id(wire_text(&self.member))
             .with_group_instance_id(self.instance.as_deref().map(wire_text))
-            .with_topics(topics.into_iter().map(topic).collect());
+            .with_topics(topics);
         let timeout = self.cluster.config().request_timeout;
         let response = self.link.send(&self.cluster, &request, OFFSETS_VERSION, timeout).await?;
         for topic in &response.topics {
             for partition in &topic.partitions {
-                match ErrorCode::new(partition.error_code) {
-                    ErrorCode::NONE => {}
-                    ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => {
-                        let number = PartitionId::new(partition.partition_index);
-                        gone.insert(TopicPartition::new(topic.name.as_str(), number));
-                    }
-                    code => {
-                        let what = format!("committing offsets of group '{}'", self.group);
-                        return Err(ClientError::refused(what, code));
-                    }
+                if ErrorCode::new(partition.error_code) == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
+                    gone.insert(partition_of(&topic.name, partition.partition_index));
+                } else {
+                    check(
+                        partition.error_code,
+                        format_args!("committing offsets of group '{}'", self.group),
+                    )?;
                 }
             }
         }
@@ -146,37 +139,29 @@ impl GroupBroker {
         if partitions.is_empty() {
             return Ok(Offsets::new());
         }
-        let mut topics: BTreeMap<&TopicName, Vec<i32>> = BTreeMap::new();
-        for partition in partitions {
-            topics.entry(&partition.topic).or_default().push(partition.partition.raw());
-        }
-        let topic = |(name, partitions): (&TopicName, _)| {
-            OffsetFetchRequestTopics::default().with_name(wire_name(name)).with_partition_indexes(partitions)
-        };
+        let topics = indexes_by_topic(partitions, |name, indexes| {
+            OffsetFetchRequestTopics::default().with_name(name).with_partition_indexes(indexes)
+        });
         // Before it has joined, it asks as anybody may.
         let member = (self.epoch > JOIN_EPOCH).then(|| wire_text(&self.member));
         let group = OffsetFetchRequestGroup::default()
             .with_group_id(messages::GroupId(wire_text(self.group.as_str())))
             .with_member_epoch(if member.is_some() { self.epoch } else { -1 })
             .with_member_id(member)
-            .with_topics(Some(topics.into_iter().map(topic).collect()));
+            .with_topics(Some(topics));
         let request = OffsetFetchRequest::default().with_groups(vec![group]).with_require_stable(true);
         let timeout = self.cluster.config().request_timeout;
         let response = self.link.send(&self.cluster, &request, OFFSETS_VERSION, timeout).await?;
-        let what = || format!("asking for offsets of group '{}'", self.group);
+        let check = |code| check(code, format_args!("fetching the offsets of group '{}'", self.group));
         let mut offsets = Offsets::new();
         for group in response.groups {
-            ErrorCode::new(group.error_code).ok().map_err(|code| ClientError::refused(what(), code))?;
+            check(group.error_code)?;
             for topic in group.topics {
-                let name = TopicName::from(topic.name.as_str());
                 for partition in topic.partitions {
-                    ErrorCode::new(partition.error_code)
-                        .ok()
-                        .map_err(|code| ClientError::refused(what(), code))?;
+                    check(partition.error_code)?;
                     if partition.committed_offset >= 0 {
-                        let place =
-                            TopicPartition::new(name.clone(), PartitionId::new(partition.partition_index));
-                        offsets.insert(place, Offset::new(partition.committed_offset));
+                        let id = partition_of(&topic.name, partition.partition_index);
+                        offsets.insert(id, Offset::new(partition.committed_offset));
                     }
                 }
             }
