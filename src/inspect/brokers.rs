@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use loggos_client::ClientError;
-use loggos_client::admin::ConfigOwner;
+use loggos_client::admin::{BrokerAdmin, ConfigOwner};
 use loggos_protocol::facts::{ClientFacts, Points, Query, Series};
-use loggos_protocol::ids::{BrokerId, PartitionId, TopicPartition};
+use loggos_protocol::ids::{BrokerId, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::ListPartitionReassignmentsRequest;
 
 use super::inspector::Inspector;
 use super::model::broker::{self, Broker, BrokerSummary, Replica};
@@ -77,27 +76,22 @@ impl Inspector {
 
     /// The reassignments that are under way, if there are any.
     pub async fn moves(&self) -> Option<Moves> {
-        let request = ListPartitionReassignmentsRequest::default().with_topics(None);
-        let response =
-            self.ask(self.any_broker(), &request).await.filter(|response| !response.topics.is_empty())?;
-        let mut sizes = BTreeMap::<TopicPartition, BTreeMap<i32, i64>>::new();
+        let moving = self.call(self.any_broker(), BrokerAdmin::reassignments).await;
+        let moving = moving.filter(|moving| !moving.is_empty())?;
+        let mut sizes = BTreeMap::<TopicPartition, BTreeMap<BrokerId, i64>>::new();
         for (broker, dirs) in self.log_dirs().await {
             for (partition, size) in dirs.replicas {
-                sizes.entry(partition).or_default().insert(broker.raw(), size);
+                sizes.entry(partition).or_default().insert(broker, size);
             }
         }
         let mut moves = Moves::default();
-        for topic in &response.topics {
-            for moving in &topic.partitions {
-                let partition =
-                    TopicPartition::new(topic.name.as_str(), PartitionId::new(moving.partition_index));
-                let sizes = sizes.remove(&partition).unwrap_or_default();
-                let full = sizes.values().copied().max().unwrap_or(0);
-                moves.partitions += 1;
-                for broker in &moving.adding_replicas {
-                    moves.bytes += full;
-                    moves.missing_bytes += full - sizes.get(&broker.0).unwrap_or(&0);
-                }
+        for (partition, reassignment) in moving {
+            let sizes = sizes.remove(&partition).unwrap_or_default();
+            let full = sizes.values().copied().max().unwrap_or(0);
+            moves.partitions += 1;
+            for broker in &reassignment.adding {
+                moves.bytes += full;
+                moves.missing_bytes += full - sizes.get(broker).unwrap_or(&0);
             }
         }
         Some(moves)

@@ -4,17 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use loggos_client::ClientError;
-use loggos_client::group_admin::{self, GroupDescription};
+use loggos_client::admin::{BrokerAdmin, EARLIEST, LATEST};
+use loggos_client::group_admin::{CommittedOffsets, GroupDescription, is_other_kind};
 use loggos_protocol::facts::{Commit, Query};
-use loggos_protocol::ids::{BrokerId, GroupId, Offset, PartitionId, TopicName, TopicPartition};
+use loggos_protocol::ids::{BrokerId, GroupId, Offset, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::offset_fetch_request::OffsetFetchRequestGroup;
-use loggos_protocol::kafka::messages::{
-    self, ConsumerGroupDescribeRequest, DescribeGroupsRequest, FindCoordinatorRequest, ListGroupsRequest,
-    OffsetFetchRequest,
-};
 
-use super::inspector::{EARLIEST, Inspector, LATEST, wire_text};
+use super::inspector::Inspector;
 use super::model::group::Group;
 use super::model::{health, stuck};
 
@@ -55,15 +51,11 @@ impl Inspector {
     /// One group.
     pub async fn group(&self, id: &GroupId) -> Result<Group, ClientError> {
         let refused = |code| ClientError::refused(format!("describing group '{id}'"), code);
-        let request = FindCoordinatorRequest::default().with_coordinator_keys(vec![wire_text(id.as_str())]);
-        let found =
-            self.ask(self.any_broker(), &request).await.and_then(|mut response| response.coordinators.pop());
+        let found = self.try_call(self.any_broker(), |admin| admin.find_group_coordinator(id)).await;
         let found = found.ok_or_else(|| refused(ErrorCode::COORDINATOR_NOT_AVAILABLE))?;
-        if !self.is_ok(found.error_code, "groups") {
-            return Err(refused(ErrorCode::new(found.error_code)));
-        }
-        let coordinator = BrokerId::new(found.node_id.0);
-        let mut groups = self.load(coordinator, vec![wire_text(id.as_str())]).await;
+        let code = found.as_ref().err().and_then(ClientError::code).unwrap_or(ErrorCode::NONE);
+        let coordinator = self.accept(found, "groups").ok_or_else(|| refused(code))?;
+        let mut groups = self.load(coordinator, std::slice::from_ref(id)).await;
         self.measure(&mut groups).await;
         let is_certain = self.responsive.contains_key(&coordinator) && self.missing().is_empty();
         let absent =
@@ -72,16 +64,14 @@ impl Inspector {
     }
 
     async fn groups_of(&self, broker: BrokerId) -> Vec<Group> {
-        match self.ask(broker, &ListGroupsRequest::default()).await {
-            Some(listed) if self.is_ok(listed.error_code, "groups") && !listed.groups.is_empty() => {
-                self.load(broker, listed.groups.into_iter().map(|group| group.group_id).collect()).await
-            }
-            _ => Vec::new(),
-        }
+        let listed = self.try_call(broker, BrokerAdmin::list_groups).await;
+        let listed = listed.and_then(|listed| self.accept(listed, "groups")).unwrap_or_default();
+        let ids: Vec<GroupId> = listed.into_iter().map(|(group, _)| group.id).collect();
+        if ids.is_empty() { Vec::new() } else { self.load(broker, &ids).await }
     }
 
     /// Members and committed offsets, from the coordinator.
-    async fn load(&self, broker: BrokerId, ids: Vec<messages::GroupId>) -> Vec<Group> {
+    async fn load(&self, broker: BrokerId, ids: &[GroupId]) -> Vec<Group> {
         let described = self.describe(broker, ids).await;
         let query =
             Query { groups: described.iter().map(|group| group.id.clone()).collect(), ..Query::default() };
@@ -95,43 +85,18 @@ impl Inspector {
         described.into_iter().filter_map(group).collect()
     }
 
-    async fn describe(&self, broker: BrokerId, ids: Vec<messages::GroupId>) -> Vec<GroupDescription> {
-        let is_absent = |code| {
-            matches!(ErrorCode::new(code), ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::UNSUPPORTED_VERSION)
-        };
-        let (mut described, mut not_classic) = (Vec::new(), Vec::new());
-        let response = self.ask(broker, &DescribeGroupsRequest::default().with_groups(ids)).await;
-        for mut group in response.unwrap_or_default().groups {
-            if is_absent(group.error_code) || (group.error_code == 0 && group.group_state.as_str() == "Dead")
-            {
-                not_classic.push(group.group_id);
-            } else if self.is_ok(group.error_code, "groups") {
-                // Connect and others assign things that are no partitions.
-                if group.protocol_type.as_str() != "consumer" {
-                    group.members.iter_mut().for_each(|member| member.member_assignment.clear());
-                }
-                described.push(group_admin::of_classic(
-                    &GroupId::new(group.group_id.as_str()),
-                    broker,
-                    group,
-                ));
-            }
+    async fn describe(&self, broker: BrokerId, ids: &[GroupId]) -> Vec<GroupDescription> {
+        let mut results =
+            self.call(broker, |admin| admin.describe_classic_groups(ids)).await.unwrap_or_default();
+        let others = results.iter().filter(|(_, result)| result.as_ref().is_err_and(is_other_kind));
+        let others: Vec<GroupId> = others.map(|(id, _)| id.clone()).collect();
+        if !others.is_empty() {
+            results.extend(
+                self.call(broker, |admin| admin.describe_consumer_groups(&others)).await.unwrap_or_default(),
+            );
         }
-        if not_classic.is_empty() {
-            return described;
-        }
-        let response =
-            self.ask(broker, &ConsumerGroupDescribeRequest::default().with_group_ids(not_classic)).await;
-        for group in response.unwrap_or_default().groups {
-            if !is_absent(group.error_code) && self.is_ok(group.error_code, "groups") {
-                described.push(group_admin::of_consumer(
-                    &GroupId::new(group.group_id.as_str()),
-                    broker,
-                    group,
-                ));
-            }
-        }
-        described
+        results.retain(|_, result| !result.as_ref().is_err_and(is_other_kind));
+        results.into_values().filter_map(|result| self.accept(result, "groups")).collect()
     }
 
     async fn fetch_offsets(
@@ -139,25 +104,13 @@ impl Inspector {
         broker: BrokerId,
         ids: Vec<GroupId>,
     ) -> BTreeMap<GroupId, BTreeMap<TopicPartition, Offset>> {
-        let mut found = BTreeMap::new();
         if ids.is_empty() {
-            return found;
+            return BTreeMap::new();
         }
-        let all_of = |id: GroupId| {
-            OffsetFetchRequestGroup::default().with_group_id(wire_text(id.as_str())).with_topics(None)
-        };
-        let request = OffsetFetchRequest::default().with_groups(ids.into_iter().map(all_of).collect());
-        let groups = self.ask(broker, &request).await.unwrap_or_default().groups;
-        for group in groups.iter().filter(|group| self.is_ok(group.error_code, "groups")) {
-            let offsets = group.topics.iter().flat_map(|topic| {
-                topic.partitions.iter().filter(|one| one.committed_offset >= 0).map(|one| {
-                    let id = TopicPartition::new(topic.name.as_str(), PartitionId::new(one.partition_index));
-                    (id, Offset::new(one.committed_offset))
-                })
-            });
-            found.insert(GroupId::new(group.group_id.as_str()), offsets.collect());
-        }
-        found
+        let found = self.accept_all(self.call(broker, |admin| admin.fetch_offsets(&ids)).await, "groups");
+        let plain =
+            |offsets: CommittedOffsets| offsets.into_iter().map(|(id, one)| (id, one.offset)).collect();
+        found.into_iter().map(|(group, offsets)| (group, plain(offsets))).collect()
     }
 
     /// Adds lag and findings. End offsets are read after the commits, so that a fast group isn't ahead of them.

@@ -8,17 +8,13 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use loggos_client::admin::ConfigOwner;
+use loggos_client::admin::{Admin, BrokerAdmin, ConfigOwner, Results};
 use loggos_client::metadata::{Metadata, Node};
-use loggos_client::{ClientError, Cluster, Lane};
+use loggos_client::{ClientError, Cluster, Isolation, Lane};
 use loggos_protocol::facts::{self, Commit, Facts, Points, Query, Series};
-use loggos_protocol::ids::{BrokerId, GroupId, Offset, PartitionId, Timestamp, TopicName, TopicPartition};
+use loggos_protocol::ids::{BrokerId, GroupId, Offset, Timestamp, TopicPartition};
 use loggos_protocol::kafka::disk_health::DiskHealth;
-use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
-use loggos_protocol::kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use loggos_protocol::kafka::messages::{
-    DescribeClusterRequest, DescribeClusterResponse, DescribeConfigsRequest, ListOffsetsRequest,
-};
+use loggos_protocol::kafka::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
 use loggos_registry::clock;
 use parking_lot::Mutex;
@@ -27,10 +23,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::model::broker::LogDirs;
 use super::model::config::Config;
 
-/// ListOffsets' timestamp for the start of a partition.
-pub const EARLIEST: Timestamp = Timestamp::new(-2);
-/// And for its end.
-pub const LATEST: Timestamp = Timestamp::new(-1);
 /// How long a broker that has responded may take for a request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a command waits for a slow broker, or for an election to end.
@@ -45,6 +37,7 @@ pub type SeenCommits = Arc<Mutex<BTreeMap<GroupId, BTreeMap<TopicPartition, Comm
 pub struct Inspector {
     /// The cluster.
     pub cluster: Cluster,
+    pub(super) admin: Admin,
     /// Its brokers and topics.
     pub metadata: Arc<Metadata>,
     /// The brokers' time if they tell it, or else ours.
@@ -66,6 +59,7 @@ impl Inspector {
     ) -> Result<Self, ClientError> {
         let mut inspector = Self {
             cluster: cluster.clone(),
+            admin: Admin::new(cluster.clone()),
             metadata: cluster.refresh_all().await?,
             now: clock::now(),
             responsive: BTreeMap::new(),
@@ -129,12 +123,22 @@ impl Inspector {
     }
 
     /// Whether `code` is a success. A failure is noted, unless the user just may not see the thing.
-    pub(super) fn is_ok(&self, code: i16, what: &str) -> bool {
-        let code = ErrorCode::new(code);
+    pub(super) fn is_ok(&self, code: ErrorCode, what: &str) -> bool {
         if !code.is_none() && !code.name().is_some_and(|name| name.ends_with("AUTHORIZATION_FAILED")) {
             self.lacks(format!("some {what} are unknown: {code}"));
         }
         code.is_none()
+    }
+
+    /// The value of a result. A rejection is noted as by [`is_ok`](Self::is_ok).
+    pub(super) fn accept<T>(&self, result: Result<T, ClientError>, what: &str) -> Option<T> {
+        result.map_err(|error| error.code().map(|code| self.is_ok(code, what))).ok()
+    }
+
+    /// The successful items of a batched call.
+    pub(super) fn accept_all<K, V>(&self, results: Option<Results<K, V>>, what: &str) -> Vec<(K, V)> {
+        let results = results.into_iter().flatten();
+        results.filter_map(|(key, result)| Some((key, self.accept(result, what)?))).collect()
     }
 
     /// Whether any broker has facts.
@@ -150,14 +154,34 @@ impl Inspector {
         known.into_iter().collect()
     }
 
+    /// Runs `call` on a broker. `None` if it doesn't respond, which is noted; a rejection is returned.
+    pub async fn try_call<'a, T, F: Future<Output = Result<T, ClientError>>>(
+        &'a self,
+        broker: BrokerId,
+        call: impl FnOnce(BrokerAdmin<'a>) -> F,
+    ) -> Option<Result<T, ClientError>> {
+        self.responsive.get(&broker)?;
+        match call(self.admin.broker(broker).with_timeout(REQUEST_TIMEOUT)).await {
+            Err(error) if error.code().is_none() || error.is_login_failure() => {
+                self.lacks(format!("broker {broker}: {error}"));
+                None
+            }
+            result => Some(result),
+        }
+    }
+
+    /// As [`try_call`](Self::try_call), where a rejection of the whole request needs no note.
+    pub(super) async fn call<'a, T, F: Future<Output = Result<T, ClientError>>>(
+        &'a self,
+        broker: BrokerId,
+        call: impl FnOnce(BrokerAdmin<'a>) -> F,
+    ) -> Option<T> {
+        self.try_call(broker, call).await?.ok()
+    }
+
     /// Sends a request to a broker, unless it doesn't respond.
     pub async fn ask<T: KafkaRequest>(&self, broker: BrokerId, request: &T) -> Option<T::Response> {
-        self.responsive.get(&broker)?;
-        let response = match self.cluster.connection(broker, Lane::Control).await {
-            Ok(connection) => connection.call(request, REQUEST_TIMEOUT).await,
-            Err(error) => Err(error),
-        };
-        response.map_err(|error| self.lacks(format!("broker {broker}: {error}"))).ok()
+        self.call(broker, |admin| admin.call(request)).await
     }
 
     /// Sends a request to every broker that responds.
@@ -214,69 +238,38 @@ impl Inspector {
         partitions: &[TopicPartition],
         at: Timestamp,
     ) -> Vec<(TopicPartition, Offset, Timestamp)> {
-        let mut wanted: BTreeMap<BrokerId, BTreeMap<&TopicName, Vec<ListOffsetsPartition>>> = BTreeMap::new();
-        for TopicPartition { topic, partition } in partitions {
-            let one = ListOffsetsPartition::default()
-                .with_partition_index(partition.raw())
-                .with_timestamp(at.raw());
-            match self.metadata.leader(topic, *partition) {
-                Some(leader) => wanted.entry(leader).or_default().entry(topic).or_default().push(one),
+        let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
+        for id in partitions {
+            match self.metadata.leader(&id.topic, id.partition) {
+                Some(leader) => by_leader.entry(leader).or_default().push(id.clone()),
                 None => self.lacks("the offsets of partitions without a leader are unknown".to_owned()),
             }
         }
-        let mut requests = Vec::new();
-        for (leader, topics) in wanted {
-            let topics = topics.into_iter().map(|(name, partitions)| {
-                ListOffsetsTopic::default().with_name(wire_text(name.as_str())).with_partitions(partitions)
-            });
-            let request =
-                ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(topics.collect());
-            requests.push(async move { self.ask(leader, &request).await });
-        }
-        let mut found = Vec::new();
-        for topic in join_all(requests).await.into_iter().flatten().flat_map(|response| response.topics) {
-            let name = TopicName::new(topic.name.as_str());
-            for one in topic.partitions.iter().filter(|one| self.is_ok(one.error_code, "offsets")) {
-                let partition = TopicPartition::new(name.clone(), PartitionId::new(one.partition_index));
-                found.push((partition, Offset::new(one.offset), Timestamp::new(one.timestamp)));
-            }
-        }
-        found
+        let calls = by_leader.iter().map(|(leader, ids)| {
+            self.call(*leader, move |admin| admin.list_offsets(ids, at, Isolation::ReadUncommitted))
+        });
+        let found = join_all(calls).await.into_iter().flat_map(|results| self.accept_all(results, "offsets"));
+        found.map(|(id, (offset, time))| (id, offset, time)).collect()
     }
 
     /// The configs of some topics or of one broker, by the owner's name: those in `keys`, or all with their meaning.
     pub async fn configs(&self, owners: &[ConfigOwner], keys: &[&str]) -> BTreeMap<String, Vec<Config>> {
-        const TOPIC: i8 = 2;
-        const BROKER: i8 = 4;
-        let resources = owners.iter().map(|owner| {
-            let (kind, name) = match owner {
-                ConfigOwner::Topic(name) => (TOPIC, name.to_string()),
-                ConfigOwner::Broker(id) => (BROKER, id.to_string()),
-            };
-            DescribeConfigsResource::default()
-                .with_resource_type(kind)
-                .with_resource_name(wire_text(&name))
-                .with_configuration_keys(
-                    (!keys.is_empty()).then(|| keys.iter().map(|key| wire_text(key)).collect()),
-                )
-        });
-        let request = DescribeConfigsRequest::default()
-            .with_resources(resources.collect())
-            .with_include_documentation(keys.is_empty());
         let broker = match owners.first() {
             Some(ConfigOwner::Broker(id)) => *id,
             Some(ConfigOwner::Topic(_)) => self.any_broker(),
             None => return BTreeMap::new(),
         };
-        let results = self.ask(broker, &request).await.into_iter().flat_map(|response| response.results);
-        let results = results.filter(|result| self.is_ok(result.error_code, "configs"));
-        results.map(|result| (result.resource_name.to_string(), Config::list(&result.configs))).collect()
+        let results = self.call(broker, |admin| admin.describe_configs(owners, keys, keys.is_empty())).await;
+        let found = self.accept_all(results, "configs").into_iter();
+        found.map(|(name, configs)| (name, Config::list(&configs))).collect()
     }
 
     /// The disks of the brokers, and the sizes of their replicas.
     pub(super) async fn log_dirs(&self) -> BTreeMap<BrokerId, LogDirs> {
         let responses = self.ask_all(&DiskHealth::request()).await;
-        let allowed = responses.into_iter().filter(|(_, response)| self.is_ok(response.error_code, "sizes"));
+        let allowed = responses
+            .into_iter()
+            .filter(|(_, response)| self.is_ok(ErrorCode::new(response.error_code), "sizes"));
         allowed.map(|(id, response)| (id, LogDirs::new(&response.results))).collect()
     }
 }

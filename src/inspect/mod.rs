@@ -18,5 +18,6 @@ mod probes;
 mod topics;
 
 pub use groups::Scope;
-pub use inspector::{EARLIEST, Inspector, LATEST, SeenCommits, wire_text};
+pub use inspector::{Inspector, SeenCommits, wire_text};
+pub use loggos_client::admin::{EARLIEST, LATEST};
 pub use model::finding::{Finding, Severity};

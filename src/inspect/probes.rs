@@ -4,16 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
+use loggos_client::admin::BrokerAdmin;
 use loggos_client::simple::FetchFrom;
 use loggos_client::{ConsumerConfig, Isolation, SimpleConsumer};
 use loggos_protocol::facts::{ITEMS_MAX, NextRecord, Probe, ProbeResult, Query};
-use loggos_protocol::ids::{BrokerId, Offset, PartitionId, Timestamp, TopicName, TopicPartition};
-use loggos_protocol::kafka::messages::describe_producers_request::TopicRequest;
-use loggos_protocol::kafka::messages::{
-    DescribeProducersRequest, DescribeTransactionsRequest, ListTransactionsRequest,
-};
+use loggos_protocol::ids::{BrokerId, ProducerId, Timestamp, TopicPartition};
 
-use super::inspector::{Inspector, REQUEST_TIMEOUT, wire_text};
+use super::inspector::{Inspector, REQUEST_TIMEOUT};
 use super::model::group::{Group, OpenTransaction};
 use super::model::stuck;
 
@@ -80,22 +77,17 @@ impl Inspector {
 
     /// Finds the oldest open transaction of each partition at which a group stands still.
     pub(super) async fn probe_transactions(&self, groups: &mut [Group]) {
-        let mut wanted: BTreeMap<BrokerId, BTreeMap<TopicName, BTreeSet<i32>>> = BTreeMap::new();
+        let mut by_leader: BTreeMap<BrokerId, BTreeSet<TopicPartition>> = BTreeMap::new();
         for group in groups.iter().filter(|group| !group.members.is_empty()) {
             for row in group.partitions.iter().filter(|row| stuck::stalled_ms(group, row, self.now).is_some())
             {
                 let leader = self.metadata.leader(&row.id.topic, row.id.partition).unwrap_or(BrokerId::NONE);
-                wanted
-                    .entry(leader)
-                    .or_default()
-                    .entry(row.id.topic.clone())
-                    .or_default()
-                    .insert(row.id.partition.raw());
+                by_leader.entry(leader).or_default().insert(row.id.clone());
             }
         }
         let mut open = BTreeMap::new();
-        for (leader, topics) in wanted {
-            open.extend(self.open_transactions(leader, topics).await);
+        for (leader, ids) in by_leader {
+            open.extend(self.open_transactions(leader, &Vec::from_iter(ids)).await);
         }
         if open.is_empty() {
             return;
@@ -109,48 +101,34 @@ impl Inspector {
     async fn open_transactions(
         &self,
         leader: BrokerId,
-        topics: BTreeMap<TopicName, BTreeSet<i32>>,
+        ids: &[TopicPartition],
     ) -> Vec<(TopicPartition, OpenTransaction)> {
-        let topics = topics.into_iter().map(|(name, partitions)| {
-            TopicRequest::default()
-                .with_name(wire_text(name.as_str()))
-                .with_partition_indexes(Vec::from_iter(partitions))
+        let results = self.call(leader, |admin| admin.describe_producers(ids)).await.unwrap_or_default();
+        let oldest = results.into_iter().filter_map(|(id, producers)| {
+            let open = producers.ok()?.into_iter().filter_map(|one| Some((one.transaction_start?, one)));
+            let (first_offset, oldest) = open.min_by_key(|(start, _)| *start)?;
+            let (producer, since) = (oldest.producer_id.raw(), oldest.last_timestamp);
+            Some((id, OpenTransaction { producer, first_offset, since, ..OpenTransaction::default() }))
         });
-        let request = DescribeProducersRequest::default().with_topics(topics.collect());
-        let mut open = Vec::new();
-        for topic in self.ask(leader, &request).await.unwrap_or_default().topics {
-            for partition in topic.partitions {
-                let producers =
-                    partition.active_producers.iter().filter(|one| one.current_txn_start_offset >= 0);
-                let Some(oldest) = producers.min_by_key(|one| one.current_txn_start_offset) else { continue };
-                let transaction = OpenTransaction {
-                    producer: oldest.producer_id.0,
-                    first_offset: Offset::new(oldest.current_txn_start_offset),
-                    since: Timestamp::new(oldest.last_timestamp),
-                    ..OpenTransaction::default()
-                };
-                let id =
-                    TopicPartition::new(topic.name.as_str(), PartitionId::new(partition.partition_index));
-                open.push((id, transaction));
-            }
-        }
-        open
+        oldest.collect()
     }
 
     /// Adds what the transactions' coordinators know.
     async fn name_transactions(&self, open: &mut BTreeMap<TopicPartition, OpenTransaction>) {
-        let producers = open.values().map(|transaction| transaction.producer.into()).collect();
-        let request = ListTransactionsRequest::default().with_producer_id_filters(producers);
-        for (broker, listed) in self.ask_all(&request).await {
-            let ids = listed.transaction_states.into_iter().map(|state| state.transactional_id).collect();
-            let request = DescribeTransactionsRequest::default().with_transactional_ids(ids);
-            let states = self.ask(broker, &request).await.unwrap_or_default().transaction_states;
-            for state in states.iter().filter(|state| state.transaction_state.as_str() == "Ongoing") {
-                for transaction in open.values_mut().filter(|one| one.producer == state.producer_id.0) {
-                    transaction.id = Some(state.transactional_id.to_string());
-                    transaction.since = Timestamp::new(state.transaction_start_time_ms);
-                    transaction.timeout_ms = Some(state.transaction_timeout_ms.into());
-                }
+        let producers =
+            &Vec::from_iter(open.values().map(|transaction| ProducerId::new(transaction.producer)));
+        let describe = |admin| async move {
+            let listed = BrokerAdmin::list_transactions(admin, &[], producers).await?;
+            admin.describe_transactions(&Vec::from_iter(listed.into_iter().map(|one| one.id))).await
+        };
+        let results = join_all(self.responsive.keys().map(|broker| self.call(*broker, describe))).await;
+        let described = results.into_iter().flatten().flat_map(|results| results.into_values().flatten());
+        for found in described.filter(|found| found.listing.state == "Ongoing") {
+            for transaction in open.values_mut().filter(|one| one.producer == found.listing.producer_id.raw())
+            {
+                transaction.id = Some(found.listing.id.to_string());
+                transaction.since = found.started.unwrap_or(Timestamp::NONE);
+                transaction.timeout_ms = Some(found.timeout_ms.into());
             }
         }
     }

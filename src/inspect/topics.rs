@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use loggos_client::ClientError;
-use loggos_client::admin::{Admin, ConfigOwner};
+use loggos_client::admin::{ConfigOwner, EARLIEST, LATEST};
 use loggos_protocol::facts::{Query, Rates};
 use loggos_protocol::ids::{Timestamp, TopicName, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
 
 use super::groups::Scope;
-use super::inspector::{EARLIEST, Inspector, LATEST};
+use super::inspector::Inspector;
 use super::model::config::{self, Config};
 use super::model::topic::{self, Compaction, Partition, Topic, TopicSummary, Usage};
 
@@ -99,7 +99,7 @@ impl Inspector {
         if self.responsive.len() < self.metadata.brokers.len() {
             return Vec::new();
         }
-        let statuses = Admin::new(self.cluster.clone()).describe_compaction(name).await.unwrap_or_default();
+        let statuses = self.admin.describe_compaction(name).await.unwrap_or_default();
         statuses
             .into_iter()
             .map(|((partition, broker), status)| Compaction { partition, broker, status })

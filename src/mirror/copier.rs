@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
+use loggos_client::group_admin::{CommittedOffsets, OffsetAndMetadata};
 use loggos_client::{
     Admin, ClientError, ConsumerConfig, Delivery, Message, OffsetSpec, Producer, Reader, RecordMeta,
     SimpleConsumer,
@@ -18,7 +19,6 @@ use loggos_protocol::kafka::ErrorCode;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::Ended;
-use super::groups::{Committed, Offsets};
 use super::plan::{GAP_HEADER, GAP_LIMIT, Step, step, strides};
 use super::recreated::{TopicIds, choices, is_gone};
 use super::status::Status;
@@ -418,13 +418,13 @@ impl Copier {
     }
 
     /// A group's offsets under the target's names: never beyond what is mirrored, never back.
-    pub fn translated(&self, here: &Offsets, there: &Offsets) -> Offsets {
-        let translate = |(place, committed): (&TopicPartition, &Committed)| {
+    pub fn translated(&self, here: &CommittedOffsets, there: &CommittedOffsets) -> CommittedOffsets {
+        let translate = |(place, committed): (&TopicPartition, &OffsetAndMetadata)| {
             let copy = self.partitions.get(place)?;
             let offset = committed.offset.min(copy.acknowledged);
             let ahead = there.get(&copy.target).is_some_and(|known| known.offset >= offset);
             let metadata = committed.metadata.clone();
-            (!ahead).then(|| (copy.target.clone(), Committed { offset, metadata }))
+            (!ahead).then(|| (copy.target.clone(), OffsetAndMetadata { offset, metadata }))
         };
         here.iter().filter_map(translate).collect()
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use loggos_client::admin::{ConfigOwner, NewTopic};
 use loggos_client::cluster::TopicMetadata;
+use loggos_client::group_admin::{CommittedOffsets, OffsetAndMetadata};
 use loggos_client::{
     Admin, ClientError, Cluster, ConsumerConfig, Isolation, Membership, OffsetSpec, Producer, ProducerConfig,
     Security, SimpleConsumer,
@@ -18,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::copier::{Copier, Fresh, PartitionCopy, TargetRules};
 use super::error::Ended;
-use super::groups::{Committed, Groups, Offsets};
+use super::groups::Groups;
 use super::plan::{GIVEN, ORIGINS_GROUP, Origin, Selection, Share};
 use super::recreated::{OnRecreated, TopicIds, choices, is_gone};
 use super::status::Status;
@@ -328,7 +329,7 @@ impl Session<'_> {
     /// Where topics of a cluster have come from.
     async fn origins(&self, cluster: &Cluster) -> Result<BTreeMap<TopicName, Origin>, ClientError> {
         let kept = Groups::of(cluster.clone()).committed(ORIGINS_GROUP).await?;
-        let origin = |(place, committed): (TopicPartition, Committed)| {
+        let origin = |(place, committed): (TopicPartition, OffsetAndMetadata)| {
             Origin::parse(&committed.metadata).map(|origin| (place.topic, origin))
         };
         Ok(kept.into_iter().filter_map(origin).collect())
@@ -343,9 +344,9 @@ impl Session<'_> {
         let origin = |(place, copy): (&TopicPartition, &PartitionCopy)| {
             let origin = earlier.get(&place.topic).cloned().unwrap_or_default().through(&theirs);
             let metadata = serde_json::to_string(&Origin { ids: copy.ids.clone(), ..origin }).ok()?;
-            Some((copy.target.clone(), Committed { offset: copy.acknowledged, metadata }))
+            Some((copy.target.clone(), OffsetAndMetadata { offset: copy.acknowledged, metadata }))
         };
-        let origins: Offsets = self.copier.iter().filter_map(origin).collect();
+        let origins: CommittedOffsets = self.copier.iter().filter_map(origin).collect();
         if !origins.is_empty() {
             to.commit(ORIGINS_GROUP, &origins).await?;
         }

@@ -2,12 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use loggos_client::ClientError;
 use loggos_protocol::facts::ClientName;
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicPartition, TransactionalId};
-use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::kafka::messages::LeaveGroupRequest;
-use loggos_protocol::kafka::messages::leave_group_request::MemberIdentity;
 
 use super::plan::Plan;
 use crate::console::link::Link;
@@ -15,7 +11,7 @@ use crate::console::request::{Error, Request, Result};
 use crate::console::{record_query, widgets};
 use crate::inspect::model::group::Group;
 use crate::inspect::model::humanize::count;
-use crate::inspect::{EARLIEST, Inspector, LATEST, wire_text};
+use crate::inspect::{EARLIEST, Inspector, LATEST};
 
 /// Running members would overwrite new offsets, so brokers refuse them.
 fn members_in_the_way(group: &Group) -> Option<String> {
@@ -106,19 +102,13 @@ pub async fn remove_member(request: &Request, id: GroupId) -> Result<Plan> {
     let group = inspector.group(&id).await?;
     let member = group.members.iter().find(|member| member.member == wanted);
     let member = member.ok_or_else(|| Error::not_found(format_args!("group {id} has no member {wanted}")))?;
-    let identity = MemberIdentity::default()
-        .with_member_id(wire_text(wanted))
-        .with_group_instance_id(member.instance.as_deref().map(wire_text))
-        .with_reason(Some(wire_text("removed in the console")));
-    let leave =
-        LeaveGroupRequest::default().with_group_id(wire_text(id.as_str())).with_members(vec![identity]);
-    let coordinator = group.summary.broker;
+    let (coordinator, group_id, removed) = (group.summary.broker, id.clone(), member.clone());
     let run = async move {
-        let response = inspector.ask(coordinator, &leave).await;
-        let response = response.ok_or_else(|| Error::unavailable(inspector.missing().join("; ")))?;
-        let mut codes = response.members.iter().map(|member| member.error_code).chain([response.error_code]);
-        let outcome = codes.try_for_each(|code| ErrorCode::new(code).ok());
-        Ok(outcome.map_err(|code| ClientError::refused("removing the member", code))?)
+        let (member, instance, reason) =
+            (&removed.member, removed.instance.as_deref(), "removed in the console");
+        let result =
+            inspector.try_call(coordinator, |admin| admin.remove_member(&group_id, member, instance, reason));
+        Ok(result.await.ok_or_else(|| Error::unavailable(inspector.missing().join("; ")))??)
     };
     let title = format!("Remove {} from group {id}", ClientName::new(&member.client_id, &member.host));
     let warning = "The other members take over its partitions. If it is still running, it joins again.";
