@@ -74,6 +74,9 @@ sim:
 	LOGGOS_REPLICA_SEEDS=$${LOGGOS_REPLICA_SEEDS:-5000} LOGGOS_PAXOS_SEEDS=$${LOGGOS_PAXOS_SEEDS:-5000} \
 	$(CARGO) test --release -p loggos-storage -p loggos-log -p loggos-broker -p loggos-coordinator -- --nocapture
 
+# These two are gates: a test that lacks a client or a privilege fails instead of being skipped.
+interop chaos: export LOGGOS_SKIPS_FAIL ?= true
+
 # Hundreds of MB of real lines through every client and codec, byte by byte; thousands of random histories beside a
 # real ZooKeeper, and the coordinator's conformance cases on one.
 interop: setup build
@@ -83,7 +86,7 @@ interop: setup build
 	$(CARGO) test --release -p loggos-coordinator --test differential
 	tests/interop/conformance --release
 	$(CARGO) test -p loggos --features cloud --test e2e -- object
-	LOGGOS_BINARY=$${LOGGOS_BINARY:-$${CARGO_TARGET_DIR:-target}/release/loggos} \
+	LOGGOS_RELEASED_BINARY=$${LOGGOS_RELEASED_BINARY:-$$(tests/released/build)} \
 	$(CARGO) test --release -p loggos --test e2e -- --ignored --nocapture real_input apache_kafka_ interop_
 
 # Hundreds of kills under load, power cuts on loop devices, twenty minutes each of three and of five servers that lose each

@@ -10,7 +10,6 @@ excerpt-- > 0 { reasons = reasons substr($0, 1, 600) "\n" }
 section != "passed" { print; fflush() }
 END {
   passed -= skipped
-  if (skips_fail == "true" || skips_fail == "1") { failed += skipped; skipped = 0 }
   if (broken && !failed) failed = 1
   printf "%s%d passed, %d failed, %d skipped\n", reasons, passed, failed, skipped
   exit (failed > 0)

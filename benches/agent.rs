@@ -11,12 +11,13 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
-use loggos_benches::broker::{Broker, Kind, loggos_binary};
+use loggos_benches::broker::{Broker, Kind};
 use loggos_benches::kernel;
 use loggos_benches::load::{self, PATIENCE, Shape};
 use loggos_benches::shipper::{Shipper, arrived};
 use loggos_benches::table::{Figures, in_turn};
 use loggos_benches::text;
+use loggos_harness::binary;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 
 /// Lines a second of the steady measure.
@@ -82,7 +83,7 @@ impl Who {
         let pattern = dir.join("*.log").display().to_string();
         let command = match self {
             Self::Loggos => {
-                let mut command = Command::new(loggos_binary());
+                let mut command = Command::new(binary());
                 command.args(["agent", "--topic", topic, "--bootstrap", bootstrap, &pattern, "--state-dir"]);
                 command.arg(state).args(["--http-listen", "127.0.0.1:0", "--log", "warn"]);
                 command

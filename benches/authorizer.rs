@@ -6,13 +6,11 @@
 
 use std::hint::black_box;
 use std::io::{self, Write};
-use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use loggos_benches::in_workspace;
 use loggos_benches::table::markdown;
 use loggos_broker::security::authorizer::{Action, Authorizer, Policy};
+use loggos_harness::{Java, kafka, root};
 use loggos_protocol::acl::{Acl, Operation, Resource, ResourcePattern, ResourceType};
 
 const CHECKS: usize = 1000;
@@ -89,10 +87,9 @@ fn kafka(acls: &[Acl], checks: &[Check]) -> io::Result<f64> {
     writeln!(script, "time")?;
     let mut file = tempfile::NamedTempFile::new()?;
     file.write_all(&script)?;
-    let paths = ["target/peers/kafka-4.3.1/lib/*", "tests/interop/authorizer/Decide.java"];
-    let output = Command::new("java")
-        .arg("-cp")
-        .args(paths.map(|path| in_workspace(Path::new(path))))
+    let output = Java::of(kafka::PEER)
+        .command()
+        .arg(root().join("tests/interop/authorizer/Decide.java"))
         .stdin(file.reopen()?)
         .output()?;
     let said = String::from_utf8_lossy(&output.stdout);

@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use futures::executor::block_on;
-use loggos_benches::broker::{Broker, Extra, Kind, loggos_binary};
+use loggos_benches::broker::{Broker, Extra, Kind};
 use loggos_benches::kernel::cpu_time;
 use loggos_benches::load::{Latencies, PATIENCE, Shape, create_topic, latencies};
 use loggos_benches::table::{Figures, in_turn};
+use loggos_harness::binary;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rdkafka::ClientConfig;
@@ -93,7 +94,7 @@ fn measure(broker: &Broker, topic: &str, megabytes: usize, figures: &mut Figures
 }
 
 fn topic_command(broker: &Broker, line: &str) -> Outcome {
-    let mut command = Command::new(loggos_binary());
+    let mut command = Command::new(binary());
     let output =
         command.arg("topic").args(line.split(' ')).args(["--bootstrap", &broker.bootstrap]).output()?;
     if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into()) }

@@ -185,8 +185,8 @@ impl Run<'_> {
         let (at, began) = (SystemTime::now(), Instant::now());
         let failed = |error: std::io::Error| error.to_string();
         match event {
-            "killed" => self.cluster.kill(victim).map_err(failed)?,
-            "paused" => self.cluster.pause(victim).map_err(failed)?,
+            "killed" => self.cluster.kill(victim),
+            "paused" => self.cluster.pause(victim),
             "stopped" => {
                 self.cluster.stop(victim).map_err(failed)?;
             }
@@ -206,7 +206,7 @@ impl Run<'_> {
         match event {
             // A broker that was paused asks for a longer session for five minutes: pause a fresh process each time.
             "paused" => {
-                self.cluster.resume(victim).map_err(failed)?;
+                self.cluster.resume(victim);
                 self.cluster.stop(victim).map_err(failed)?;
                 self.cluster.restart(victim).map_err(failed)?;
             }

@@ -12,9 +12,10 @@ use clap::Parser;
 use loggos_benches::broker::{Broker, Kind};
 use loggos_benches::load::{self, Shape};
 use loggos_benches::table::{Runs, markdown};
+use loggos_harness::wire::{name, read_frame};
+use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
-use loggos_protocol::kafka::messages::{FetchRequest, TopicName};
-use loggos_protocol::kafka::{StrBytes, decode_response, encode_request};
+use loggos_protocol::kafka::{decode_response, encode_request};
 
 /// Bytes that one fetch asks for.
 const FETCH_BYTES: usize = 1 << 20;
@@ -87,9 +88,7 @@ fn fetch_from_broker() -> io::Result<f64> {
     let request = |offset: i64| {
         let partition =
             FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(FETCH_BYTES as i32);
-        let topic = FetchTopic::default()
-            .with_topic(TopicName(StrBytes::from_static_str("fetched")))
-            .with_partitions(vec![partition]);
+        let topic = FetchTopic::default().with_topic(name("fetched")).with_partitions(vec![partition]);
         let body = FetchRequest::default()
             .with_max_wait_ms(1000)
             .with_min_bytes(1)
@@ -102,10 +101,7 @@ fn fetch_from_broker() -> io::Result<f64> {
     let mut moved = 0;
     let mut call = |socket: &mut TcpStream, offset: i64| -> io::Result<usize> {
         socket.write_all(&request(offset)?)?;
-        let mut length = [0; 4];
-        socket.read_exact(&mut length)?;
-        buffer.resize(u32::from_be_bytes(length) as usize, 0);
-        socket.read_exact(&mut buffer)?;
+        read_frame(socket, &mut buffer)?;
         Ok(buffer.len())
     };
     call(&mut socket, 0)?;

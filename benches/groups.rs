@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
@@ -22,6 +22,7 @@ use loggos_client::{
     ClusterConfig, ConsumerConnector, GroupConfig, GroupConsumer, Message, OffsetReset, Producer,
     ProducerConfig, StreamsConfig, Subscription,
 };
+use loggos_harness::Process;
 use loggos_protocol::ids::{
     GroupId, LeaderEpoch, MemberId, Offset, PartitionId, Timestamp, TopicId, TopicName, TopicPartition,
 };
@@ -383,23 +384,13 @@ async fn traffic(bootstrap: &str, stop: &AtomicBool) -> Result<(), Failure> {
     Ok(producer.close().await?)
 }
 
-/// A process that is killed when nobody needs it any more.
-struct Doomed(Child);
-
-impl Drop for Doomed {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 fn inherit(heir: Heir, bootstrap: &str, coordinator: &str, runtime: &Runtime) -> Result<Duration, Failure> {
     let group = format!("death-{}", rand::random::<u32>());
-    let child = Command::new(std::env::current_exe()?)
-        .args(["--be", heir.name(), bootstrap, coordinator, &group])
-        .stdin(Stdio::null())
-        .spawn()?;
-    let mut doomed = Doomed(child);
+    let mut victim = Process::spawn(
+        Command::new(std::env::current_exe()?)
+            .args(["--be", heir.name(), bootstrap, coordinator, &group])
+            .stdin(Stdio::null()),
+    )?;
     let mut reader = Reader::start(heir, bootstrap, coordinator, &group, runtime)?;
     // Both read, each its own: for a while this one is handed one partition alone.
     let began = Instant::now();
@@ -418,7 +409,7 @@ fn inherit(heir: Heir, bootstrap: &str, coordinator: &str, runtime: &Runtime) ->
             since = Instant::now();
         }
     }
-    doomed.0.kill()?;
+    victim.kill();
     let killed = Instant::now();
     while killed.elapsed() < PATIENCE {
         if reader.next(runtime)?.is_some_and(|partition| Some(partition) != mine) {

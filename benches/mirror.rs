@@ -9,11 +9,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
-use loggos_benches::broker::{Broker, Kind, loggos_binary};
+use loggos_benches::broker::{Broker, Kind};
 use loggos_benches::load::{self, PATIENCE, Shape};
 use loggos_benches::shipper::{Shipper, arrived};
 use loggos_benches::table::{Figures, in_turn};
-use loggos_benches::{in_workspace, kernel};
+use loggos_benches::{kernel, peer_java};
+use loggos_harness::binary;
 use rdkafka::consumer::Consumer;
 
 const TOPIC: &str = "bulk";
@@ -71,7 +72,7 @@ impl Who {
     fn start(self, from: &str, to: &str, dir: &Path, peers: &Path) -> std::io::Result<Shipper> {
         let command = match self {
             Self::Loggos => {
-                let mut command = Command::new(loggos_binary());
+                let mut command = Command::new(binary());
                 command.args(["mirror", "--from", from, "--to", to, "--topics", TOPIC, "--log", "warn"]);
                 command
             }
@@ -87,10 +88,8 @@ impl Who {
                          status.storage.replication.factor=1\nconfig.storage.replication.factor=1\n"
                     ),
                 )?;
-                let classpath =
-                    format!("{}/*", in_workspace(&peers.join("mirror-maker-4.3.1/lib")).display());
-                let mut command = Command::new("java");
-                command.args(["-Xmx2g", "-XX:+UseG1GC", "-cp", &classpath]);
+                let mut command =
+                    peer_java(peers, "mirror-maker-4.3.1").heap("2g").option("-XX:+UseG1GC").command();
                 command.arg("org.apache.kafka.connect.mirror.MirrorMaker").arg(properties);
                 command
             }

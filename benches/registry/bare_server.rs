@@ -3,9 +3,10 @@
 use std::io::{self, Read, Write};
 use std::mem::MaybeUninit;
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use bytes::BytesMut;
+use loggos_harness::Process;
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::code::XID_PING;
 use loggos_protocol::zookeeper::reply::encode_reply;
@@ -21,7 +22,7 @@ const LISTENER: u64 = u64::MAX;
 /// A child process that runs [`serve`] until this is dropped.
 pub struct BareServer {
     pub address: String,
-    pub process: Child,
+    pub process: Process,
 }
 
 impl BareServer {
@@ -29,15 +30,9 @@ impl BareServer {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?.to_string();
         let listener = Stdio::from(std::os::fd::OwnedFd::from(listener));
-        let process = Command::new(std::env::current_exe()?).arg("--bare-server").stdin(listener).spawn()?;
+        let process =
+            Process::spawn(Command::new(std::env::current_exe()?).arg("--bare-server").stdin(listener))?;
         Ok(Self { address, process })
-    }
-}
-
-impl Drop for BareServer {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

@@ -44,7 +44,7 @@ pub async fn transfer(ensemble: &Ensemble, figures: &mut Figures) -> Result<(), 
 /// From the leader's death to the first write that is acknowledged.
 pub async fn fail_over(ensemble: &mut Ensemble, figures: &mut Figures) -> Result<(), Failure> {
     let leader = ensemble.leader().ok_or("nobody leads")?;
-    ensemble.kill(leader)?;
+    ensemble.kill(leader);
     let began = Instant::now();
     let addresses = ensemble.addresses();
     until_done(|| async {

@@ -1,16 +1,17 @@
 //! Many connections to one broker: idle, all producing to one partition, and all waiting for its next record.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use loggos_benches::cluster::Cluster;
 use loggos_benches::load::{self, PATIENCE};
+use loggos_harness::wire::{name, read_response};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use loggos_protocol::kafka::messages::{FetchRequest, ProduceRequest, TopicName};
-use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes, decode_response, encode_request};
+use loggos_protocol::kafka::messages::{FetchRequest, ProduceRequest};
+use loggos_protocol::kafka::{ErrorCode, KafkaRequest, encode_request};
 use loggos_registry::clock;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -76,11 +77,11 @@ fn produce(sockets: &[TcpStream]) -> Outcome<i64> {
     let mut batch = BatchBuilder::new(BatchOptions::default());
     batch.push(&RecordView { key: None, value: Some(&[7; 100]), headers: &[], timestamp: clock::now() });
     let partition = PartitionProduceData::default().with_records(Some(batch.build().to_bytes()));
-    let topic = TopicProduceData::default().with_name(topic_name()).with_partition_data(vec![partition]);
+    let topic = TopicProduceData::default().with_name(name(TOPIC)).with_partition_data(vec![partition]);
     let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(PATIENCE.as_millis() as i32);
     send(sockets, &request.with_topic_data(vec![topic]))?;
     sockets.iter().try_fold(0, |end, socket| {
-        let answer = &receive::<ProduceRequest>(socket)?.responses[0].partition_responses[0];
+        let answer = &read_response::<ProduceRequest>(socket, VERSION)?.responses[0].partition_responses[0];
         ErrorCode::new(answer.error_code).ok().map_err(|code| code.to_string())?;
         Ok(end.max(answer.base_offset + 1))
     })
@@ -89,31 +90,19 @@ fn produce(sockets: &[TcpStream]) -> Outcome<i64> {
 /// A fetch without a session, as librdkafka sends it.
 fn fetch_from(offset: i64) -> FetchRequest {
     let partition = FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1 << 20);
-    let topic = FetchTopic::default().with_topic(topic_name()).with_partitions(vec![partition]);
+    let topic = FetchTopic::default().with_topic(name(TOPIC)).with_partitions(vec![partition]);
     let request = FetchRequest::default().with_max_wait_ms(PATIENCE.as_millis() as i32).with_min_bytes(1);
     request.with_session_epoch(-1).with_topics(vec![topic])
 }
 
 fn receive_record(socket: &TcpStream) -> Outcome {
-    match &receive::<FetchRequest>(socket)?.responses[0].partitions[0].records {
+    match &read_response::<FetchRequest>(socket, VERSION)?.responses[0].partitions[0].records {
         Some(records) if !records.is_empty() => Ok(()),
         _ => Err("a fetch returned no record".into()),
     }
 }
 
-fn topic_name() -> TopicName {
-    TopicName(StrBytes::from_static_str(TOPIC))
-}
-
 fn send(sockets: &[TcpStream], request: &impl KafkaRequest) -> Outcome {
     let frame = encode_request(VERSION, 1, Some("bench"), request)?;
     Ok(sockets.iter().try_for_each(|mut socket| socket.write_all(&frame))?)
-}
-
-fn receive<T: KafkaRequest>(mut socket: &TcpStream) -> Outcome<T::Response> {
-    let mut length = [0; 4];
-    socket.read_exact(&mut length)?;
-    let mut frame = vec![0; u32::from_be_bytes(length) as usize];
-    socket.read_exact(&mut frame)?;
-    Ok(decode_response::<T>(frame.into(), VERSION)?.1)
 }

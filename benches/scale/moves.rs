@@ -4,16 +4,17 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use loggos_benches::broker::{self, Kind};
+use loggos_benches::broker::Kind;
 use loggos_benches::cluster::{Cluster, SERVERS, Standing};
 use loggos_benches::load::{self, Latencies};
 use loggos_benches::table::Figures;
+use loggos_harness::binary;
 
 use crate::{Options, Outcome, shape};
 
 /// `loggos topic reassign`, to its end.
 fn reassign(cluster: &Cluster, topic: &str, brokers: &str, throttle: Option<u64>) -> Result<(), String> {
-    let mut command = Command::new(broker::loggos_binary());
+    let mut command = Command::new(binary());
     command.args(["topic", "reassign", topic, "--brokers", brokers, "--bootstrap", &cluster.bootstrap()]);
     if let Some(bytes) = throttle {
         command.args(["--throttle", &bytes.to_string()]);

@@ -42,7 +42,7 @@ fn lose_servers(run: &mut Run<'_>, cluster: &mut Cluster, topics: &[Shape]) -> O
     let victim = cluster.controller(0)? - 1;
     let (stopped, survivor) = ((victim + 1) % SERVERS, (victim + 2) % SERVERS);
     run.time("the controller killed, to all led by others", || {
-        cluster.kill(victim)?;
+        cluster.kill(victim);
         wait(cluster, survivor, topics, is_led_without(victim))
     })?;
     run.time("started again, to accepting", || Ok(cluster.restart(victim).map(drop)?))?;

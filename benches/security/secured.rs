@@ -4,9 +4,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use loggos_benches::broker::{Broker, Extra, Kind, free_port};
-use loggos_benches::{in_workspace, kernel};
+use loggos_benches::broker::{Broker, Extra, Kind};
+use loggos_benches::kernel;
 use loggos_client::{Admin, Cluster, ClusterConfig, Sasl, Security};
+use loggos_harness::{free_address, root};
 use loggos_protocol::acl::{Acl, Operation, ResourcePattern, ResourceType};
 use tempfile::TempDir;
 
@@ -37,15 +38,15 @@ pub struct Cost {
 impl Secured {
     pub async fn start(kind: &Kind, peers: &Path, fresh_users: usize) -> Outcome<Self> {
         let stores = TempDir::new()?;
-        let script = in_workspace(Path::new("tests/interop/security/stores")).canonicalize()?;
+        let script = root().join("tests/interop/security/stores");
         output(Command::new(script).current_dir(&stores))?;
         let fresh_users: Vec<String> = (0..fresh_users).map(|number| format!("u{number}")).collect();
         let users: Vec<&str> = [USER].into_iter().chain(fresh_users.iter().map(String::as_str)).collect();
-        let is_java = matches!(kind, Kind::Kafka | Kind::KafkaFlushed);
+        let is_java = kind.is_kafka();
         let settings =
             settings(stores.path()) + &if is_java { kafka_settings(&users) } else { String::new() };
         let settings: Vec<_> = settings.lines().filter_map(|line| line.split_once('=')).collect();
-        let (p256, rsa) = (format!("127.0.0.1:{}", free_port()?), format!("127.0.0.1:{}", free_port()?));
+        let (p256, rsa) = (free_address().to_string(), free_address().to_string());
         let listeners = format!(",P256://{p256},RSA://{rsa}");
         let broker = Broker::start_with(
             kind,

@@ -1,16 +1,17 @@
 //! Loads by requests that were encoded beforehand, so that the client costs little more than its system calls.
 
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufReader, Write};
 use std::net::TcpStream;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use loggos_harness::wire::{name, read_frame};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::Timestamp;
 use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use loggos_protocol::kafka::messages::{ApiVersionsRequest, ProduceRequest, TopicName};
-use loggos_protocol::kafka::{StrBytes, decode_response, encode_request};
+use loggos_protocol::kafka::messages::{ApiVersionsRequest, ProduceRequest};
+use loggos_protocol::kafka::{decode_response, encode_request};
 use loggos_storage::probe::incompressible;
 
 use crate::load::{self, Latencies, PATIENCE, Shape};
@@ -35,8 +36,8 @@ impl Requests {
         let frame = |partition| {
             let data =
                 PartitionProduceData::default().with_index(partition).with_records(Some(batch.clone()));
-            let name = TopicName(StrBytes::from_string(shape.topic.clone()));
-            let topic = TopicProduceData::default().with_name(name).with_partition_data(vec![data]);
+            let topic =
+                TopicProduceData::default().with_name(name(&shape.topic)).with_partition_data(vec![data]);
             let request = ProduceRequest::default()
                 .with_acks(-1)
                 .with_timeout_ms(PATIENCE.as_millis() as i32)
@@ -85,10 +86,8 @@ impl Requests {
     ) -> io::Result<Latencies> {
         let (mut socket, mut latencies) = (BufReader::new(socket), load::latencies());
         for _ in 0..count {
-            let mut length = [0; 4];
-            socket.read_exact(&mut length)?;
-            let mut frame = vec![0; u32::from_be_bytes(length) as usize];
-            socket.read_exact(&mut frame)?;
+            let mut frame = Vec::new();
+            read_frame(&mut socket, &mut frame)?;
             latencies.saturating_record(times.recv().map_err(io::Error::other)?.elapsed().as_micros() as u64);
             (self.check)(frame.into())?;
         }

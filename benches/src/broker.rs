@@ -1,20 +1,23 @@
-//! Starts the broker under test on free loopback ports and an empty directory, and ends it.
+//! The broker under test, Loggos or Apache Kafka, on free loopback ports and an empty directory.
 
 use std::fs;
 use std::io;
-use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 
 use clap::ValueEnum;
+use loggos_harness::{ANY_PORT, Daemon, binary, free_address, free_port, kafka};
 use tempfile::TempDir;
 
-use crate::in_workspace;
+use crate::peer_java;
 
-/// A JVM on a busy machine needs its time.
-pub(crate) const START_DEADLINE: Duration = Duration::from_secs(90);
+/// The settings with which Loggos, like Kafka, treats the page cache as flushed.
+const UNFLUSHED: [(&str, &str); 3] = [
+    ("loggos.expose", "appended"),
+    ("log.flush.interval.messages", "9223372036854775807"),
+    ("log.flush.interval.ms", "9223372036854775807"),
+];
 
 /// The system under test.
 #[derive(Clone, Debug, PartialEq, Eq, ValueEnum)]
@@ -39,6 +42,21 @@ impl Kind {
             Self::KafkaFlushed => "kafka-flushed",
         }
     }
+
+    /// Whether it is Apache Kafka.
+    pub const fn is_kafka(&self) -> bool {
+        matches!(self, Self::Kafka | Self::KafkaFlushed)
+    }
+
+    /// Its own settings and then `more`, each as `name=value`.
+    pub(crate) fn settings(&self, more: &[(&str, &str)]) -> Vec<String> {
+        let own: &[_] = match self {
+            Self::Loggos | Self::Kafka => &[],
+            Self::LoggosUnflushed => &UNFLUSHED,
+            Self::KafkaFlushed => &[("log.flush.interval.messages", "1")],
+        };
+        own.iter().chain(more).map(|(name, value)| format!("{name}={value}")).collect()
+    }
 }
 
 /// A broker's settings beyond its defaults.
@@ -54,9 +72,7 @@ pub struct Extra<'a> {
 
 /// A running broker.
 pub struct Broker {
-    child: Child,
-    command: Command,
-    name: &'static str,
+    daemon: Daemon,
     /// `host:port` for clients.
     pub bootstrap: String,
     /// From exec to the first accepted connection.
@@ -65,44 +81,54 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Starts one. `peers` is where Kafka's jars are (`kafka-4.3.1/lib`).
+    /// Starts one. `peers` is the directory that has `kafka-4.3.1/lib`.
     pub fn start(kind: &Kind, peers: &Path) -> io::Result<Self> {
         Self::start_with(kind, peers, Extra::default())
     }
 
-    /// Starts one that is not as it comes.
+    /// Starts one with settings beyond its defaults.
     pub fn start_with(kind: &Kind, peers: &Path, extra: Extra<'_>) -> io::Result<Self> {
         let dir = TempDir::with_prefix("loggos-bench-")?;
-        let bootstrap = format!("127.0.0.1:{}", free_port()?);
-        let listeners = format!("PLAINTEXT://{bootstrap}{}", extra.listeners);
-        let lines: String = extra.settings.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
-        let mut command = match kind {
-            Kind::Loggos => loggos(dir.path(), &listeners, extra.coordinator, &[]),
-            Kind::LoggosUnflushed => loggos(dir.path(), &listeners, extra.coordinator, &UNFLUSHED),
-            Kind::Kafka => kafka(dir.path(), &listeners, peers, &lines)?,
-            Kind::KafkaFlushed => {
-                kafka(dir.path(), &listeners, peers, &format!("log.flush.interval.messages=1\n{lines}"))?
-            }
+        let (address, settings) = (free_address(), kind.settings(extra.settings));
+        let listeners = format!("PLAINTEXT://{address}{}", extra.listeners);
+        let command = if kind.is_kafka() {
+            let node = kafka::Config {
+                dir: dir.path(),
+                controllers: &[free_port()],
+                index: 0,
+                listeners: &listeners,
+                replication_factor: 1,
+                properties: &settings.join("\n"),
+                format_flags: &[],
+            };
+            kafka_command(&node, peers)?
+        } else {
+            let mut command = serve_command(dir.path(), "warn", &settings);
+            match extra.listeners {
+                "" => command.args(["--listen", &address.to_string()]),
+                _ => command.args(["--set", &format!("listeners={listeners}")]),
+            };
+            match extra.coordinator {
+                Some(ensemble) => command.args(["--coordinator", ensemble]),
+                None => command.args(["--coordinator-listen", ANY_PORT, "--peer-listen", ANY_PORT]),
+            };
+            command
         };
-        if matches!(kind, Kind::Loggos | Kind::LoggosUnflushed) {
-            command.args(lines.lines().flat_map(|line| ["--set", line]));
-        }
-        command.stdin(Stdio::null());
-        let (child, started_in) = run(&mut command, &bootstrap, dir.path(), kind.name())?;
-        Ok(Self { child, command, name: kind.name(), bootstrap, started_in, dir })
+        let mut daemon = Daemon::new(command, address, dir.path());
+        let started_in = daemon.start()?;
+        Ok(Self { daemon, bootstrap: address.to_string(), started_in, dir })
     }
 
-    /// Kills it and starts it again on the same directory and port; `started_in` is of the new start.
+    /// Kills it, starts it again on the same directory and port, and updates `started_in`.
     pub fn restart(&mut self) -> io::Result<()> {
-        self.child.kill()?;
-        self.child.wait()?;
-        (self.child, self.started_in) = run(&mut self.command, &self.bootstrap, self.dir.path(), self.name)?;
+        self.daemon.kill();
+        self.started_in = self.daemon.start()?;
         Ok(())
     }
 
     /// The process whose CPU time and memory count.
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.daemon.pid().expect("a broker runs until it is dropped")
     }
 
     /// Where its own coordinator listens, if it has one.
@@ -124,107 +150,25 @@ impl Broker {
     }
 }
 
-impl Drop for Broker {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Starts `command` and waits until it accepts connections; the time that took.
-fn run(command: &mut Command, bootstrap: &str, dir: &Path, name: &str) -> io::Result<(Child, Duration)> {
-    let log = fs::File::create(dir.join("log"))?;
-    let began = Instant::now();
-    let mut child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
-    while TcpStream::connect(bootstrap).is_err() {
-        let ended = child.try_wait()?;
-        if ended.is_some() || began.elapsed() > START_DEADLINE {
-            let _ = child.kill();
-            let said = fs::read_to_string(dir.join("log")).unwrap_or_default();
-            return Err(io::Error::other(format!("{name} didn't start: {said}")));
-        }
-        std::thread::sleep(Duration::from_millis(1));
-    }
-    Ok((child, began.elapsed()))
-}
-
-pub(crate) const UNFLUSHED: [&str; 6] = [
-    "--set",
-    "loggos.expose=appended",
-    "--set",
-    "log.flush.interval.messages=9223372036854775807",
-    "--set",
-    "log.flush.interval.ms=9223372036854775807",
-];
-
-/// A port that nobody has, below those that the system gives to whoever asks for any. Otherwise a connection that asks
-/// whether the server is up could be given that very port: it would meet itself, and keep the server out.
-pub fn free_port() -> io::Result<u16> {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let taken = || io::Error::other("no port is free between 30,000 and 32,000");
-    (0..2_000)
-        .map(|_| 30_000 + NEXT.fetch_add(1, Ordering::Relaxed) % 2_000)
-        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
-        .ok_or_else(taken)
-}
-
-/// The release binary, or the one that `LOGGOS_BINARY` names.
-pub fn loggos_binary() -> PathBuf {
-    std::env::var_os("LOGGOS_BINARY").map_or_else(
-        || {
-            let target =
-                std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| PathBuf::from("target"), PathBuf::from);
-            in_workspace(&target.join("release/loggos"))
-        },
-        PathBuf::from,
-    )
-}
-
-fn loggos(dir: &Path, listeners: &str, coordinator: Option<&str>, more: &[&str]) -> Command {
-    let mut command = Command::new(loggos_binary());
-    command.args(["serve", "--data-dir"]).arg(dir.join("data"));
-    match listeners.contains(',') {
-        true => command.args(["--set", &format!("listeners={listeners}")]),
-        false => command.args(["--listen", listeners.trim_start_matches("PLAINTEXT://")]),
-    };
-    match coordinator {
-        Some(ensemble) => command.args(["--coordinator", ensemble]),
-        None => command.args(["--coordinator-listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"]),
-    };
-    command.args(["--http-listen", "127.0.0.1:0", "--log", "warn"]).args(more);
+/// `loggos serve` with its data in `dir`, without its listening addresses.
+pub(crate) fn serve_command(dir: &Path, log_filter: &str, settings: &[String]) -> Command {
+    let mut command = Command::new(binary());
+    command
+        .args(["serve", "--http-listen", ANY_PORT, "--log", log_filter, "--data-dir"])
+        .arg(dir.join("data"));
+    command.args(settings.iter().flat_map(|setting| ["--set", setting]));
     command
 }
 
-fn kafka(dir: &Path, listeners: &str, peers: &Path, more: &str) -> io::Result<Command> {
-    let controller = free_port()?;
-    let properties = dir.join("server.properties");
-    let data = dir.join("data").display().to_string();
-    fs::write(
-        &properties,
-        format!(
-            "process.roles=broker,controller\nnode.id=1\n\
-             listeners={listeners},CONTROLLER://127.0.0.1:{controller}\n\
-             advertised.listeners={listeners}\ncontroller.listener.names=CONTROLLER\n\
-             controller.quorum.voters=1@127.0.0.1:{controller}\nlog.dirs={data}\n\
-             offsets.topic.replication.factor=1\ntransaction.state.log.replication.factor=1\n\
-             transaction.state.log.min.isr=1\nshare.coordinator.state.topic.replication.factor=1\n\
-             share.coordinator.state.topic.min.isr=1\ngroup.initial.rebalance.delay.ms=0\n{more}"
-        ),
-    )?;
-    formatted_kafka(peers, &properties)
-}
-
-/// Formats a Kafka's directory as `properties` say; gives what starts it.
-pub(crate) fn formatted_kafka(peers: &Path, properties: &Path) -> io::Result<Command> {
-    let classpath = format!("{}/*", in_workspace(&peers.join("kafka-4.3.1/lib")).display());
-    let formatted = Command::new("java")
-        .args(["-cp", &classpath, "kafka.tools.StorageTool", "format", "-t", "AAAAAAAAQACAAAAAAAAAAQ", "-c"])
-        .arg(properties)
-        .output()?;
-    if !formatted.status.success() {
-        return Err(io::Error::other(String::from_utf8_lossy(&formatted.stderr).into_owned()));
-    }
-    let mut command = Command::new("java");
-    command.args(["-Xmx1g", "-Xms1g", "-XX:+UseG1GC", "-cp", &classpath, "kafka.Kafka"]).arg(properties);
-    Ok(command)
+/// Formats a Kafka node with the JVM and the settings of all benchmarks, and returns the command that starts it.
+pub(crate) fn kafka_command(node: &kafka::Config<'_>, peers: &Path) -> io::Result<Command> {
+    let properties = format!(
+        "share.coordinator.state.topic.replication.factor={}\nshare.coordinator.state.topic.min.isr={}\n\
+         group.initial.rebalance.delay.ms=0\n{}\n",
+        node.replication_factor,
+        node.replication_factor.min(2),
+        node.properties
+    );
+    let java = peer_java(peers, kafka::PEER).heap("1g").option("-Xms1g").option("-XX:+UseG1GC");
+    kafka::Config { properties: &properties, ..*node }.format(&java)
 }

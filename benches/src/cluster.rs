@@ -1,21 +1,20 @@
-//! Starts three servers that replicate, on free loopback ports and empty directories: three combined servers of
-//! Loggos, or three nodes of Apache Kafka that are broker and controller each. Kills, pauses, stops and restarts them.
+//! The cluster under test, on free loopback ports and empty directories: combined servers of Loggos, or nodes of Apache
+//! Kafka that are each broker and controller.
 
 use std::fs;
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use loggos_harness::wire::Client;
+use loggos_harness::{ANY_PORT, Daemon, free_address, free_port, kafka};
 use loggos_protocol::kafka::messages::MetadataRequest;
-use loggos_protocol::kafka::{decode_response, encode_request};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::broker::{Kind, START_DEADLINE, UNFLUSHED, formatted_kafka, free_port, loggos_binary};
+use crate::broker::{Kind, kafka_command, serve_command};
 use crate::kernel;
 
 /// Servers of a cluster.
@@ -30,15 +29,8 @@ const LOG_FILTER: &str = "LOGGOS_BENCH_LOG";
 
 /// A running cluster; server `n` is broker `n + 1`.
 pub struct Cluster {
-    servers: Vec<Server>,
-    _dir: TempDir,
-}
-
-struct Server {
-    command: Command,
-    child: Option<Child>,
-    address: String,
-    log: std::path::PathBuf,
+    servers: Vec<Daemon>,
+    dir: TempDir,
 }
 
 /// How a topic's partitions stand.
@@ -68,33 +60,42 @@ impl Cluster {
     /// Starts one of `size` servers.
     pub fn of_size(size: usize, kind: &Kind, peers: &Path, settings: &[(&str, &str)]) -> io::Result<Self> {
         let dir = TempDir::with_prefix("loggos-bench-")?;
-        let ports: Vec<[u16; 3]> =
-            (0..size).map(|_| Ok([free_port()?, free_port()?, free_port()?])).collect::<io::Result<_>>()?;
-        let mut servers = Vec::with_capacity(size);
-        for at in 0..size {
-            let own = dir.path().join(format!("server{at}"));
+        let settings = kind.settings(settings);
+        let peer_ports: Vec<u16> = (0..size).map(|_| free_port()).collect();
+        let peer_addresses: Vec<String> = peer_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let mut cluster = Self { servers: Vec::with_capacity(size), dir };
+        for (index, peer_address) in peer_addresses.iter().enumerate() {
+            let (own, address) = (cluster.dir.path().join(format!("server{index}")), free_address());
             fs::create_dir_all(&own)?;
-            let mut command = match kind {
-                Kind::Loggos => loggos(&own, &ports, at, settings, &[]),
-                Kind::LoggosUnflushed => loggos(&own, &ports, at, settings, &UNFLUSHED),
-                Kind::Kafka => kafka(&own, &ports, at, settings, peers)?,
-                Kind::KafkaFlushed => {
-                    let flushed = [settings, &[("log.flush.interval.messages", "1")]].concat();
-                    kafka(&own, &ports, at, &flushed, peers)?
-                }
+            let command = if kind.is_kafka() {
+                let node = kafka::Config {
+                    dir: &own,
+                    controllers: &peer_ports,
+                    index,
+                    listeners: &format!("PLAINTEXT://{address}"),
+                    replication_factor: 3,
+                    properties: &settings.join("\n"),
+                    format_flags: &[],
+                };
+                kafka_command(&node, peers)?
+            } else {
+                let log_filter = std::env::var(LOG_FILTER).unwrap_or_else(|_| "warn".to_owned());
+                let mut command = serve_command(&own, &log_filter, &settings);
+                command.args(["--listen", &address.to_string(), "--broker-id", &(index + 1).to_string()]);
+                command.args([
+                    "--coordinator-listen",
+                    &free_address().to_string(),
+                    "--bulk-listen",
+                    ANY_PORT,
+                ]);
+                command.args(["--peer-listen", peer_address, "--servers", &peer_addresses.join(",")]);
+                command
             };
-            command.stdin(Stdio::null());
-            let address = format!("127.0.0.1:{}", ports[at][0]);
-            servers.push(Server { command, child: None, address, log: own.join("log") });
+            cluster.servers.push(Daemon::new(command, address, &own));
         }
-        let mut cluster = Self { servers, _dir: dir };
-        for server in &mut cluster.servers {
-            server.spawn()?;
-        }
-        for server in &mut cluster.servers {
-            server.accepts()?;
-        }
-        let deadline = Instant::now() + START_DEADLINE;
+        cluster.servers.iter_mut().try_for_each(Daemon::spawn)?;
+        cluster.servers.iter_mut().try_for_each(Daemon::wait_until_listening)?;
+        let deadline = Instant::now() + Daemon::START_DEADLINE;
         while !cluster.knows_all() {
             if Instant::now() > deadline {
                 return Err(io::Error::other(format!("{}: the brokers don't know each other", kind.name())));
@@ -108,7 +109,7 @@ impl Cluster {
     fn knows_all(&self) -> bool {
         self.servers.iter().all(|server| {
             let consumer: Result<BaseConsumer, _> =
-                ClientConfig::new().set("bootstrap.servers", &server.address).create();
+                ClientConfig::new().set("bootstrap.servers", server.address().to_string()).create();
             let found = consumer.and_then(|consumer| consumer.fetch_metadata(None, ASK));
             found.is_ok_and(|found| found.brokers().len() == self.servers.len())
         })
@@ -118,24 +119,24 @@ impl Cluster {
     pub fn keep_logs(&self, dir: &Path) -> io::Result<()> {
         fs::create_dir_all(dir)?;
         for (at, server) in self.servers.iter().enumerate() {
-            fs::copy(&server.log, dir.join(format!("server{}.log", at + 1)))?;
+            fs::copy(server.log(), dir.join(format!("server{}.log", at + 1)))?;
         }
         Ok(())
     }
 
     /// `host:port,…` of all.
     pub fn bootstrap(&self) -> String {
-        self.servers.iter().map(|server| server.address.clone()).collect::<Vec<_>>().join(",")
+        self.servers.iter().map(|server| server.address().to_string()).collect::<Vec<_>>().join(",")
     }
 
     /// A server's log directory.
-    pub fn log_dir(&self, server: usize) -> std::path::PathBuf {
-        self.servers[server].log.with_file_name("data").join("broker")
+    pub fn log_dir(&self, server: usize) -> PathBuf {
+        self.servers[server].log().with_file_name("data").join("broker")
     }
 
     /// The processes that run.
     pub fn pids(&self) -> Vec<u32> {
-        self.servers.iter().filter_map(|server| server.child.as_ref()).map(Child::id).collect()
+        self.servers.iter().filter_map(Daemon::pid).collect()
     }
 
     /// CPU time of all that run.
@@ -153,54 +154,35 @@ impl Cluster {
         self.pids().into_iter().map(|pid| kernel::memory_mib(pid).1).fold(0.0, f64::max)
     }
 
-    /// SIGKILL.
-    pub fn kill(&mut self, server: usize) -> io::Result<()> {
-        if let Some(mut child) = self.servers[server].child.take() {
-            child.kill()?;
-            child.wait()?;
-        }
-        Ok(())
+    /// Sends SIGKILL and waits for the exit.
+    pub fn kill(&mut self, server: usize) {
+        self.servers[server].kill();
     }
 
-    /// SIGTERM, and waits for the end; how long that took.
+    /// Sends SIGTERM, and returns the time until it exited.
     pub fn stop(&mut self, server: usize) -> io::Result<Duration> {
-        let began = Instant::now();
-        self.signal(server, Signal::TERM)?;
-        if let Some(mut child) = self.servers[server].child.take() {
-            child.wait()?;
-        }
-        Ok(began.elapsed())
+        self.servers[server].stop()
     }
 
-    /// SIGSTOP: it stands still, its connections open.
-    pub fn pause(&self, server: usize) -> io::Result<()> {
-        self.signal(server, Signal::STOP)
+    /// Sends SIGSTOP. Its connections stay open.
+    pub fn pause(&self, server: usize) {
+        self.servers[server].signal(Signal::STOP);
     }
 
-    /// SIGCONT.
-    pub fn resume(&self, server: usize) -> io::Result<()> {
-        self.signal(server, Signal::CONT)
+    /// Sends SIGCONT.
+    pub fn resume(&self, server: usize) {
+        self.servers[server].signal(Signal::CONT);
     }
 
-    fn signal(&self, server: usize, signal: Signal) -> io::Result<()> {
-        if let Some(child) = &self.servers[server].child {
-            kill_process(Pid::from_child(child), signal)?;
-        }
-        Ok(())
-    }
-
-    /// Starts a server again on its directory and ports; the time until it accepts connections.
+    /// Starts a server again on its directory and ports, and returns the time until it accepted a connection.
     pub fn restart(&mut self, server: usize) -> io::Result<Duration> {
-        let began = Instant::now();
-        self.servers[server].spawn()?;
-        self.servers[server].accepts()?;
-        Ok(began.elapsed())
+        self.servers[server].start()
     }
 
     /// How the partitions of `topic` stand, as `server` sees it.
     pub fn standing(&self, server: usize, topic: &str) -> Result<Standing, String> {
         let consumer: BaseConsumer = ClientConfig::new()
-            .set("bootstrap.servers", &self.servers[server].address)
+            .set("bootstrap.servers", self.servers[server].address().to_string())
             .create()
             .map_err(|error| error.to_string())?;
         let found = consumer.fetch_metadata(Some(topic), ASK).map_err(|error| error.to_string())?;
@@ -221,16 +203,8 @@ impl Cluster {
     /// The id of the broker that is the controller, as `server` says; Loggos alone says so truly.
     pub fn controller(&self, server: usize) -> io::Result<usize> {
         let request = MetadataRequest::default().with_topics(Some(Vec::new()));
-        let frame = encode_request(METADATA_VERSION, 1, Some("bench"), &request).map_err(io::Error::other)?;
-        let mut socket = TcpStream::connect(&self.servers[server].address)?;
-        socket.set_read_timeout(Some(ASK))?;
-        socket.write_all(&frame)?;
-        let mut length = [0; 4];
-        socket.read_exact(&mut length)?;
-        let mut answer = vec![0; u32::from_be_bytes(length) as usize];
-        socket.read_exact(&mut answer)?;
-        let (_, answer) =
-            decode_response::<MetadataRequest>(answer.into(), METADATA_VERSION).map_err(io::Error::other)?;
+        let answer =
+            Client::try_connect(self.servers[server].address(), ASK)?.try_call(METADATA_VERSION, &request)?;
         usize::try_from(answer.controller_id.0).map_err(io::Error::other)
     }
 
@@ -256,79 +230,4 @@ impl Cluster {
         }
         Err(format!("{what}: not within {PATIENCE:?}: {last}"))
     }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for server in 0..self.servers.len() {
-            // It has ended already, if it can't be killed.
-            let _ = self.kill(server);
-        }
-    }
-}
-
-impl Server {
-    fn spawn(&mut self) -> io::Result<()> {
-        let log = fs::File::options().create(true).append(true).open(&self.log)?;
-        self.child = Some(self.command.stdout(log.try_clone()?).stderr(log).spawn()?);
-        Ok(())
-    }
-
-    fn accepts(&mut self) -> io::Result<()> {
-        let deadline = Instant::now() + START_DEADLINE;
-        while TcpStream::connect(&self.address).is_err() {
-            let ended = self.child.as_mut().map(Child::try_wait).transpose()?.flatten();
-            if ended.is_some() || Instant::now() > deadline {
-                let said = fs::read_to_string(&self.log).unwrap_or_default();
-                return Err(io::Error::other(format!("{} didn't start: {said}", self.address)));
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        Ok(())
-    }
-}
-
-fn loggos(dir: &Path, ports: &[[u16; 3]], at: usize, settings: &[(&str, &str)], more: &[&str]) -> Command {
-    let [listen, coordinator, peer] = ports[at].map(|port| format!("127.0.0.1:{port}"));
-    let peers: Vec<String> = ports.iter().map(|ports| format!("127.0.0.1:{}", ports[2])).collect();
-    let mut command = Command::new(loggos_binary());
-    command.args(["serve", "--listen", &listen, "--coordinator-listen", &coordinator, "--data-dir"]);
-    command.arg(dir.join("data")).args(["--broker-id", &(at + 1).to_string()]);
-    command.args(["--peer-listen", &peer, "--bulk-listen", "127.0.0.1:0", "--servers", &peers.join(",")]);
-    let filter = std::env::var(LOG_FILTER).unwrap_or_else(|_| "warn".to_owned());
-    command.args(["--http-listen", "127.0.0.1:0", "--log", &filter]).args(more);
-    for (name, value) in settings {
-        command.args(["--set", &format!("{name}={value}")]);
-    }
-    command
-}
-
-fn kafka(
-    dir: &Path,
-    ports: &[[u16; 3]],
-    at: usize,
-    settings: &[(&str, &str)],
-    peers: &Path,
-) -> io::Result<Command> {
-    let voters: Vec<String> =
-        ports.iter().enumerate().map(|(n, ports)| format!("{}@127.0.0.1:{}", n + 1, ports[1])).collect();
-    let [port, controller, _] = ports[at];
-    let mut text = format!(
-        "process.roles=broker,controller\nnode.id={}\n\
-         listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}\n\
-         advertised.listeners=PLAINTEXT://127.0.0.1:{port}\ncontroller.listener.names=CONTROLLER\n\
-         controller.quorum.voters={}\nlog.dirs={}\n\
-         offsets.topic.replication.factor=3\ntransaction.state.log.replication.factor=3\n\
-         transaction.state.log.min.isr=2\nshare.coordinator.state.topic.replication.factor=3\n\
-         share.coordinator.state.topic.min.isr=2\ngroup.initial.rebalance.delay.ms=0\n",
-        at + 1,
-        voters.join(","),
-        dir.join("data").display()
-    );
-    for (name, value) in settings {
-        text.push_str(&format!("{name}={value}\n"));
-    }
-    let properties = dir.join("server.properties");
-    fs::write(&properties, text)?;
-    formatted_kafka(peers, &properties)
 }

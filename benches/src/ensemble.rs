@@ -1,17 +1,16 @@
-//! Starts the ensemble under test, one or three servers on free loopback ports and empty directories, and ends it.
+//! The ensemble under test, Loggos or ZooKeeper, on free loopback ports and empty directories.
 
 use std::fs;
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use loggos_harness::{Daemon, coordinator_command, four_letter, free_address, zookeeper};
 use tempfile::TempDir;
 
-use crate::broker::{START_DEADLINE, free_port, loggos_binary};
-use crate::{in_workspace, kernel};
+use crate::{kernel, peer_java};
 
 /// The system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -35,51 +34,43 @@ impl Kind {
 
 /// A running ensemble.
 pub struct Ensemble {
-    servers: Vec<Server>,
-    _dir: TempDir,
-}
-
-struct Server {
-    command: Command,
-    child: Option<Child>,
-    ports: Ports,
+    servers: Vec<Daemon>,
+    addresses: Vec<Addresses>,
+    dir: TempDir,
 }
 
 #[derive(Clone, Copy)]
-struct Ports {
-    client: u16,
-    peer: u16,
-    /// For elections, or to catch up.
-    second: u16,
-    http: u16,
+struct Addresses {
+    client: SocketAddr,
+    peer: SocketAddr,
+    /// ZooKeeper's election port, or Loggos' bulk port.
+    second: SocketAddr,
+    http: SocketAddr,
 }
 
-impl Ports {
-    fn free() -> io::Result<Self> {
-        Ok(Self { client: free_port()?, peer: free_port()?, second: free_port()?, http: free_port()? })
+impl Addresses {
+    fn free() -> Self {
+        Self { client: free_address(), peer: free_address(), second: free_address(), http: free_address() }
     }
 }
 
 impl Ensemble {
-    /// Starts `count` servers, and returns when one of them leads. `peers` is where ZooKeeper's jars are.
+    /// Starts `count` servers, and waits for a leader. `peers` is the directory that has `zookeeper/lib`.
     pub fn start(kind: Kind, count: usize, peers: &Path) -> io::Result<Self> {
         let dir = TempDir::with_prefix("loggos-bench-")?;
-        let ports = (0..count).map(|_| Ports::free()).collect::<io::Result<Vec<_>>>()?;
-        let within = dir.path().to_owned();
-        let mut ensemble = Self { servers: Vec::with_capacity(count), _dir: dir };
+        let addresses = (0..count).map(|_| Addresses::free()).collect();
+        let mut ensemble = Self { servers: Vec::with_capacity(count), addresses, dir };
         for at in 0..count {
-            let own = within.join(format!("server{at}"));
+            let own = ensemble.dir.path().join(format!("server{at}"));
             fs::create_dir_all(&own)?;
-            let mut command = match kind {
-                Kind::Loggos => loggos(&own, &ports, at),
-                Kind::ZooKeeper => zookeeper(&own, &ports, at, peers)?,
+            let command = match kind {
+                Kind::Loggos => loggos_command(&own, &ensemble.addresses, at),
+                Kind::ZooKeeper => zookeeper_command(&own, &ensemble.addresses, at, peers)?,
             };
-            let log = fs::File::create(own.join("log"))?;
-            command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-            ensemble.servers.push(Server { command, child: None, ports: ports[at] });
+            ensemble.servers.push(Daemon::new(command, ensemble.addresses[at].client, &own));
             ensemble.restart(at)?;
         }
-        let deadline = Instant::now() + START_DEADLINE;
+        let deadline = Instant::now() + Daemon::START_DEADLINE;
         while ensemble.leader().is_none() {
             if Instant::now() > deadline {
                 return Err(io::Error::other(format!("{} elects no leader", kind.name())));
@@ -96,17 +87,17 @@ impl Ensemble {
 
     /// `host:port,…` of all that run.
     pub fn addresses(&self) -> String {
-        let running = (0..self.servers.len()).filter(|server| self.servers[*server].child.is_some());
+        let running = (0..self.servers.len()).filter(|server| self.servers[*server].pid().is_some());
         running.map(|server| self.address(server)).collect::<Vec<_>>().join(",")
     }
 
     /// `host:port` of one of them.
     pub fn address(&self, server: usize) -> String {
-        format!("127.0.0.1:{}", self.servers[server].ports.client)
+        self.servers[server].address().to_string()
     }
 
     fn pids(&self) -> impl Iterator<Item = u32> {
-        self.servers.iter().filter_map(|server| server.child.as_ref()).map(Child::id)
+        self.servers.iter().filter_map(Daemon::pid)
     }
 
     /// CPU time of all that run.
@@ -127,7 +118,7 @@ impl Ensemble {
 
     /// Waits until all of them serve clients.
     pub fn wait_for_all(&self) -> io::Result<()> {
-        let deadline = Instant::now() + START_DEADLINE;
+        let deadline = Instant::now() + Daemon::START_DEADLINE;
         while !(0..self.servers.len()).all(|server| self.says(server, "Mode: ").is_some()) {
             if Instant::now() > deadline {
                 return Err(io::Error::other("a server doesn't serve clients"));
@@ -145,95 +136,55 @@ impl Ensemble {
 
     /// The value after `label` in a server's status, if it runs and serves clients.
     fn says(&self, server: usize, label: &str) -> Option<String> {
-        let Server { child: Some(_), ports, .. } = &self.servers[server] else { return None };
-        let said = ask(ports.client, "srvr");
+        self.servers[server].pid()?;
+        let said = four_letter(self.servers[server].address(), "srvr");
         said.lines().find_map(|line| line.strip_prefix(label)).map(str::to_owned)
     }
 
     /// Has the leader of ours give its place to another server, as `loggos coordinator transfer` does.
     pub fn transfer(&self) -> io::Result<()> {
-        let wish = "POST /commands/transfer HTTP/1.0\r\nContent-Length: 0\r\n\r\n";
-        let said = ask(self.servers[0].ports.http, wish);
+        let request = "POST /commands/transfer HTTP/1.0\r\nContent-Length: 0\r\n\r\n";
+        let said = four_letter(self.addresses[0].http, request);
         if said.contains(" 200 ") { Ok(()) } else { Err(io::Error::other(format!("no transfer: {said}"))) }
     }
 
-    /// SIGKILL.
-    pub fn kill(&mut self, server: usize) -> io::Result<()> {
-        if let Some(mut child) = self.servers[server].child.take() {
-            child.kill()?;
-            child.wait()?;
-        }
-        Ok(())
+    /// Sends SIGKILL and waits for the exit.
+    pub fn kill(&mut self, server: usize) {
+        self.servers[server].kill();
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for the exit.
     pub fn stop(&mut self, server: usize) -> io::Result<()> {
-        if let Some(mut child) = self.servers[server].child.take() {
-            kill_process(Pid::from_child(&child), Signal::TERM)?;
-            child.wait()?;
-        }
-        Ok(())
+        self.servers[server].stop().map(drop)
     }
 
-    /// Starts a server again on its directory and ports; doesn't wait for it.
+    /// Starts a server again on its directory and ports, without waiting.
     pub fn restart(&mut self, server: usize) -> io::Result<()> {
-        let Server { command, child, .. } = &mut self.servers[server];
-        *child = Some(command.spawn()?);
-        Ok(())
+        self.servers[server].spawn()
     }
 }
 
-impl Drop for Ensemble {
-    fn drop(&mut self) {
-        for server in 0..self.servers.len() {
-            // It has ended already, if it can't be killed.
-            let _ = self.kill(server);
-        }
-    }
-}
-
-fn ask(port: u16, word: &str) -> String {
-    let Ok(mut socket) = TcpStream::connect(("127.0.0.1", port)) else { return String::new() };
-    let mut answer = String::new();
-    let _ = socket.set_read_timeout(Some(Duration::from_secs(1)));
-    let _ = socket.write_all(word.as_bytes()).and_then(|()| socket.read_to_string(&mut answer));
-    answer
-}
-
-fn loggos(dir: &Path, ports: &[Ports], at: usize) -> Command {
-    let here = |port: u16| format!("127.0.0.1:{port}");
-    let Ports { client, peer, second, http } = ports[at];
-    let servers: Vec<String> = ports.iter().map(|ports| here(ports.peer)).collect();
-    let mut command = Command::new(loggos_binary());
-    command.args(["coordinator", "--http-listen", &here(http), "--log", "warn", "--data-dir"]).arg(dir);
-    command.args(["--coordinator-listen", &here(client)]);
-    command.args(["--peer-listen", &here(peer), "--bulk-listen", &here(second)]);
-    if ports.len() > 1 {
+fn loggos_command(dir: &Path, all: &[Addresses], at: usize) -> Command {
+    let Addresses { client, peer, second, http } = all[at];
+    let [client, peer, bulk, http] = [client, peer, second, http].map(|address| address.to_string());
+    let mut command = coordinator_command(&[], dir, &client, &peer, &http);
+    command.args(["--bulk-listen", &bulk, "--log", "warn"]);
+    if all.len() > 1 {
+        let servers: Vec<String> = all.iter().map(|addresses| addresses.peer.to_string()).collect();
         command.args(["--servers", &servers.join(",")]);
     }
     command
 }
 
-fn zookeeper(dir: &Path, ports: &[Ports], at: usize, peers: &Path) -> io::Result<Command> {
-    let data = dir.join("data");
-    fs::create_dir_all(&data)?;
-    fs::write(data.join("myid"), (at + 1).to_string())?;
-    let mut text = format!(
-        "tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={}\nclientPort={}\nclientPortAddress=127.0.0.1\n\
-         maxClientCnxns=0\nadmin.enableServer=false\n4lw.commands.whitelist=*\nextendedTypesEnabled=true\n",
-        data.display(),
-        ports[at].client
-    );
-    if ports.len() > 1 {
-        for (number, Ports { peer, second, .. }) in ports.iter().enumerate() {
-            text.push_str(&format!("server.{}=127.0.0.1:{peer}:{second}\n", number + 1));
+fn zookeeper_command(dir: &Path, all: &[Addresses], at: usize, peers: &Path) -> io::Result<Command> {
+    fs::create_dir_all(dir.join("data"))?;
+    fs::write(dir.join("data/myid"), (at + 1).to_string())?;
+    let mut settings = "tickTime=2000\ninitLimit=10\nsyncLimit=5\nextendedTypesEnabled=true\n".to_owned();
+    if all.len() > 1 {
+        for (Addresses { peer, second, .. }, id) in all.iter().zip(1..) {
+            settings.push_str(&format!("server.{id}={peer}:{}\n", second.port()));
         }
     }
-    let config = dir.join("zoo.cfg");
-    fs::write(&config, text)?;
-    let classpath = format!("{}/*", in_workspace(&peers.join("zookeeper/lib")).display());
-    let mut command = Command::new("java");
-    command.args(["-Xmx1g", "-Dzookeeper.admin.enableServer=false", "-cp", &classpath]);
-    command.arg("org.apache.zookeeper.server.quorum.QuorumPeerMain").arg(config);
-    Ok(command)
+    let java = peer_java(peers, zookeeper::PEER).heap("1g").option("-Dzookeeper.admin.enableServer=false");
+    zookeeper::command(&java, dir, all[at].client.port(), &settings)
 }

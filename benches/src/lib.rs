@@ -1,6 +1,5 @@
-//! The harness of end-to-end benchmarks: a broker or a cluster (Loggos or Apache Kafka) or an ensemble
-//! (Loggos or ZooKeeper) under test in processes of their own, their CPU time and memory from the kernel's
-//! accounting, and one client that treats both alike.
+//! What the benchmarks share: the broker, cluster or ensemble under test, started by `loggos-harness`; their CPU time
+//! and memory from the kernel; and clients that treat Loggos and its peers alike.
 
 pub mod bare;
 pub mod broker;
@@ -14,12 +13,13 @@ pub mod shipper;
 pub mod table;
 pub mod text;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-/// A path below the workspace's own directory, from wherever a bench is run (Cargo runs it in the package's).
-pub fn in_workspace(path: &Path) -> PathBuf {
-    if path.is_absolute() || path.exists() {
-        return path.to_owned();
-    }
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
+use loggos_harness::{Java, root};
+
+/// A JVM with the jars of one peer. Cargo runs benchmarks in this package, so a relative `peers` that is not found
+/// there is taken from the repository's root.
+pub fn peer_java(peers: &Path, name: &str) -> Java {
+    let jars = peers.join(name).join("lib");
+    Java::with_jars(&if jars.exists() { jars } else { root().join(jars) })
 }

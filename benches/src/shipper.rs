@@ -3,9 +3,10 @@
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use loggos_harness::Process;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::BaseConsumer;
 
@@ -15,25 +16,18 @@ use crate::load::PATIENCE;
 const LOOK: Duration = Duration::from_millis(20);
 
 /// A running shipper, ended with its measure.
-pub struct Shipper(Child);
+pub struct Shipper(Process);
 
 impl Shipper {
     /// Starts `command`; what it says goes to `log` in `dir`.
     pub fn start(mut command: Command, dir: &Path) -> io::Result<Self> {
         let log = File::create(dir.join("log"))?;
-        Ok(Self(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?))
+        Ok(Self(Process::spawn(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))?))
     }
 
     /// The process whose CPU time and memory count.
     pub fn pid(&self) -> u32 {
         self.0.id()
-    }
-}
-
-impl Drop for Shipper {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

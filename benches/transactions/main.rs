@@ -113,7 +113,7 @@ async fn failover(cluster: &mut Cluster, worker: &mut Worker, figures: &mut Figu
     let (connections, producer) = (&mut worker.connections, &mut worker.producers[0]);
     producer.send(connections, 0).await?;
     let began = Instant::now();
-    cluster.kill(producer.coordinator.ok_or("no coordinator")?.raw() as usize - 1)?;
+    cluster.kill(producer.coordinator.ok_or("no coordinator")?.raw() as usize - 1);
     producer.commit(connections).await?;
     figures.note("coordinator killed: ms until the commit", began.elapsed().as_secs_f64() * 1e3);
     producer.send(connections, 0).await?;

@@ -4,10 +4,10 @@ mod support;
 
 use std::time::{Duration, Instant};
 
+use loggos_harness::zookeeper::ZooKeeper;
 use loggos_protocol::zookeeper::{ErrorCode, Request};
 use support::ensemble::Ensemble;
 use support::raw::Raw;
-use support::zookeeper::ZooKeeper;
 use support::{DEADLINE, Server};
 
 /// Keys of `mntr` that every ZooKeeper 3.9 has.
@@ -133,9 +133,8 @@ async fn speaks_as_zookeeper(address: &str) {
 async fn texts_have_the_shape_that_zookeeper_gives_them() {
     let ours = Server::start_of_our_own(|_| {}).await;
     speaks_as_zookeeper(ours.address()).await;
-    match ZooKeeper::start().await {
-        Ok(zookeeper) => speaks_as_zookeeper(&zookeeper.address()).await,
-        Err(why) => eprintln!("not compared: {why}"),
+    if let Some(zookeeper) = ZooKeeper::start_pinned() {
+        speaks_as_zookeeper(&zookeeper.address()).await;
     }
 }
 

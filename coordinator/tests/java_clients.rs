@@ -3,21 +3,17 @@
 
 mod support;
 
-use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use loggos_harness::zookeeper::SUPER_DIGEST;
+use loggos_harness::{Java, zookeeper};
 use support::Server;
-use support::zookeeper::SUPER_DIGEST;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 /// A JVM beside other work takes its time.
 const JAVA_DEADLINE: Duration = Duration::from_secs(300);
-
-fn peers(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/peers").join(name)
-}
 
 async fn server() -> Server {
     Server::start_of_our_own(|options| {
@@ -29,12 +25,9 @@ async fn server() -> Server {
 }
 
 /// Runs a Java class to its end: what it wrote.
-async fn java(class_path: &str, arguments: &[&str], input: &str) -> (bool, String) {
+async fn run(java: Java, arguments: &[&str], input: &str) -> (bool, String) {
     // The command line prints to either stream, and the order matters.
-    let mut child = Command::new("sh")
-        .args(["-c", "exec java \"$@\" 2>&1", "java"])
-        .args(["-Xmx200m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"])
-        .args(["-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", class_path])
+    let mut child = Command::from(java.heap("200m").lean().log_level("warn").merged_command())
         .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -53,13 +46,9 @@ async fn java(class_path: &str, arguments: &[&str], input: &str) -> (bool, Strin
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn curator_s_framework_and_recipes_work() {
-    let home = peers("curator");
-    if !home.join("build/classes/loggos/Recipes.class").exists() {
-        return eprintln!("skipped: Curator isn't there; make setup fetches it where Java and Maven are");
-    }
+    let Some(java) = Java::fetched("curator") else { return };
     let server = server().await;
-    let class_path = format!("{}:{}/*", home.join("build/classes").display(), home.join("lib").display());
-    let (good, text) = java(&class_path, &["loggos.Recipes", server.address()], "").await;
+    let (good, text) = run(java, &["loggos.Recipes", server.address()], "").await;
     assert!(good && text.lines().any(|line| line == "curator: ok"), "{text}");
 }
 
@@ -106,15 +95,11 @@ const SCRIPT: &[(&str, &[&str])] = &[
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn zookeeper_s_command_line_works() {
-    if support::zookeeper::jars().is_none() {
-        return eprintln!("skipped: ZooKeeper isn't there; make setup fetches it where Java and Maven are");
-    }
+    let Some(java) = Java::fetched(zookeeper::PEER) else { return };
     let server = server().await;
-    let class_path = format!("{}/*", peers("zookeeper/lib").display());
     let main = "org.apache.zookeeper.ZooKeeperMain";
     let input: String = SCRIPT.iter().map(|(command, _)| format!("{command}\n")).collect();
-    let (_, text) =
-        java(&class_path, &[main, "-waitforconnection", "-server", server.address()], &input).await;
+    let (_, text) = run(java, &[main, "-waitforconnection", "-server", server.address()], &input).await;
     let mut rest = text.as_str();
     for (command, answers) in SCRIPT {
         for answer in *answers {

@@ -3,10 +3,10 @@
 
 mod support;
 
-use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use loggos_harness::{python, root};
 use support::Server;
 use tokio::process::Command;
 
@@ -15,16 +15,11 @@ const DEADLINE: Duration = Duration::from_secs(240);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kazoo_s_recipes_work() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let python = root.join("target/peers/python/bin/python");
-    if !python.exists() {
-        eprintln!("skipped: {} isn't there; `make setup` installs it", python.display());
-        return;
-    }
+    let Some(python) = python() else { return };
     let server = Server::start().await;
     let mut kazoo = Command::new(python);
     kazoo
-        .arg(root.join("tests/interop/python/kazoo_recipes.py"))
+        .arg(root().join("tests/interop/python/kazoo_recipes.py"))
         .arg(server.address())
         .stdin(Stdio::null())
         .kill_on_drop(true);

@@ -8,13 +8,13 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use loggos_harness::zookeeper::ZooKeeper;
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::code::{XID_PING, op};
 use loggos_protocol::zookeeper::request::{Create, SetWatches};
 use loggos_protocol::zookeeper::{Acl, ConnectResponse, ErrorCode, ReplyHeader, Request, jute::Reader};
 use support::Server;
 use support::raw::{Raw, connect_request};
-use support::zookeeper::ZooKeeper;
 
 /// The number of the request that asks whether the connection is served still.
 const PROBE: i32 = 4242;
@@ -268,16 +268,13 @@ fn compare(told: &str, expected: &str, whose: &str) {
 #[tokio::test]
 async fn malformed_bytes_get_what_zookeeper_gives() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(TEXT);
-    match ZooKeeper::start().await {
-        Ok(zookeeper) => {
-            let theirs = told(&zookeeper.address()).await;
-            if std::env::var("LOGGOS_MALFORMED").is_ok_and(|wish| wish == "write") {
-                std::fs::write(&path, &theirs).expect("a file");
-            }
-            let kept = std::fs::read_to_string(&path).expect("the text");
-            assert_eq!(theirs, kept, "ZooKeeper itself says something else than {TEXT}");
+    if let Some(zookeeper) = ZooKeeper::start_pinned() {
+        let theirs = told(&zookeeper.address()).await;
+        if std::env::var("LOGGOS_MALFORMED").is_ok_and(|wish| wish == "write") {
+            std::fs::write(&path, &theirs).expect("a file");
         }
-        Err(why) => eprintln!("compared with {TEXT} alone: {why}"),
+        let kept = std::fs::read_to_string(&path).expect("the text");
+        assert_eq!(theirs, kept, "ZooKeeper itself says something else than {TEXT}");
     }
     let server = Server::start_of_our_own(|_| {}).await;
     let expected = std::fs::read_to_string(&path).expect("the text");

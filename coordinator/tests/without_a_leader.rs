@@ -6,10 +6,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use loggos_coordinator::{Coordinator, CoordinatorOptions};
+use loggos_harness::free_address;
 use loggos_protocol::zookeeper::{ConnectRequest, ConnectResponse, ErrorCode, Request};
 use support::DEADLINE;
 use support::ensemble::Ensemble;
-use support::ports::free_address;
 use support::raw::{Raw, connect_request};
 
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";

@@ -1,18 +1,15 @@
 //! Every release's data directories open whole and are written on, and its commands, flags, keys, routes and metrics are
 //! still served. Each folder here is one release; README.md says how to add one.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
+use loggos_harness::{python, root};
+
 /// Runs a script of this folder for each release.
-#[expect(clippy::print_stderr, reason = "the runner counts skipped tests by this line")]
 fn for_each_release(script: &str) {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
-    let (python, here) = (target.join("peers/python/bin/python"), root.join("tests/released"));
-    if !python.exists() {
-        return eprintln!("skipped: no Python clients (make setup fetches them)");
-    }
+    let Some(python) = python() else { return };
+    let here = root().join("tests/released");
     let folders = std::fs::read_dir(&here).expect("this folder").flatten().map(|entry| entry.path());
     let releases: Vec<PathBuf> = folders.filter(|folder| folder.join("expected.json").exists()).collect();
     assert!(!releases.is_empty());

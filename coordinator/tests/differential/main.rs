@@ -10,9 +10,9 @@ mod operations;
 mod support;
 mod world;
 
+use loggos_harness::zookeeper::{SUPER_DIGEST, ZooKeeper};
 use operations::{Operations, Step};
 use support::Server;
-use support::zookeeper::ZooKeeper;
 use world::World;
 
 /// Steps of one run.
@@ -22,12 +22,9 @@ const SEEDS: u64 = 60;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_operations_give_what_a_real_zookeeper_gives() {
-    let zookeeper = match ZooKeeper::start().await {
-        Ok(zookeeper) => zookeeper,
-        Err(why) => return eprintln!("skipped: {why}"),
-    };
+    let Some(zookeeper) = ZooKeeper::start_pinned() else { return };
     let ours = Server::start_of_our_own(|options| {
-        options.super_digest = Some(support::zookeeper::SUPER_DIGEST.to_owned());
+        options.super_digest = Some(SUPER_DIGEST.to_owned());
         options.unused_check = std::time::Duration::from_secs(86_400);
         options.enforce_quota = true;
     })

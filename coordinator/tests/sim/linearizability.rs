@@ -1,10 +1,10 @@
 //! The clients' history as a black box: each register by itself, without trust in zxids.
 
 use loggos_coordinator::tree::{Outcome, Write};
+use loggos_harness::register::{Call, Entry, FOREVER, Observed, Verdict, search};
 use loggos_protocol::zookeeper::ErrorCode;
 
 use crate::host::{Answer, Request};
-use crate::register::{Call, Entry, FOREVER, Told, Verdict, search};
 use crate::workload::{Operation, REGISTERS};
 
 /// The operations on one register. A multi that succeeded, or may have, counts as the set in it, its check made.
@@ -23,20 +23,20 @@ fn entry(register: &str, operation: &Operation, trust_reads: bool) -> Option<Ent
         Request::Get { path, fresh: true, .. } if path == register && trust_reads => Call::Get,
         _ => return None,
     };
-    let told = match answer {
+    let observed = match answer {
         None if call == Call::Get => return None,
-        None => Told::Unknown,
+        None => Observed::Unknown,
         // A session that had ended already: it took no effect.
         Some(Answer::Applied(Err(ErrorCode::SESSION_EXPIRED))) => return None,
-        Some(Answer::Applied(Err(code)) | Answer::Data(Err(code))) => Told::Failed(*code),
+        Some(Answer::Applied(Err(code)) | Answer::Data(Err(code))) => Observed::Failed(*code),
         Some(Answer::Applied(Ok(Outcome::Created { stat, .. } | Outcome::Changed(stat)))) => {
-            Told::Version(stat.version)
+            Observed::Version(stat.version)
         }
-        Some(Answer::Data(Ok((data, stat)))) => Told::Value(data.clone()?, stat.version),
+        Some(Answer::Data(Ok((data, stat)))) => Observed::Value(data.clone()?, stat.version),
         Some(_) => return None,
     };
     let to = operation.completed.as_ref().map_or(FOREVER, |(at, _, _)| *at);
-    Some(Entry { call, told, from: operation.invoked, to })
+    Some(Entry { call, observed, from: operation.invoked, to })
 }
 
 fn multi(register: &str, operation: &Operation, parts: &[Write]) -> Option<Entry> {
@@ -48,16 +48,16 @@ fn multi(register: &str, operation: &Operation, parts: &[Write]) -> Option<Entry
         return None;
     }
     let call = Call::Set { value: data.clone()?, version: *version };
-    let (told, to) = match &operation.completed {
-        None => (Told::Unknown, FOREVER),
+    let (observed, to) = match &operation.completed {
+        None => (Observed::Unknown, FOREVER),
         Some((at, Answer::Applied(Ok(Outcome::Parts(parts))), _)) => match parts.get(1)? {
-            loggos_coordinator::tree::Part::Changed(stat) => (Told::Version(stat.version), *at),
+            loggos_coordinator::tree::Part::Changed(stat) => (Observed::Version(stat.version), *at),
             // It failed for this or another reason, and changed nothing.
             _ => return None,
         },
         Some(_) => return None,
     };
-    Some(Entry { call, told, from: operation.invoked, to })
+    Some(Entry { call, observed, from: operation.invoked, to })
 }
 
 /// Judges every register; how many searches were undecided.

@@ -36,8 +36,6 @@ mod mutants;
 mod network;
 mod plan;
 mod reference;
-#[path = "../support/register.rs"]
-mod register;
 mod replica;
 mod server;
 mod workload;

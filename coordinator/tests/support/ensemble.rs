@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
+use loggos_harness::free_address;
 use tempfile::TempDir;
 
 use super::DEADLINE;
-use super::ports::free_address;
 
 /// The servers; one that is stopped has no handle.
 pub struct Ensemble {

@@ -3,10 +3,9 @@
 
 #![allow(dead_code, reason = "each test binary uses some of it")]
 
+use loggos_harness::free_address;
 pub mod ensemble;
-pub mod ports;
 pub mod raw;
-pub mod zookeeper;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -47,7 +46,7 @@ impl Server {
     /// Starts ours, with options that `change` makes of the usual ones.
     pub async fn start_of_our_own(change: impl FnOnce(&mut CoordinatorOptions)) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
-        let mut options = options(&dir, ports::free_address());
+        let mut options = options(&dir, free_address());
         change(&mut options);
         let handle = Coordinator::start(options).await.expect("a server starts");
         let address = handle.client_addr().to_string();
@@ -84,7 +83,7 @@ impl Server {
         let (_, dir) = self.own.as_ref().expect("a server of this process");
         let copy = tempfile::tempdir().expect("a folder");
         copy_folder(dir.path(), copy.path());
-        let handle = start(&copy, ports::free_address()).await;
+        let handle = start(&copy, free_address()).await;
         let address = handle.client_addr().to_string();
         Self { own: Some((handle, copy)), address, folder: self.folder.clone() }
     }

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use loggos_client::Security;
+use loggos_harness::wire::{Client, set_password};
+use loggos_harness::{STEADY, Server, eventually, have, http_get};
 use loggos_trust::keystore::TrustStore;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::fixture::*;
 use super::listeners::replicate;
-use crate::support::process::{STEADY, Server, eventually, have, http_get};
-use crate::support::wire::{Client, set_password};
 
 const NEW: &str = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -utf8 -days 5";
 

@@ -7,12 +7,11 @@ use std::process::Command;
 use bytes::Bytes;
 use loggos_client::connection::Connection;
 use loggos_client::{ClientError, Security};
+use loggos_harness::wire::{Client, text};
+use loggos_harness::{DEADLINE, STEADY, Server};
 use loggos_protocol::kafka::KafkaRequest;
 use loggos_protocol::kafka::messages::*;
 use loggos_trust::sasl::scram::Hash;
-
-use crate::support::process::{DEADLINE, STEADY, Server};
-use crate::support::wire::{Client, text};
 
 /// A plain listener for the test's own administration, and one that wants a login.
 pub const WITH_SASL: &str = "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0";

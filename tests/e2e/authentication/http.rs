@@ -1,8 +1,9 @@
 //! TLS and logins on the HTTP port.
 
+use loggos_harness::wire::set_password;
+use loggos_harness::{Server, have};
+
 use super::fixture::*;
-use crate::support::process::{Server, have};
-use crate::support::wire::set_password;
 
 /// The status that curl gets for a path, which options may follow.
 pub fn status(server: &Server, scheme: &str, request: &str) -> String {

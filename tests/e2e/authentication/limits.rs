@@ -1,9 +1,10 @@
 //! Limits on connections, and on what a client may send before its login.
 
+use loggos_harness::wire::Client;
+use loggos_harness::{Server, eventually};
+
 use super::fixture::*;
 use super::listeners::replicate;
-use crate::support::process::{Server, eventually};
-use crate::support::wire::Client;
 
 #[test]
 fn a_full_broker_refuses_clients_but_not_its_followers() {

@@ -1,13 +1,13 @@
 //! Several listeners, and replication over each kind.
 
 use loggos_client::Security;
+use loggos_harness::eventually;
+use loggos_harness::wire::{Client, batch};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 use loggos_trust::client::Sasl;
 
 use super::fixture::*;
-use crate::support::process::eventually;
-use crate::support::wire::{Client, batch};
 
 /// Has a record acknowledged by brokers 1 and 2.
 pub fn replicate(client: &mut Client) {

@@ -8,6 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
 use loggos_client::{Sasl, Security};
+use loggos_harness::{Server, eventually, have};
 use loggos_trust::keystore::KeyStore;
 use loggos_trust::sasl::bearer;
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -17,7 +18,6 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::fixture::*;
-use crate::support::process::{Server, eventually, have};
 
 /// Serves the files of a directory, and signs tokens with the key in it.
 struct Issuer {
@@ -113,7 +113,7 @@ fn tokens_follow_the_issuer_through_an_outage_and_a_rotation() {
         assert!(!is_rejected || authenticate(&mut client, bearer::ACKNOWLEDGE).error_code == 58);
         (!is_rejected).then_some(client)
     };
-    let failures = || server.said().matches("can't fetch the OAuth issuer's keys").count();
+    let failures = || server.log().matches("can't fetch the OAuth issuer's keys").count();
     eventually("it has started without keys", || failures() > 0);
     issuer.rotate();
     let first = issuer.token("kafka", 600);

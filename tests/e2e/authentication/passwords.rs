@@ -1,12 +1,12 @@
 //! SCRAM and PLAIN against the users in the registry.
 
+use loggos_harness::wire::{Client, set_password, text};
+use loggos_harness::{Server, eventually, have};
 use loggos_protocol::kafka::messages::*;
 use loggos_trust::sasl::plain;
 use loggos_trust::sasl::scram::{self, Hash};
 
 use super::fixture::*;
-use crate::support::process::{Server, eventually, have};
-use crate::support::wire::{Client, set_password, text};
 
 fn log_in(client: &mut Client, mechanism: &str, user: &str, password: &str) -> SaslAuthenticateResponse {
     assert_eq!(handshake(client, mechanism, 1), 0);
@@ -34,7 +34,7 @@ fn a_password_works_at_once_on_another_broker_and_its_connections_end_with_it() 
         assert_eq!((stale.error_code, stale), (58, unknown));
     }
     second.logs(&["the password is wrong", user]);
-    assert!(!second.said().contains("pässword"));
+    assert!(!second.log().contains("pässword"));
 }
 
 #[test]

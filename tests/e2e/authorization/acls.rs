@@ -3,14 +3,14 @@
 use futures::future::join_all;
 use loggos_client::admin::Admin;
 use loggos_client::{Cluster, ClusterConfig, Sasl, Security};
+use loggos_harness::wire::{Client, set_password, text};
+use loggos_harness::{DEADLINE, STEADY, Server, eventually, http_get, loggos, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
 use super::fixture::{Fixture, acls, call, connect};
 use super::requests::{commit, fetch, metadata};
-use crate::support::process::{DEADLINE, STEADY, Server, eventually, http_get, loggos, loggos_ok};
 use crate::support::requests::{code, write, written};
-use crate::support::wire::{Client, set_password, text};
 
 pub const AUTHORIZER: &str = "authorizer.class.name=kafka.security.authorizer.AclAuthorizer";
 

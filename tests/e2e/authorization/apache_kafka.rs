@@ -1,30 +1,22 @@
 //! Kafka's tools on our ACLs and quotas, and a Kafka 3.9 broker on the same tree as ours.
 
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
+use loggos_harness::wire::{Client, text};
+use loggos_harness::{DEADLINE, Java, Process, STEADY, Server, child_log, eventually, free_port, loggos_ok};
 use loggos_protocol::kafka::messages::DescribeConfigsRequest;
 use loggos_protocol::kafka::messages::describe_configs_request::DescribeConfigsResource;
 
 use super::acls::AUTHORIZER;
 use super::fixture::Fixture;
-use crate::support::paths::peers;
-use crate::support::process::{DEADLINE, STEADY, Server, child_log, eventually, free_port, loggos_ok};
 use crate::support::requests::write;
 use crate::support::scratch::Scratch;
-use crate::support::wire::{Client, text};
 
 /// Java, with the jars of one of the peers.
 pub fn java(peer: &str) -> Command {
-    let mut command = Command::new("java");
-    command.args([
-        "-Xmx400m",
-        "-XX:TieredStopAtLevel=1",
-        "-XX:+UseSerialGC",
-        "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
-        "-cp",
-    ]);
-    command.arg(peers().join(peer).join("lib/*")).stdin(Stdio::null());
+    let mut command = Java::of(peer).heap("400m").lean().log_level("warn").command();
+    command.stdin(Stdio::null());
     command
 }
 
@@ -73,15 +65,6 @@ async fn apache_kafka_tools_manage_acls_and_quotas() {
     tool(configs, "shop", "--describe --entity-type clients", "ClusterAuthorizationException");
 }
 
-struct Kafka(Child);
-
-impl Drop for Kafka {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// The two don't replicate each other's partitions, so the requests here need none.
 #[test]
 #[ignore = "needs Kafka 3.9: make interop"]
@@ -101,14 +84,12 @@ fn apache_kafka_3_9_and_loggos_obey_each_others_acls_and_quotas() {
         ),
     );
     let mut command = java("kafka-on-zookeeper");
-    let _kafka = Kafka(
+    let _kafka = Process::start(
         command
             .arg("kafka.Kafka")
             .arg(scratch.path("kafka.properties"))
             .stdout(child_log())
-            .stderr(child_log())
-            .spawn()
-            .expect("Java starts"),
+            .stderr(child_log()),
     );
     eventually("Kafka listens", || Client::try_connect(theirs, DEADLINE).is_ok());
     for (writer, reader) in [(ours.addresses().kafka, theirs), (theirs, ours.addresses().kafka)] {

@@ -1,13 +1,13 @@
 //! The audit log of two brokers, in the log and in the topic.
 
 use loggos_broker::security::audit::TOPIC;
+use loggos_harness::wire::name;
+use loggos_harness::{Server, eventually};
 use loggos_protocol::kafka::messages::DeleteTopicsRequest;
 
 use super::fixture::{Fixture, call, connect};
 use super::requests::{create, fetch};
-use crate::support::process::{Server, eventually};
 use crate::support::requests::{code, write};
-use crate::support::wire::name;
 
 #[tokio::test]
 async fn changes_and_denials_are_chained_and_the_topic_is_protected() {

@@ -5,13 +5,12 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 
 use loggos_broker::security::authorizer::{Action, Authorizer, Policy};
+use loggos_harness::{Coordinator, root};
 use loggos_protocol::acl::Operation::*;
 use loggos_protocol::acl::Permission::{Allow, Deny};
 use loggos_protocol::acl::{Acl, AclEntry, Operation, PatternType, Resource, ResourcePattern, ResourceType};
 
 use super::apache_kafka::java;
-use crate::support::coordinator::Coordinator;
-use crate::support::paths::root;
 use crate::support::scratch::Scratch;
 
 const ACL_SETS: usize = 100;

@@ -3,6 +3,8 @@
 use futures::future::{LocalBoxFuture, join_all};
 use loggos_broker::api::served;
 use loggos_client::Connection;
+use loggos_harness::wire::{describe_quorum, name, text};
+use loggos_harness::{DEADLINE, Server};
 use loggos_protocol::acl::{Operation, Permission};
 use loggos_protocol::ids::TopicId;
 use loggos_protocol::kafka::KafkaRequest;
@@ -10,9 +12,7 @@ use loggos_protocol::kafka::messages::*;
 
 use super::fixture::{Fixture, acls, call, connect};
 use super::requests::{commit, create, fetch, metadata};
-use crate::support::process::{DEADLINE, Server};
 use crate::support::requests::write;
-use crate::support::wire::{describe_quorum, name, text};
 
 /// Stands for the response when the broker closes the connection.
 const CLOSED: &str = "closed";

@@ -2,12 +2,12 @@
 
 use loggos_client::admin::Admin;
 use loggos_client::{Cluster, ClusterConfig, Connection, Security};
+use loggos_harness::{DEADLINE, STEADY, Server, loggos_ok};
 use loggos_protocol::acl::{Acl, ResourcePattern};
 use loggos_protocol::kafka::KafkaRequest;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::support::process::{DEADLINE, STEADY, Server, loggos_ok};
 use crate::support::scratch::Scratch;
 
 pub struct Fixture {

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use loggos_harness::Server;
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::ProduceRequest;
 
 use super::fixture::{Fixture, call};
 use super::requests::{create, fetch, metadata};
-use crate::support::process::Server;
 use crate::support::requests::{code, write};
 
 fn start() -> Fixture {

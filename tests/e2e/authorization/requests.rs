@@ -1,8 +1,7 @@
 //! Requests about partition 0 of a topic.
 
+use loggos_harness::wire::{name, text};
 use loggos_protocol::kafka::messages::*;
-
-use crate::support::wire::{name, text};
 
 pub fn fetch(topic: &str) -> FetchRequest {
     let partition = fetch_request::FetchPartition::default().with_partition_max_bytes(1 << 20);

@@ -3,12 +3,12 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use loggos_harness::wire::Client;
+use loggos_harness::{Addresses, DEADLINE, Server, eventually, wrapped};
 use loggos_protocol::kafka::messages::{FindCoordinatorRequest, MetadataRequest};
 use tempfile::TempDir;
 
 use crate::support::network::Network;
-use crate::support::process::{Addresses, DEADLINE, Server, wrapped};
-use crate::support::wire::Client;
 
 /// A server in a host's namespace, on these ports of all its addresses.
 fn server(network: &Network, host: usize, dir: &TempDir, ports: [u16; 2], extra: &[&str]) -> Server {
@@ -61,7 +61,7 @@ fn who_listens_on_all_addresses_tells_each_client_one_that_it_can_dial() {
     let topic = ["topic", "create", "copied", "--replication-factor", "2", "--bootstrap", "127.0.0.1:9092"];
     run(&network, 1, &topic);
     let describe = ["topic", "describe", "copied", "--bootstrap", &both[0]];
-    crate::support::process::eventually("they copy from one another", || {
+    eventually("they copy from one another", || {
         let described = run(&network, 1, &describe);
         let isr = described
             .lines()

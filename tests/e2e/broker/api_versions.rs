@@ -1,11 +1,10 @@
 //! Every API key that is advertised is called in each of its versions: an answer comes, it decodes in that
 //! version, and says what it should.
 
+use loggos_harness::wire::{Client, batch, describe_quorum, name, set_password, text};
+use loggos_harness::{Server, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
-
-use crate::support::process::{Server, loggos_ok};
-use crate::support::wire::{Client, batch, describe_quorum, name, set_password, text};
 
 fn acls(client: &mut Client) {
     let creation = |version| {

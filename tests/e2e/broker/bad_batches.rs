@@ -2,15 +2,14 @@
 //! being taken.
 
 use bytes::Bytes;
+use loggos_harness::wire::{Client, batch, name};
+use loggos_harness::{STEADY, Server, eventually, loggos_ok};
 use loggos_protocol::batch::{Attributes, Batch};
 use loggos_protocol::ids::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{
     BrokerId, FetchRequest, ProduceRequest, fetch_request, produce_request,
 };
-
-use crate::support::process::{STEADY, Server, eventually, loggos_ok};
-use crate::support::wire::{Client, batch, name};
 
 const VERSION: i16 = 9;
 
@@ -184,7 +183,7 @@ fn the_log_names_a_refused_producer_once_with_the_remedy() {
     assert_eq!(client.produce("strict", far_ahead(0)), ErrorCode::INVALID_TIMESTAMP);
     server.logs(&["INVALID_TIMESTAMP", "strict-0", "milliseconds"]);
     server.logs(&["MESSAGE_TOO_LARGE", "small-0", "max.message.bytes", "client=127.0.0.1", "client_id"]);
-    assert_eq!(server.said().matches("MESSAGE_TOO_LARGE").count(), 1);
+    assert_eq!(server.log().matches("MESSAGE_TOO_LARGE").count(), 1);
     client.create(
         "lax",
         &[1],

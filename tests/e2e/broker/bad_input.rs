@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use crate::support::process::{DEADLINE, Server, eventually, loggos_ok};
+use loggos_harness::{DEADLINE, Server, eventually, loggos_ok};
 
 fn connect(server: &Server) -> TcpStream {
     let socket = TcpStream::connect(server.addresses().kafka).expect("the broker answers");
@@ -65,7 +65,7 @@ fn who_is_cut_off_is_named_with_the_reason_and_not_again_and_again() {
         ("malformed", &frame(3, 9, &[0xff; 40]), "follows the protocol"),
     ] {
         said_before_closing(&server, sent);
-        let line = || server.said().lines().find(|line| line.contains(what)).map(str::to_owned);
+        let line = || server.log().lines().find(|line| line.contains(what)).map(str::to_owned);
         eventually(what, || line().is_some());
         let line = line().expect("it was there");
         assert!(line.contains("client=127.0.0.1:") && line.contains(remedy), "{line}");
@@ -75,7 +75,7 @@ fn who_is_cut_off_is_named_with_the_reason_and_not_again_and_again() {
     }
     // The last one is through when another kind of refusal is told.
     said_before_closing(&server, &frame(3, 99, &[]));
-    assert!(server.said().matches("TLS").count() <= 2, "{}", server.said());
+    assert!(server.log().matches("TLS").count() <= 2, "{}", server.log());
 }
 
 #[test]

@@ -5,9 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
+use loggos_harness::kafka::Kafka;
+use loggos_harness::wire::{Client, name, text};
+use loggos_harness::{DEADLINE, Server, eventually, root};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::alter_configs_request as legacy;
 use loggos_protocol::kafka::messages::create_partitions_request::{
@@ -25,10 +28,6 @@ use loggos_protocol::kafka::messages::{
     AlterConfigsRequest, CreatePartitionsRequest, CreateTopicsRequest, DescribeConfigsRequest,
     IncrementalAlterConfigsRequest,
 };
-
-use crate::support::apache_kafka::Kafka;
-use crate::support::process::{DEADLINE, Server, eventually};
-use crate::support::wire::{Client, name, text};
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
@@ -556,7 +555,7 @@ fn told(address: SocketAddr, settling: Duration) -> String {
 
 /// The file with Kafka's recorded answers.
 fn kept() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/broker/configs.txt")
+    root().join("tests/e2e/broker/configs.txt")
 }
 
 /// Answers by their questions.

@@ -1,11 +1,10 @@
 //! Consoles and administrators' tools describe the quorum, listeners, authorized operations, and topics page by page.
 
+use loggos_harness::combined::cluster;
+use loggos_harness::wire::{Client, describe_quorum, text};
+use loggos_harness::{Server, eventually, four_letter, loggos_ok};
 use loggos_protocol::kafka::messages::*;
 use tempfile::TempDir;
-
-use crate::support::combined_cluster::cluster;
-use crate::support::process::{Server, ask, eventually, loggos_ok};
-use crate::support::wire::{Client, describe_quorum, text};
 
 #[test]
 fn pages_of_any_size_have_every_partition_once() {
@@ -79,7 +78,8 @@ fn the_quorum_is_the_cell_with_its_leader_and_its_lost_server() {
             return false;
         };
         let silent = quorum.current_voters.iter().filter(|voter| voter.log_end_offset < 0).count();
-        let leads = ask(([127, 0, 0, 1], leader.listeners[0].port).into(), "srvr").contains("Mode: leader");
+        let leads =
+            four_letter(([127, 0, 0, 1], leader.listeners[0].port).into(), "srvr").contains("Mode: leader");
         leads && (quorum.current_voters.len(), silent) == (3, 1)
     });
 }

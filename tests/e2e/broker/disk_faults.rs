@@ -1,15 +1,15 @@
 //! A lone server whose disk fails, or that runs short of file descriptors.
 
+use loggos_harness::wire::{Client, batch, name};
+use loggos_harness::{STEADY, Server, eventually, http_get, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use tempfile::TempDir;
 
 use crate::support::faulty_disk::{Fault, FaultyDisk};
-use crate::support::process::{STEADY, Server, eventually, http_get, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 use crate::support::requests::{end, written};
-use crate::support::wire::{Client, batch, name};
 
 fn start(wrapper: &[&str], extra: &[&str]) -> (Server, FaultyDisk, TempDir) {
     let (disk, dir) =
@@ -92,13 +92,13 @@ fn running_out_of_descriptors_is_no_failure_of_the_disk() {
     let before = prlimit(pid, Resource::Nofile, Rlimit { current: Some(3), maximum }).expect("a limit");
     eventually("a checkpoint finds no descriptor", || {
         written(&mut client, "steady", -1);
-        server.said().contains("Too many open files")
+        server.log().contains("Too many open files")
     });
     assert_eq!(client.produce("unwritten", batch().to_bytes()), ErrorCode::KAFKA_STORAGE_ERROR);
     prlimit(pid, Resource::Nofile, before).expect("the old limit");
     written(&mut client, "unwritten", -1);
     written(&mut client, "steady", -1);
-    assert!(!is_offline(&server) && !server.said().contains("has failed"), "{}", server.said());
+    assert!(!is_offline(&server) && !server.log().contains("has failed"), "{}", server.log());
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! A full disk: produce gets a storage error, reads go on, and writing resumes when space returns.
 
+use loggos_harness::{DEADLINE, Server, eventually, is_root, loggos_ok};
 use rdkafka::config::ClientConfig;
 use rdkafka::producer::{FutureProducer, FutureRecord};
 
 use crate::support::disk_image::Image;
-use crate::support::process::{DEADLINE, Server, eventually, is_root, loggos_ok};
 use crate::support::produce_load::read_numbers;
 
 /// Room for a small journal ring and a few segments.

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use loggos_harness::wire::{Client, name};
+use loggos_harness::{Server, loggos_ok};
 use loggos_protocol::kafka::messages::*;
 
-use crate::support::process::{Server, loggos_ok};
 use crate::support::requests::written;
-use crate::support::wire::{Client, name};
 
 const TOPICS: [&str; 3] = ["one", "three", "two"];
 

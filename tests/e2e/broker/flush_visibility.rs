@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
+use loggos_harness::{DEADLINE, Server, eventually, loggos_ok};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
-
-use crate::support::process::{DEADLINE, Server, eventually, loggos_ok};
 
 fn end_of(bootstrap: &str, topic: &str) -> i64 {
     let consumer: BaseConsumer = ClientConfig::new()

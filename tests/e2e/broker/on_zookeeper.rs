@@ -1,8 +1,9 @@
 //! The same broker on a real ZooKeeper, Debian's: nothing in it knows which ensemble it talks to.
 
-use crate::support::process::{Server, loggos_ok};
+use loggos_harness::zookeeper::ZooKeeper;
+use loggos_harness::{Server, loggos, loggos_ok};
+
 use crate::support::produce_load::{Plan, ProduceLoad, check};
-use crate::support::zookeeper::ZooKeeper;
 
 #[test]
 fn a_broker_lives_on_a_real_zookeeper_as_on_our_own_coordinator() {
@@ -66,9 +67,7 @@ fn two_clusters_share_an_ensemble_and_a_strange_data_directory_is_refused() {
     assert_eq!(first.stop(), Some(0));
     let dir = first.data_dir().display().to_string();
     let free = ["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];
-    let said = crate::support::process::loggos(
-        &[&["serve", "--data-dir", &dir, "--coordinator", &two], &free[..]].concat(),
-    );
+    let said = loggos(&[&["serve", "--data-dir", &dir, "--coordinator", &two], &free[..]].concat());
     assert_eq!(said.status.code(), Some(2), "{said:?}");
     let said = String::from_utf8(said.stderr).expect("text");
     assert!(said.contains("belongs to cluster"), "another cluster's data is not served: {said}");

@@ -2,12 +2,12 @@
 
 use std::net::TcpStream;
 
+use loggos_harness::wire::{Client, batch, name};
+use loggos_harness::{STEADY, Server, loggos_ok};
 use loggos_protocol::kafka::messages::*;
 use tempfile::TempDir;
 
-use crate::support::process::{STEADY, Server, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad, check};
-use crate::support::wire::{Client, batch, name};
 
 const PARTITIONS: i32 = 300;
 /// Fewer than one for each partition.

@@ -1,11 +1,10 @@
 //! Requests for partitions that were emptied, deleted or placed elsewhere, and fetches that wait for bytes: each is answered
 //! as Kafka answers it.
 
+use loggos_harness::wire::{Client, batch, name};
+use loggos_harness::{STEADY, Server, eventually, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
-
-use crate::support::process::{STEADY, Server, eventually, loggos_ok};
-use crate::support::wire::{Client, batch, name};
 
 /// Longer than a test waits for any answer: a fetch that waits it out fails the test.
 const FOR_EVER_MS: i32 = 120_000;

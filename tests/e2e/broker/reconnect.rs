@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
+use loggos_harness::{Server, eventually, loggos, loggos_ok};
 use rustix::process::Signal;
-
-use crate::support::process::{Server, eventually, loggos, loggos_ok};
 
 /// Longer than a broker's client waits for an answer, shorter than its session lasts.
 const PAUSE: Duration = Duration::from_millis(1500);

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
-use crate::support::process::{Server, ask, binary, loggos_ok};
+use loggos_harness::{Server, binary, four_letter, loggos_ok};
 
 /// Longer than any test here waits.
 const LONG: &str = "600000";
@@ -37,7 +37,7 @@ fn a_killed_broker_does_not_wait_for_its_old_session() {
 
 /// How many sessions the coordinator there knows.
 fn sessions(coordinator: SocketAddr) -> u64 {
-    let answer = ask(coordinator, "mntr");
+    let answer = four_letter(coordinator, "mntr");
     let count = answer.lines().find_map(|line| line.strip_prefix("zk_global_sessions\t"));
     count.expect("a count of sessions").parse().expect("a number")
 }

@@ -3,11 +3,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use loggos_harness::wire::{Client, text};
+use loggos_harness::{Addresses, DEADLINE, Server};
 use loggos_protocol::kafka::messages::{DescribeClusterRequest, FindCoordinatorRequest, MetadataRequest};
 use tempfile::TempDir;
-
-use crate::support::process::{Addresses, DEADLINE, Server};
-use crate::support::wire::{Client, text};
 
 /// A broker beside `first` that listens everywhere.
 fn everywhere(dir: &TempDir, first: &Server, extra: &[&str]) -> Server {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use loggos_harness::wire::{Client, name};
+use loggos_harness::{Server, eventually};
 use loggos_protocol::kafka::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
@@ -9,8 +11,6 @@ use loggos_protocol::kafka::messages::metadata_response::MetadataResponsePartiti
 use loggos_protocol::kafka::messages::{AlterPartitionReassignmentsRequest, BrokerId};
 
 use crate::support::metadata_check::metadata;
-use crate::support::process::{Server, eventually};
-use crate::support::wire::{Client, name};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use loggos_harness::{Server, http_get, is_root, loggos_ok};
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
 use crate::support::disk_image::Image;
-use crate::support::process::{Server, http_get, is_root, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad, check, read_numbers};
 
 /// Above the largest size from which any disk bypasses the journal.

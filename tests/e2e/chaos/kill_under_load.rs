@@ -1,6 +1,7 @@
 //! kill -9 in the middle of a produce storm, twenty times; `LOGGOS_KILLS=n` kills more often (`make chaos`).
 
-use crate::support::process::{Server, loggos_ok};
+use loggos_harness::{Server, loggos_ok};
+
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 
 const KILLS: usize = 20;

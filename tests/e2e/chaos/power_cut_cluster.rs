@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
+use loggos_harness::cluster::segments;
+use loggos_harness::combined::form;
+use loggos_harness::{Server, eventually, is_root, loggos_ok};
 use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::{Offset, TopicPartitionList};
 
-use crate::support::broker_cluster::segments;
 use crate::support::chaos_workload::{Group, Place, Producers, asker, committed};
-use crate::support::combined_cluster::form;
 use crate::support::disk_image::{Image, missing};
 use crate::support::epoch_check::epochs_agree;
 use crate::support::metadata_check::{MetadataCheck, in_sync_at};
-use crate::support::process::{Server, eventually, is_root, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad};
 use crate::support::replica_files::{joined, same};
 

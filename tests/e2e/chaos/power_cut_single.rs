@@ -2,8 +2,9 @@
 //! the copy mounted and served. Acknowledged data must be there; with flushing switched off it must not be,
 //! or this test could not fail.
 
+use loggos_harness::{Server, is_root, loggos_ok};
+
 use crate::support::disk_image::{Image, missing};
-use crate::support::process::{Server, is_root, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad};
 
 const PARTITIONS: i32 = 6;

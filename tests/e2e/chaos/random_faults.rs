@@ -9,6 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use loggos_harness::{
+    Addresses, Server, binary, child_log, eventually, http_get, is_root, loggos, loggos_ok, wrapped,
+};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tempfile::TempDir;
@@ -20,9 +23,6 @@ use crate::support::client_log::time_of_day;
 use crate::support::disk_image::Image;
 use crate::support::metadata_check::in_sync_at;
 use crate::support::network::Network;
-use crate::support::process::{
-    Addresses, Server, binary, child_log, eventually, http_get, is_root, loggos, loggos_ok, wrapped,
-};
 
 pub(super) const PARTITIONS: i32 = 6;
 /// Each server's disk: a small ring and the storm's records.

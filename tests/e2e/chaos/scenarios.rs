@@ -3,13 +3,14 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use loggos_harness::cluster::segments;
+use loggos_harness::{binary, eventually, released_binary};
+
 use super::compacted_transactions::CompactedTransactions;
 use super::random_faults::{PARTITIONS, World};
 use super::schedule::{has_disk_faults, planned_faults};
-use crate::support::broker_cluster::segments;
 use crate::support::chaos_workload::{Group, Place, Producers};
 use crate::support::metadata_check::{MetadataCheck, log_dirs_agree};
-use crate::support::process::{binary, eventually, released_binary};
 use crate::support::replica_files::{joined, same};
 
 const TOPIC: &str = "chaos";

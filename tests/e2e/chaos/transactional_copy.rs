@@ -14,6 +14,7 @@ use loggos_client::{
     AnyError, GroupConfig, OffsetReset, Output, Pipeline, Received, Subscription, TransactionalConfig,
     TransactionalConsumer, TransactionalProducer,
 };
+use loggos_harness::{eventually, fetched, loggos_ok, peer_path, root};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance};
 use rdkafka::error::KafkaResult;
 use rdkafka::message::OwnedMessage;
@@ -23,8 +24,6 @@ use rdkafka::{ClientConfig, ClientContext, Message, Offset, TopicPartitionList};
 use super::assignment::Assignment;
 use super::random_faults::{PARTITIONS, PATIENCE, World};
 use super::schedule::{Event, RECOPYING, planned_faults, planned_faults_of};
-use crate::support::paths::{peers, root};
-use crate::support::process::{eventually, loggos_ok};
 use crate::transactions::java;
 
 const INPUT: &str = "input";
@@ -183,7 +182,7 @@ impl Workload {
                 .args([&self.bootstrap, name, OUTPUT, name])
                 .current_dir(root().join("tests/interop"));
             let mut child = command
-                .env("NODE_PATH", peers().join("node/node_modules"))
+                .env("NODE_PATH", peer_path("node/node_modules"))
                 .stdin(Stdio::piped())
                 .spawn()
                 .expect("it starts");
@@ -289,7 +288,7 @@ fn copy_under(network: u8, faults: &[Event], configs: &[&str]) {
     let Some(mut world) = World::make(network, 3) else { return };
     let installed = [(KAFKAJS, "node/node_modules"), (FRANZ_GO, "go/copier")]
         .into_iter()
-        .filter(|(_, path)| peers().join(path).exists());
+        .filter(|(_, path)| fetched(path).is_some());
     let inputs: Vec<_> = [INPUT, RUST].into_iter().chain(installed.map(|(name, _)| name)).collect();
     inputs.iter().chain([&OUTPUT]).for_each(|topic| world.create_with(topic, configs));
     let bootstrap = world.bootstrap.clone();
@@ -306,7 +305,7 @@ fn copy_under(network: u8, faults: &[Event], configs: &[&str]) {
         copiers.push(work.spawn(|work| work.keep_running(KAFKAJS, Path::new("node"), &["node/copier.js"])));
     }
     if work.inputs.contains(&FRANZ_GO) {
-        copiers.push(work.spawn(|work| work.keep_running(FRANZ_GO, &peers().join("go/copier"), &[])));
+        copiers.push(work.spawn(|work| work.keep_running(FRANZ_GO, &peer_path("go/copier"), &[])));
     }
     let copied = || {
         assert!(!verifier.is_finished(), "the verifier has found a fault");

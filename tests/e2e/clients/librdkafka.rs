@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use loggos_harness::{DEADLINE, Server, eventually, loggos_ok};
 use rdkafka::admin::{
     AdminClient, AdminOptions, AlterConfig, NewPartitions, NewTopic, ResourceSpecifier, TopicReplication,
 };
@@ -12,8 +13,6 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{Header, Headers, Message, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use rdkafka::{Offset, TopicPartitionList};
-
-use crate::support::process::{DEADLINE, Server, loggos_ok};
 
 const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 const ACKS: [&str; 3] = ["0", "1", "all"];
@@ -231,7 +230,7 @@ fn a_consumer_that_lags_behind_retention_resumes_at_the_log_start() {
         }
     });
     let check = consumer(&bootstrap);
-    crate::support::process::eventually("old segments go", || {
+    eventually("old segments go", || {
         check.fetch_watermarks("short", 0, DEADLINE).is_ok_and(|(low, _)| low > 100)
     });
     let lagging: BaseConsumer = ClientConfig::new()

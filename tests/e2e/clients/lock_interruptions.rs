@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use loggos_client::lock::{LockError, LockOptions, LockService, Mode};
+use loggos_harness::{Coordinator, DEADLINE};
 
-use crate::support::coordinator::{Coordinator, runtime};
-use crate::support::process::DEADLINE;
+use crate::support::tree_client::runtime;
 use crate::support::zookeeper_proxy::{Fate, Proxy};
 
 const CREATE2: i32 = 15;

@@ -3,7 +3,6 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -11,11 +10,11 @@ use std::time::{Duration, Instant};
 use loggos_client::lock::{
     Guard, Highest, LeaseState, LockError, LockOptions, LockService, Mode, SequencerError,
 };
+use loggos_harness::zookeeper::ZooKeeper;
+use loggos_harness::{Coordinator, DEADLINE, binary, loggos, loggos_ok, python, root};
 use loggos_registry::{Op, RegistryError};
 
-use crate::support::coordinator::{Coordinator, runtime};
-use crate::support::process::{DEADLINE, binary, loggos, loggos_ok};
-use crate::support::zookeeper::ZooKeeper;
+use crate::support::tree_client::runtime;
 
 /// Too short for anything that isn't free.
 const IMPATIENT: Duration = Duration::from_millis(300);
@@ -198,15 +197,11 @@ fn locks_semaphores_elections_and_sequencers_work_on_a_real_zookeeper() {
 
 #[test]
 fn kazoo_contends_for_the_same_locks() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let python = root.join("target/peers/python/bin/python");
-    if !python.exists() {
-        return eprintln!("skipped: kazoo isn't there (make setup installs it)");
-    }
+    let Some(python) = python() else { return };
     let coordinator = Coordinator::start();
     let kazoo = |pairs: &[&str]| {
         let output = Command::new(&python)
-            .arg(root.join("tests/interop/python/kazoo_contends.py"))
+            .arg(root().join("tests/interop/python/kazoo_contends.py"))
             .arg(coordinator.address())
             .args(pairs)
             .output()
@@ -263,7 +258,7 @@ fn a_lock_survives_an_ensemble_that_was_away_for_longer_than_the_session() {
         assert!(!held.is_held(), "nothing is sure in jeopardy");
         // By now the client library has given the session up.
         tokio::time::sleep(timeout * 2).await;
-        coordinator.run();
+        coordinator.restart();
         lease(&service, LeaseState::Safe).await;
         assert_eq!(service.lease().borrow().generation, 0, "the same session");
         assert!(held.is_held());

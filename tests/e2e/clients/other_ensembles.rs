@@ -7,12 +7,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use loggos_client::lock::{LockOptions, LockService, Mode};
+use loggos_harness::{Coordinator, DEADLINE, Server, free_port, loggos_ok};
 use loggos_registry::Registry;
 use zookeeper_client::{Acl, AuthId, Client, Permission};
 
-use crate::support::cell::OPEN;
-use crate::support::coordinator::{Coordinator, runtime};
-use crate::support::process::{DEADLINE, Server, free_port, loggos_ok};
+use crate::support::tree_client::{OPEN, runtime};
 use crate::support::zookeeper_proxy::{Fate, Proxy};
 
 /// The session timeout that a broker requests.

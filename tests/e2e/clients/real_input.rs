@@ -8,13 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
+use loggos_harness::{DEADLINE, Java, Server, binary, have, kafka, loggos_ok};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::Message;
 use rdkafka::{Offset, TopicPartitionList};
 use tempfile::TempDir;
-
-use crate::support::process::{DEADLINE, Server, binary, have, loggos_ok};
 
 const MIB_DEFAULT: usize = 200;
 /// Longer lines are left out: a record has its limit.
@@ -117,14 +116,9 @@ fn by_librdkafka(bootstrap: &str, topic: &str, partitions: i32, lines: usize, ou
 
 /// Java's own console consumer, where `make bench` or `make interop` has fetched Kafka's jars.
 fn console_consumer(bootstrap: &str, topic: &str, lines: usize) -> Option<Command> {
-    let jars = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("target/peers/kafka-4.3.1/lib");
-    if !jars.join(".done").exists() || !have("java") {
-        eprintln!("skipped: no console consumer (benches/peers/fetch fetches it)");
-        return None;
-    }
-    let mut command = Command::new("java");
+    let mut command = Java::fetched(kafka::PEER)?.command();
     command
-        .args(["-cp", &format!("{}/*", jars.display()), "org.apache.kafka.tools.consumer.ConsoleConsumer"])
+        .arg("org.apache.kafka.tools.consumer.ConsoleConsumer")
         .args(["--bootstrap-server", bootstrap, "--topic", topic, "--partition", "0", "--from-beginning"])
         .args(["--max-messages", &lines.to_string()]);
     Some(command)

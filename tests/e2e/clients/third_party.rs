@@ -4,8 +4,7 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::support::paths::{peers, root};
-use crate::support::process::{Server, have, loggos_ok};
+use loggos_harness::{Java, Server, have, loggos_ok, python, root};
 
 fn run(command: &mut Command) -> String {
     let output = command.stdin(Stdio::null()).output().expect("the client starts");
@@ -50,12 +49,8 @@ fn kcat_produces_with_every_codec_and_reads_back_by_offset() {
 }
 
 /// Runs one of the scripts in tests/interop/python against a new server.
-fn python(script: &str, address: impl Fn(&Server) -> String) {
-    let interpreter = peers().join("python/bin/python");
-    if !interpreter.exists() {
-        eprintln!("skipped: no Python clients (make setup fetches them)");
-        return;
-    }
+fn python_round(script: &str, address: impl Fn(&Server) -> String) {
+    let Some(interpreter) = python() else { return };
     let server = Server::start(&[]);
     let said = run(Command::new(interpreter)
         .arg(root().join("tests/interop/python").join(script))
@@ -65,34 +60,28 @@ fn python(script: &str, address: impl Fn(&Server) -> String) {
 
 #[test]
 fn confluent_kafka_makes_its_round() {
-    python("confluent_round.py", Server::bootstrap);
+    python_round("confluent_round.py", Server::bootstrap);
 }
 
 #[test]
 fn kafka_python_makes_its_round() {
-    python("kafka_python_round.py", Server::bootstrap);
+    python_round("kafka_python_round.py", Server::bootstrap);
 }
 
 #[test]
 fn aiokafka_makes_its_round() {
-    python("aiokafka_round.py", Server::bootstrap);
+    python_round("aiokafka_round.py", Server::bootstrap);
 }
 
 #[test]
 fn kazoo_finds_its_recipes_in_the_coordinator() {
-    python("kazoo_recipes.py", |server| server.addresses().coordinator.expect("built in").to_string());
+    python_round("kazoo_recipes.py", |server| server.addresses().coordinator.expect("built in").to_string());
 }
 
 #[test]
 fn java_s_own_client_makes_its_round() {
-    let java = peers().join("java");
-    if !java.join(".complete-2").exists() {
-        eprintln!("skipped: no Java clients (make setup builds them)");
-        return;
-    }
+    let Some(java) = Java::fetched("java") else { return };
     let server = Server::start(&[]);
-    let classpath = format!("{0}/build/classes:{0}/lib/*", java.display());
-    let said =
-        run(Command::new("java").args(["-Xmx256m", "-cp", &classpath, "loggos.Round", &server.bootstrap()]));
+    let said = run(java.heap("256m").command().args(["loggos.Round", &server.bootstrap()]));
     assert!(said.trim_end().ends_with("ok"), "Round said: {said}");
 }

@@ -5,12 +5,12 @@ use std::io::Write;
 use std::ops::Range;
 use std::process::Command;
 
+use loggos_harness::free_port;
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::jvm::{Cluster, Program, java, patiently};
 use super::topic::cli;
-use crate::support::process::free_port;
 
 const SETTINGS: &str = "group.id=connect exactly.once.source.support=enabled \
     config.storage.topic=configs offset.storage.topic=offsets status.storage.topic=statuses \

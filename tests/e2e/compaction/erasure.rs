@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use loggos_harness::Server;
+use loggos_harness::wire::{Client, name};
 use loggos_protocol::kafka::messages::DeleteRecordsRequest;
 use loggos_protocol::kafka::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 
 use super::topic::*;
-use crate::support::process::Server;
-use crate::support::wire::{Client, name};
 
 fn is_stored(path: &Path, value: &str) -> bool {
     match std::fs::read_dir(path) {

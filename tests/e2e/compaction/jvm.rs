@@ -1,27 +1,21 @@
 //! Third-party programs in the background, and the cluster that Streams and Connect run on.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use loggos_harness::{Java, Process, Server, combined, peer_path};
+use rustix::process::Signal;
 use tempfile::{NamedTempFile, TempDir};
 
 use super::topic::statuses;
-use crate::support::combined_cluster;
-use crate::support::paths::peers;
-use crate::support::process::Server;
 
 /// JVMs start and rebalance slowly on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(360);
 
 /// A JVM with the jars that `tests/setup --interop` has fetched under this name.
 pub fn java(peer: &str) -> Command {
-    let folder = peers().join(peer);
-    assert!(folder.is_dir(), "no {peer}: tests/setup --interop fetches it");
-    let mut command = Command::new("java");
-    command.args(["-Xmx400m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp"]);
-    command.arg(format!("{0}/build/classes:{0}/lib/*", folder.display()));
-    command
+    assert!(peer_path(peer).is_dir(), "no {peer}: tests/setup --interop fetches it");
+    Java::of(peer).heap("400m").lean().command()
 }
 
 pub fn patiently(what: &str, mut condition: impl FnMut() -> bool) {
@@ -34,7 +28,7 @@ pub fn patiently(what: &str, mut condition: impl FnMut() -> bool) {
 
 /// A program that is killed when this is dropped. A failing test keeps its output.
 pub struct Program {
-    child: Child,
+    process: Process,
     output: NamedTempFile,
 }
 
@@ -42,9 +36,7 @@ impl Program {
     pub fn start(command: &mut Command) -> Self {
         let output = NamedTempFile::with_prefix("loggos-peer-").expect("a file");
         let file = || output.as_file().try_clone().expect("a descriptor");
-        let child =
-            command.stdin(Stdio::piped()).stdout(file()).stderr(file()).spawn().expect("the program starts");
-        Self { child, output }
+        Self { process: Process::start(command.stdin(Stdio::piped()).stdout(file()).stderr(file())), output }
     }
 
     pub fn output(&self) -> String {
@@ -62,20 +54,19 @@ impl Program {
     }
 
     pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("a signal to our own child");
+        self.process.signal(signal);
     }
 
     /// Waits for its end; returns its output.
     pub fn finish(&mut self) -> String {
-        patiently("the program ends", || self.child.try_wait().expect("our child").is_some());
+        patiently("the program ends", || self.process.exit_status().is_some());
         self.output()
     }
 }
 
 impl Drop for Program {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.process.kill();
         if std::thread::panicking() {
             self.output.disable_cleanup(true);
             eprintln!("a program's output is in {}", self.output.path().display());
@@ -94,7 +85,7 @@ impl Cluster {
         let dir = TempDir::with_prefix("loggos-").expect("a directory");
         let options = "--session-timeout-ms 4000 --set log.cleaner.backoff.ms=3000 \
                        --set log.cleaner.max.compaction.lag.ms=5000 --set log.cleaner.delete.retention.ms=20000";
-        Self { servers: combined_cluster::cluster(&dir, &options.split(' ').collect::<Vec<_>>()), dir }
+        Self { servers: combined::cluster(&dir, &options.split(' ').collect::<Vec<_>>()), dir }
     }
 
     /// Writes a properties file with the cluster's address and the words of `settings`; returns its path.

@@ -2,13 +2,12 @@
 
 use std::process::Command;
 
+use loggos_harness::{Server, have, http_get, root};
 use loggos_protocol::batch::{BatchOptions, Compression};
 use loggos_protocol::kafka::ErrorCode;
 
 use super::topic::*;
 use crate::support::disk_image::Image;
-use crate::support::paths::root;
-use crate::support::process::{Server, have, http_get};
 use crate::support::scratch::{Scratch, records};
 
 #[test]

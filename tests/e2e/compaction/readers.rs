@@ -3,6 +3,8 @@
 
 use std::process::Command;
 
+use loggos_harness::cluster::segments;
+use loggos_harness::{DEADLINE, Server, loggos_ok, peer_path, root};
 use loggos_protocol::batch::{BatchOptions, BatchProducer, Compression};
 use loggos_protocol::ids::{Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicPartition};
 use rdkafka::ClientConfig;
@@ -10,10 +12,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
 use super::jvm::{Program, java};
 use super::topic::*;
-use crate::support::broker_cluster::segments;
 use crate::support::load::visible;
-use crate::support::paths::{peers, root};
-use crate::support::process::{DEADLINE, Server, loggos_ok};
 use crate::support::scratch::{Scratch, records};
 
 fn write_every_shape() -> Server {
@@ -123,7 +122,7 @@ fn write_transactions(server: &Server) {
 
 /// Group members that print `partition offset value`.
 fn members(bootstrap: &str) -> Vec<Command> {
-    let (python, go) = (peers().join("python/bin/python"), peers().join("go/interop"));
+    let (python, go) = (peer_path("python/bin/python"), peer_path("go/interop"));
     let programs = [
         (Command::new(&python), "python/member.py confluent"),
         (Command::new(&python), "python/member.py kafka-python"),
@@ -134,7 +133,7 @@ fn members(bootstrap: &str) -> Vec<Command> {
         (java("java"), "loggos.Member consumer"),
     ];
     let member = |(mut command, arguments): (Command, &str)| {
-        command.current_dir(root().join("tests/interop")).env("NODE_PATH", peers().join("node/node_modules"));
+        command.current_dir(root().join("tests/interop")).env("NODE_PATH", peer_path("node/node_modules"));
         command.args(arguments.split(' ')).args([bootstrap, arguments, TOPIC]);
         command
     };

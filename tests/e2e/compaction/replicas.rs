@@ -2,10 +2,11 @@
 
 use std::os::unix::fs::FileExt;
 
+use loggos_harness::cluster::{Cluster, segments};
+use loggos_harness::eventually;
+use loggos_harness::wire::Client;
+
 use super::topic::*;
-use crate::support::broker_cluster::{Cluster, segments};
-use crate::support::process::eventually;
-use crate::support::wire::Client;
 
 #[test]
 fn an_absent_replica_misses_no_tombstone_and_a_corrupt_one_is_repaired() {

@@ -1,13 +1,13 @@
 //! A compacted topic of one partition, as the tests here write and inspect it.
 
+use loggos_harness::wire::Client;
+use loggos_harness::{Server, eventually, loggos_ok};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use serde_json::Value;
 
-use crate::support::process::{Server, eventually, loggos_ok};
 use crate::support::scratch::records;
-use crate::support::wire::Client;
 
 /// Options of a broker whose cleaner starts at once, and whose session survives a busy machine.
 pub const EAGER: [&str; 4] = ["--session-timeout-ms", "4000", "--set", "log.cleaner.backoff.ms=100"];

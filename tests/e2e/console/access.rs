@@ -1,6 +1,7 @@
 //! What the console refuses: by its options, for foreign pages, and by its user's ACLs.
 
 use loggos_client::{Cluster, ClusterConfig, Offset, PartitionId, Security, TopicPartition};
+use loggos_harness::{DEADLINE, Server, http, loggos_ok};
 use loggos_protocol::facts::{self, Facts, NextRecord, Probe, Query, Series};
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_trust::client::Sasl;
@@ -8,7 +9,6 @@ use serde_json::json;
 
 use super::fixture::Behaviour::BlocksAt;
 use super::fixture::{Api, QUICK, start};
-use crate::support::process::{DEADLINE, Server, http, loggos_ok};
 
 #[test]
 fn options_take_away_writes_records_clients_or_everything() {

@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use loggos_harness::wire::{Client, name};
+use loggos_harness::{STEADY, Server, combined, eventually, free_port};
 use loggos_protocol::kafka::messages::AlterPartitionReassignmentsRequest;
 use loggos_protocol::kafka::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -9,9 +11,6 @@ use loggos_protocol::kafka::messages::alter_partition_reassignments_request::{
 use serde_json::{Value, json};
 
 use super::fixture::{Api, QUICK, column, fill, standalone, start};
-use crate::support::combined_cluster;
-use crate::support::process::{STEADY, Server, eventually, free_port};
-use crate::support::wire::{Client, name};
 
 const PAGES: [&str; 11] = [
     "now",
@@ -38,7 +37,7 @@ fn visit_all(api: &Api, situation: &str) {
 #[test]
 fn every_page_says_what_is_missing_when_one_of_three_servers_is_lost() {
     let dir = tempfile::tempdir().unwrap();
-    let mut servers = combined_cluster::cluster(&dir, &[QUICK, ["--session-timeout-ms", "4000"]].concat());
+    let mut servers = combined::cluster(&dir, &[QUICK, ["--session-timeout-ms", "4000"]].concat());
     let api = Api::of(&servers[0]);
     let brokers =
         api.wait("brokers", |model| column(&model["brokers"], "responds") == json!([true, true, true]));

@@ -1,18 +1,17 @@
 //! A client of the console's API, and librdkafka clients that give it something to show.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use loggos_harness::{DEADLINE, Process, STEADY, Server, binary, child_log};
 use loggos_trust::keystore::TrustStore;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{ClientConfig, Message, Offset, TopicPartitionList};
 use serde_json::{Value, json};
-
-use crate::support::process::{DEADLINE, STEADY, Server, binary, child_log};
 
 /// Groups count as stuck after two seconds.
 pub const QUICK: [&str; 2] =
@@ -26,17 +25,11 @@ pub fn start(extra: &[&str]) -> (Server, Api) {
 }
 
 /// `loggos console` for a cluster.
-pub fn standalone(bootstrap: String) -> (Running, Api) {
+pub fn standalone(bootstrap: String) -> (Process, Api) {
     let arguments = ["console", "--http-listen", "127.0.0.1:0", "--bootstrap", &bootstrap];
-    let mut console = Running(
-        Command::new(binary())
-            .args(arguments)
-            .stdout(Stdio::piped())
-            .stderr(child_log())
-            .spawn()
-            .expect("the binary starts"),
-    );
-    let mut lines = BufReader::new(console.0.stdout.take().expect("a pipe")).lines();
+    let mut console =
+        Process::start(Command::new(binary()).args(arguments).stdout(Stdio::piped()).stderr(child_log()));
+    let mut lines = BufReader::new(console.stdout.take().expect("a pipe")).lines();
     let greeting = lines.next().and_then(Result::ok).expect("the console prints its address");
     let api = Api {
         url: greeting.trim_start_matches("console at ").trim_end_matches('/').to_owned(),
@@ -44,16 +37,6 @@ pub fn standalone(bootstrap: String) -> (Running, Api) {
         ca_file: None,
     };
     (console, api)
-}
-
-/// A process that ends with its test.
-pub struct Running(pub Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 /// A console, and the Kafka address of its cluster.

@@ -5,19 +5,19 @@ use std::process::Command;
 use std::time::Instant;
 
 use loggos_client::{Admin, Cluster, ClusterConfig, Offset, PartitionId, TopicPartition};
+use loggos_harness::kafka::Kafka;
+use loggos_harness::{
+    DEADLINE, Java, Process, STEADY, Server, child_log, eventually, have, loggos, peer_path, root,
+};
 use rdkafka::producer::{BaseRecord, Producer};
 use serde_json::json;
 
 use super::fixture::Behaviour::{BlocksAt, Healthy};
-use super::fixture::{Api, Running, standalone, start};
+use super::fixture::{Api, standalone, start};
 use super::{records, stuck_groups};
-use crate::support::apache_kafka::Kafka;
-use crate::support::paths::{peers, root};
-use crate::support::process::{DEADLINE, STEADY, Server, child_log, have};
 
 fn java() -> Command {
-    let mut java = Command::new("java");
-    java.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp"]).arg(peers().join("kafka-tools/lib/*"));
+    let mut java = Java::of("kafka-tools").lean().command();
     java.stderr(child_log());
     java
 }
@@ -37,7 +37,7 @@ fn interop_console_in_chromium() {
     api.finding("now", "not_committing", "Record 10");
     let mut node = Command::new("node");
     node.arg(root().join("tests/interop/browser/console.js")).arg(&api.url);
-    assert!(node.env("NODE_PATH", peers().join("browser/node_modules")).status().unwrap().success());
+    assert!(node.env("NODE_PATH", peer_path("browser/node_modules")).status().unwrap().success());
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn interop_console_explains_java_consumers_on_default_settings() {
     let api = Api::of(&server);
     ["sleeps", "throws", "dawdles"].iter().for_each(|name| api.topic(name, 1, 30));
     let program = root().join("tests/interop/console/StuckConsumers.java");
-    let mut consumers = Running(java().arg(program).arg(&api.bootstrap).spawn().unwrap());
+    let mut consumers = Process::start(java().arg(program).arg(&api.bootstrap));
     api.wait("groups/sleeps", |group| group["lag"] == 20);
     let began = Instant::now();
     api.finding("groups/sleeps", "not_fetching", "its poll loop is blocked");
@@ -66,7 +66,7 @@ fn interop_console_explains_java_consumers_on_default_settings() {
     );
     assert!(api.text("/metrics/kafka").contains(&series), "{output}");
 
-    consumers.0.kill().unwrap();
+    consumers.kill();
     let _successor = api.member("sleeps", Healthy, &[]);
     let finding = api.finding("groups/sleeps", "rebalance_blocked", "to rejoin");
     api.post("groups/sleeps/remove-member", json!({ "member": finding["fixes"][0]["member"] }));
@@ -78,9 +78,7 @@ fn interop_console_explains_java_consumers_on_default_settings() {
 fn apache_kafka_is_shown_by_the_standalone_console() {
     let Some(kafka) = Kafka::start() else { return };
     let bootstrap = kafka.address.to_string();
-    crate::support::process::eventually("Kafka serves", || {
-        crate::support::process::loggos(&["topic", "list", "--bootstrap", &bootstrap]).status.success()
-    });
+    eventually("Kafka serves", || loggos(&["topic", "list", "--bootstrap", &bootstrap]).status.success());
     let (_console, api) = standalone(bootstrap);
     records::search_orders(&api);
     stuck_groups::skip_a_poison_record(&api, || {

@@ -2,11 +2,11 @@
 
 use std::io::{BufRead, BufReader};
 
+use loggos_harness::{DEADLINE, eventually};
 use rdkafka::producer::{BaseRecord, Producer};
 use serde_json::{Value, json};
 
 use super::fixture::{Api, column, fill, start};
-use crate::support::process::DEADLINE;
 
 /// 600 records over three partitions, with the times 1000 to 1599, found by each kind of condition.
 pub fn search_orders(api: &Api) {
@@ -133,5 +133,5 @@ fn a_tail_streams_new_matches_and_ends_with_its_reader() {
         lines.find_map(|line| serde_json::from_str(line.ok()?.strip_prefix("data: ")?).ok()).unwrap();
     assert_eq!(record["value"], "value-17");
     drop(lines);
-    crate::support::process::eventually("its place is free again", || open().is_some());
+    eventually("its place is free again", || open().is_some());
 }

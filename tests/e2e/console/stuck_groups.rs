@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use loggos_harness::{DEADLINE, loggos_ok};
 use rdkafka::producer::{BaseRecord, Producer};
 use serde_json::{Value, json};
 
 use super::fixture::Behaviour::{BlocksAt, Healthy, NeverCommits, Slow};
 use super::fixture::{Api, column, fill, start};
-use crate::support::process::{DEADLINE, loggos_ok};
 
 #[track_caller]
 fn catches_up(api: &Api, group: &str) {

@@ -8,13 +8,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use loggos_harness::wire::Client;
+use loggos_harness::{Addresses, Server, eventually};
 use tempfile::TempDir;
 
 use crate::support::metadata_check::in_sync_at;
 use crate::support::network::{Cut, Network};
-use crate::support::process::{Addresses, Server, eventually};
 use crate::support::requests::{create_on, written};
-use crate::support::wire::Client;
 
 const TOPIC: &str = "moved";
 /// Three with a broker and a coordination server each, and a broker alone.

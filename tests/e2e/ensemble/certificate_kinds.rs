@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use loggos_harness::{Server, eventually, loggos};
 use loggos_protocol::registry::policy_path;
 use loggos_registry::{RegistrySecurity, Session, SessionOptions, clock};
 use loggos_trust::{IssuedCertificate, Mode, RegistryUser, Trust};
 
-use crate::support::process::{Server, eventually, loggos};
 use crate::support::scratch::Scratch;
 
 /// A secured server, and a directory for its users' files.

@@ -4,12 +4,11 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 
+use loggos_harness::combined::cluster;
+use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_port, http_get, loggos, loggos_ok, root};
 use loggos_trust::ClusterSecret;
 use tempfile::TempDir;
 
-use crate::support::combined_cluster::cluster;
-use crate::support::paths::root;
-use crate::support::process::{DEADLINE, STEADY, Server, eventually, free_port, http_get, loggos, loggos_ok};
 use crate::support::scratch::{Running, Scratch};
 use crate::support::secured::{Traffic, wait_until_ready};
 
@@ -17,7 +16,7 @@ const ANY_PORTS: &str =
     "--coordinator-listen 127.0.0.1:0 --http-listen 127.0.0.1:0 --bulk-listen 127.0.0.1:0";
 
 fn says(server: &Running, words: &str) {
-    eventually(words, || server.said().contains(words));
+    eventually(words, || server.log().contains(words));
 }
 
 /// What a peer port answers to a plain connection with these frames after its hello.

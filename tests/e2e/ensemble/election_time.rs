@@ -3,11 +3,11 @@
 
 use std::time::{Duration, Instant};
 
+use loggos_harness::{DEADLINE, Ensemble, eventually};
 use rustix::process::Signal;
 use zookeeper_client::Error;
 
-use crate::support::cell::{Cell, OPEN, connect};
-use crate::support::process::{DEADLINE, eventually};
+use crate::support::tree_client::{OPEN, connect};
 
 fn rounds() -> usize {
     std::env::var("LOGGOS_FAIL_OVERS").ok().and_then(|text| text.parse().ok()).unwrap_or(2)
@@ -21,7 +21,7 @@ enum Loss {
 }
 
 /// One loss: from then until the first write is acknowledged that was begun after it.
-async fn lose(cell: &mut Cell, loss: Loss, round: usize) -> Duration {
+async fn lose(cell: &mut Ensemble, loss: Loss, round: usize) -> Duration {
     let leader = cell.wait_for_leader();
     let follower = (leader + 1) % 3;
     let client = connect(&cell.nodes[follower].client).await;
@@ -52,7 +52,7 @@ async fn lose(cell: &mut Cell, loss: Loss, round: usize) -> Duration {
 }
 
 async fn distribution(loss: Loss) {
-    let mut cell = Cell::form(&[]);
+    let mut cell = Ensemble::form(&[]);
     let mut waits = Vec::new();
     for round in 0..rounds() {
         waits.push(lose(&mut cell, loss, round).await);

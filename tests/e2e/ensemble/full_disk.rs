@@ -1,11 +1,11 @@
 //! A coordination server whose disk is full: it can't vote, gives the lead away, loses nothing, and goes on by itself when
 //! there is room. On a loop device, as root.
 
+use loggos_harness::{Ensemble, Node, eventually, free_port, is_root, loggos_ok};
 use tempfile::TempDir;
 
-use crate::support::cell::{Cell, Node, Writer, check, connect};
 use crate::support::disk_image::Image;
-use crate::support::process::{eventually, free_port, is_root, loggos_ok};
+use crate::support::tree_client::{Writer, check, connect};
 
 /// Room for a few files of the journal.
 const IMAGE_MIB: u64 = 160;
@@ -24,7 +24,7 @@ async fn a_server_whose_disk_is_full_gives_way_and_goes_on_when_there_is_room() 
     let arguments = ["--servers".to_owned(), peers.join(",")];
     let folders = [image.path().join("server"), dir.path().join("server1"), dir.path().join("server2")];
     let nodes = folders.into_iter().zip(peers).map(|(folder, peer)| Node::new(folder, &arguments, peer));
-    let mut cell = Cell { nodes: nodes.collect(), dir };
+    let mut cell = Ensemble { nodes: nodes.collect(), dir };
     cell.nodes.iter_mut().for_each(Node::start);
     if cell.wait_for_leader() != 0 {
         loggos_ok(&["coordinator", "transfer", "1", "--http", &cell.nodes[0].http]);

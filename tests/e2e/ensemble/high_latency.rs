@@ -6,6 +6,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use loggos_harness::{Ensemble, Node, Server, eventually, free_port, loggos, loggos_ok};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -14,8 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use zookeeper_client::{Acls, CreateMode};
 
-use crate::support::cell::{Cell, Node, Writer, check, connect};
-use crate::support::process::{Server, eventually, free_port, loggos, loggos_ok};
+use crate::support::tree_client::{Writer, check, connect};
 
 /// How long everything is under way from one server to another.
 const WAY: Duration = Duration::from_millis(150);
@@ -83,7 +83,7 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut way: Way) {
 }
 
 /// Servers that are far from one another, and near to their clients.
-fn form_apart() -> Cell {
+fn form_apart() -> Ensemble {
     let dir = TempDir::with_prefix("loggos-cell-").expect("a temporary directory");
     let ports = [(); 3].map(|()| free_port());
     let servers = ports.map(|port| format!("{FAR}:{port}")).join(",");
@@ -96,7 +96,7 @@ fn form_apart() -> Cell {
     for port in ports {
         tokio::spawn(relay(port, way.clone()));
     }
-    let mut cell = Cell { nodes, dir };
+    let mut cell = Ensemble { nodes, dir };
     cell.nodes.iter_mut().for_each(Node::start);
     let status = cell.nodes[cell.wait_for_leader()].status();
     for member in status["members"].as_array().expect("a list") {

@@ -2,63 +2,35 @@
 //! serve producers and consumers, while a broker and each of the three coordination servers are killed in turn. Minutes
 //! long, so that `make interop` alone runs it.
 
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rdkafka::Offset;
-use rdkafka::TopicPartitionList;
+use loggos_harness::{Ensemble, Java, Process, free_port};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::Message;
 use rdkafka::producer::{FutureProducer, FutureRecord};
+use rdkafka::{Offset, TopicPartitionList};
 use tempfile::TempDir;
-
-use crate::support::cell::Cell;
-use crate::support::process::{free_port, have};
 
 const BROKERS: usize = 3;
 const PARTITIONS: i32 = 6;
 /// A JVM beside two others on a small machine.
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// A process that ends with its test.
-struct Process(Child);
-
-impl Process {
-    fn start(command: &mut Command, log: &Path) -> Self {
-        let log = std::fs::File::options().create(true).append(true).open(log).expect("a log");
-        let errors = log.try_clone().expect("another handle");
-        let child = command.stdin(Stdio::null()).stdout(log).stderr(errors).spawn().expect("it starts");
-        Self(child)
-    }
-
-    fn kill(mut self) {
-        self.0.kill().expect("a killable child");
-        self.0.wait().expect("a killed child ends");
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 struct Cluster {
-    dir: TempDir,
-    jars: PathBuf,
-    cell: Cell,
+    java: Java,
     brokers: Vec<Option<Process>>,
+    cell: Ensemble,
     ports: Vec<u16>,
+    dir: TempDir,
 }
 
 impl Cluster {
-    fn start(jars: PathBuf) -> Self {
+    fn start(java: Java) -> Self {
         let dir = TempDir::with_prefix("loggos-kafka-").expect("a temporary directory");
         let ports = (0..BROKERS).map(|_| free_port()).collect();
-        let mut cluster = Self { dir, jars, cell: Cell::form(&[]), brokers: Vec::new(), ports };
+        let mut cluster = Self { dir, java, cell: Ensemble::form(&[]), brokers: Vec::new(), ports };
         for broker in 0..BROKERS {
             let started = cluster.start_broker(broker);
             cluster.brokers.push(Some(started));
@@ -80,23 +52,21 @@ impl Cluster {
             home.join("logs").display()
         );
         std::fs::write(&file, text).expect("a file");
-        let mut command = self.java("-Xmx320m", "kafka.Kafka");
-        Process::start(command.arg(file), &home.join("log"))
+        let mut command = self.java("320m", "kafka.Kafka");
+        let log = std::fs::File::options().create(true).append(true).open(home.join("log")).expect("a log");
+        let errors = log.try_clone().expect("another handle");
+        Process::start(command.arg(file).stdin(Stdio::null()).stdout(log).stderr(errors))
     }
 
     fn java(&self, heap: &str, main: &str) -> Command {
-        let mut command = Command::new("java");
-        command
-            .args([heap, "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"])
-            .args(["-Dorg.slf4j.simpleLogger.defaultLogLevel=info", "-cp"])
-            .arg(format!("{}/*", self.jars.display()))
-            .arg(main);
+        let mut command = self.java.clone().heap(heap).lean().log_level("info").command();
+        command.arg(main);
         command
     }
 
     /// One of Kafka's own tools, to its end: what it printed.
     fn tool(&self, main: &str, arguments: &[&str]) -> String {
-        let mut command = self.java("-Xmx200m", main);
+        let mut command = self.java("200m", main);
         command.args(arguments).args(["--bootstrap-server", &self.bootstrap()]).stdin(Stdio::null());
         let output = command.output().expect("java runs");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -185,16 +155,10 @@ fn consume(bootstrap: &str, end: u32) {
 #[test]
 #[ignore = "minutes long; make interop runs it"]
 fn three_brokers_of_apache_kafka_live_on_our_coordinator() {
-    let jars = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/peers/kafka-on-zookeeper/lib");
-    if !have("java") {
-        return;
-    }
-    if !jars.join("kafka_2.13-3.9.2.jar").exists() {
-        return eprintln!("skipped: Kafka 3.9 isn't there; tests/setup --interop fetches it where Maven is");
-    }
+    let Some(java) = Java::fetched("kafka-on-zookeeper") else { return };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.expect("a runtime");
-    let mut cluster = Cluster::start(jars);
+    let mut cluster = Cluster::start(java);
     let registered = |cluster: &Cluster, id: usize| {
         runtime.block_on(cluster.node(&format!("/brokers/ids/{id}"))).is_some()
     };

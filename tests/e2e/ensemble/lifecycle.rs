@@ -5,16 +5,18 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use loggos_harness::{
+    DEADLINE, Ensemble, Node, eventually, free_port, http_get, loggos, loggos_ok, python, root,
+};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use zookeeper_client::{Acls, CreateMode};
 
-use crate::support::cell::{Cell, Node, Writer, check, connect};
-use crate::support::process::{DEADLINE, eventually, free_port, http_get, loggos, loggos_ok};
+use crate::support::tree_client::{Writer, check, connect};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acknowledged_write_is_lost_when_leaders_are_killed_and_come_back() {
-    let mut cell = Cell::form(&[]);
+    let mut cell = Ensemble::form(&[]);
     let owner = connect(&cell.addresses()).await;
     let ephemeral = CreateMode::Ephemeral.with_acls(Acls::anyone_all());
     owner.create("/mine", b"", &ephemeral).await.expect("a new node");
@@ -36,7 +38,7 @@ async fn no_acknowledged_write_is_lost_when_leaders_are_killed_and_come_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_paused_gives_way_and_follows_when_it_wakes() {
-    let cell = Cell::form(&[]);
+    let cell = Ensemble::form(&[]);
     let writer = Writer::start(connect(&cell.addresses()).await, "/pauses");
     writer.wait_for(100).await;
     for _ in 0..3 {
@@ -54,7 +56,7 @@ async fn a_leader_that_is_paused_gives_way_and_follows_when_it_wakes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_ends_no_session_and_a_restart_of_all_forgets_nothing() {
-    let mut cell = Cell::form(&[]);
+    let mut cell = Ensemble::form(&[]);
     let owner = connect(&cell.addresses()).await;
     let ephemeral = CreateMode::Ephemeral.with_acls(Acls::anyone_all());
     owner.create("/mine", b"", &ephemeral).await.expect("a new node");
@@ -84,7 +86,7 @@ async fn a_rolling_restart_ends_no_session_and_a_restart_of_all_forgets_nothing(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_whose_disk_is_lost_comes_back_as_a_new_one() {
-    let mut cell = Cell::form(&[]);
+    let mut cell = Ensemble::form(&[]);
     let writer = Writer::start(connect(&cell.addresses()).await, "/disk");
     writer.wait_for(50).await;
     let lost = (cell.wait_for_leader() + 1) % 3;
@@ -92,7 +94,7 @@ async fn a_server_whose_disk_is_lost_comes_back_as_a_new_one() {
     cell.nodes[lost].lose_disk();
     writer.wait_for(50).await;
     cell.nodes[lost].start();
-    let text = |cell: &Cell| {
+    let text = |cell: &Ensemble| {
         let leader = cell.leader().map(|at| cell.nodes[at].client.clone());
         let peer = cell.nodes[lost].peer.clone();
         async move {
@@ -127,7 +129,7 @@ async fn a_server_of_its_own_grows_to_three() {
     let dir = TempDir::with_prefix("loggos-cell-").expect("a temporary directory");
     let peer = || format!("127.0.0.1:{}", free_port());
     let first = Node::new(dir.path().join("server0"), &[], peer());
-    let mut cell = Cell { nodes: vec![first], dir };
+    let mut cell = Ensemble { nodes: vec![first], dir };
     cell.nodes[0].start();
     let single = &cell.nodes[0];
     eventually("it serves alone", || single.mode() == "standalone");
@@ -156,7 +158,7 @@ async fn a_server_of_its_own_grows_to_three() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operators_see_the_cell_and_change_it() {
-    let mut cell = Cell::form(&[]);
+    let mut cell = Ensemble::form(&[]);
     let leader = cell.wait_for_leader();
     let http = cell.nodes[leader].http.clone();
     let status = loggos_ok(&["coordinator", "status", "--http", &http]);
@@ -186,13 +188,9 @@ async fn operators_see_the_cell_and_change_it() {
 
 #[test]
 fn kazoo_finds_its_recipes_in_a_cell_whose_leader_changes() {
-    let interpreter = crate::support::paths::peers().join("python/bin/python");
-    if !interpreter.exists() {
-        eprintln!("skipped: no Python clients (make setup fetches them)");
-        return;
-    }
-    let cell = Cell::form(&[]);
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/interop/python/kazoo_recipes.py");
+    let Some(interpreter) = python() else { return };
+    let cell = Ensemble::form(&[]);
+    let script = root().join("tests/interop/python/kazoo_recipes.py");
     let mut kazoo = Command::new(interpreter)
         .arg(script)
         .arg(cell.addresses())

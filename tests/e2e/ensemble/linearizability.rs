@@ -4,14 +4,14 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use loggos_harness::register::{Call, Entry, FOREVER, Observed, Verdict, search};
+use loggos_harness::{Ensemble, eventually};
 use loggos_protocol::zookeeper::ErrorCode;
 use rustix::process::Signal;
 use tokio::sync::watch;
 use zookeeper_client::{Client, Error};
 
-use crate::support::cell::{Cell, OPEN, connect};
-use crate::support::process::eventually;
-use crate::support::register::{Call, Entry, FOREVER, Told, Verdict, search};
+use crate::support::tree_client::{OPEN, connect};
 
 const REGISTERS: usize = 4;
 /// Clients, each with a server of its own at first.
@@ -38,22 +38,22 @@ fn refusal(error: &Error) -> Option<ErrorCode> {
     }
 }
 
-/// One call: what was asked, and what was told.
-async fn call(client: &Client, register: usize, value: Bytes, version: Option<i32>) -> (Call, Told) {
+/// One call: what was asked, and what was observed.
+async fn call(client: &Client, register: usize, value: Bytes, version: Option<i32>) -> (Call, Observed) {
     let path = path(register);
     let (call, answer) = if rand::random_ratio(1, 3) {
         let read = async {
             client.sync(&path).await?;
             client.get_data(&path).await
         };
-        (Call::Get, read.await.map(|(data, stat)| Told::Value(data.into(), stat.version)))
+        (Call::Get, read.await.map(|(data, stat)| Observed::Value(data.into(), stat.version)))
     } else {
         let set = client.set_data(&path, &value, version).await;
         let call = Call::Set { value, version: version.unwrap_or(-1) };
-        (call, set.map(|stat| Told::Version(stat.version)))
+        (call, set.map(|stat| Observed::Version(stat.version)))
     };
-    let told = answer.unwrap_or_else(|error| refusal(&error).map_or(Told::Unknown, Told::Failed));
-    (call, told)
+    let observed = answer.unwrap_or_else(|error| refusal(&error).map_or(Observed::Unknown, Observed::Failed));
+    (call, observed)
 }
 
 /// Uses all registers until told to stop.
@@ -72,17 +72,17 @@ async fn use_registers(
         let value = Bytes::from(format!("{number}-{}", seen.len()));
         let version = versions[register].filter(|_| rand::random());
         let from = micros();
-        let (call, told) = call(&client, register, value, version).await;
-        match &told {
-            Told::Version(version) | Told::Value(_, version) => versions[register] = Some(*version),
-            Told::Failed(_) => {}
-            Told::Unknown if client.state().is_terminated() => client = connect(&addresses).await,
-            Told::Unknown => {}
+        let (call, observed) = call(&client, register, value, version).await;
+        match &observed {
+            Observed::Version(version) | Observed::Value(_, version) => versions[register] = Some(*version),
+            Observed::Failed(_) => {}
+            Observed::Unknown if client.state().is_terminated() => client = connect(&addresses).await,
+            Observed::Unknown => {}
         }
-        let to = if told == Told::Unknown { FOREVER } else { micros() };
+        let to = if observed == Observed::Unknown { FOREVER } else { micros() };
         // A read that wasn't answered says nothing.
-        if (&call, &told) != (&Call::Get, &Told::Unknown) {
-            seen.push((register, Entry { call, told, from, to }));
+        if (&call, &observed) != (&Call::Get, &Observed::Unknown) {
+            seen.push((register, Entry { call, observed, from, to }));
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -91,7 +91,7 @@ async fn use_registers(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn registers_are_linearizable_while_leaders_are_killed_and_paused() {
-    let mut cell = Cell::form(&[]);
+    let mut cell = Ensemble::form(&[]);
     let client = connect(&cell.addresses()).await;
     for register in 0..REGISTERS {
         client.create(&path(register), b"", &OPEN).await.expect("a new node");
@@ -122,7 +122,7 @@ async fn registers_are_linearizable_while_leaders_are_killed_and_paused() {
     }
     tokio::time::sleep(PEACE).await;
     stop.send(true).expect("the clients listen");
-    let made = Entry { call: Call::Create(Bytes::new()), told: Told::Version(0), from: 0, to: 0 };
+    let made = Entry { call: Call::Create(Bytes::new()), observed: Observed::Version(0), from: 0, to: 0 };
     let mut histories = vec![vec![made]; REGISTERS];
     for user in users {
         for (register, entry) in user.await.expect("a client ends well") {
@@ -130,7 +130,7 @@ async fn registers_are_linearizable_while_leaders_are_killed_and_paused() {
         }
     }
     for history in &histories {
-        let answered = history.iter().filter(|entry| entry.told != Told::Unknown).count();
+        let answered = history.iter().filter(|entry| entry.observed != Observed::Unknown).count();
         eprintln!("{} calls, {answered} of them answered", history.len());
         assert!(answered > 50, "the registers were hardly used");
         assert_eq!(search(history), Verdict::Linearizable, "{history:#?}");

@@ -4,12 +4,10 @@
 use std::time::Duration;
 
 use loggos_client::lock::{Highest, LeaseState, LockOptions, LockService, Mode};
+use loggos_harness::{DEADLINE, Ensemble};
 use loggos_registry::{Op, RegistryError};
 
-use crate::support::cell::Cell;
-use crate::support::process::DEADLINE;
-
-async fn service(cell: &Cell, session_timeout: Duration) -> LockService {
+async fn service(cell: &Ensemble, session_timeout: Duration) -> LockService {
     let options = LockOptions { session_timeout, ..LockOptions::default() };
     LockService::connect(&cell.addresses(), options).await.expect("a service")
 }
@@ -41,7 +39,7 @@ fn recorded(service: &LockService) -> tokio::task::JoinHandle<Vec<LeaseState>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_held_is_kept_when_the_leader_is_killed_and_goes_on_in_order() {
-    let mut cell = Cell::form(&[]);
+    let mut cell = Ensemble::form(&[]);
     let timeout = Duration::from_secs(10);
     let (one, two) = (service(&cell, timeout).await, service(&cell, timeout).await);
     let states = recorded(&one);
@@ -103,7 +101,7 @@ async fn what_is_held_is_kept_when_the_leader_is_killed_and_goes_on_in_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_majority_there_is_jeopardy_and_then_safety() {
-    let mut cell = Cell::form(&[]);
+    let mut cell = Ensemble::form(&[]);
     let timeout = Duration::from_secs(2);
     let one = service(&cell, timeout).await;
     let two = service(&cell, Duration::from_secs(30)).await;

@@ -1,14 +1,15 @@
 //! Three coordination servers on hosts of their own (network namespaces), and cuts between them: in both directions,
 //! and in one. Needs root.
 
-use crate::support::cell::{Cell, Writer, check, connect};
+use loggos_harness::{Ensemble, eventually};
+
 use crate::support::network::Network;
-use crate::support::process::eventually;
+use crate::support::tree_client::{Writer, check, connect};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_cut_off_gives_way_and_follows_when_it_is_back() {
     let Some(network) = Network::make(1, 3) else { return };
-    let cell = Cell::form_in(&network.hosts, &network.namespaces);
+    let cell = Ensemble::form_in(&network.hosts, &network.namespaces);
     let writer = Writer::start(connect(&cell.addresses()).await, "/cut-off");
     writer.wait_for(50).await;
     // In both directions; then it is heard and hears nobody; then it hears all and nobody hears it.
@@ -39,7 +40,7 @@ async fn a_leader_that_is_cut_off_gives_way_and_follows_when_it_is_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_hears_nobody_disturbs_nobody() {
     let Some(network) = Network::make(2, 3) else { return };
-    let cell = Cell::form_in(&network.hosts, &network.namespaces);
+    let cell = Ensemble::form_in(&network.hosts, &network.namespaces);
     let leader = cell.wait_for_leader();
     let deaf = (leader + 1) % 3;
     let writer = Writer::start(connect(&cell.nodes[leader].client).await, "/deaf");

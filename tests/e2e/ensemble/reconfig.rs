@@ -2,28 +2,21 @@
 //! that was taken out says so, and serves nobody any more.
 
 use std::io::Write;
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use loggos_harness::{Ensemble, Java, eventually, loggos_ok, python, root, zookeeper};
 use zookeeper_client::{Client, EnsembleUpdate};
 
-use crate::support::cell::{Cell, OPEN, connect};
-use crate::support::paths::{peers, root};
-use crate::support::process::{eventually, have, loggos_ok};
+use crate::support::tree_client::{OPEN, connect};
 
-/// `super:test`.
-const SUPER: &str = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
-const CHANGEABLE: [&str; 3] = ["--reconfig-enabled", "--super-digest", SUPER];
+const CHANGEABLE: [&str; 3] = ["--reconfig-enabled", "--super-digest", zookeeper::SUPER_DIGEST];
 
 /// Founding servers of a cell.
 const FOUNDERS: usize = 3;
 
-fn kazoo(cell: &Cell, what: &str) {
-    let interpreter = peers().join("python/bin/python");
-    if !interpreter.exists() {
-        return eprintln!("skipped: no Python clients (make setup fetches them)");
-    }
+fn kazoo(cell: &Ensemble, what: &str) {
+    let Some(interpreter) = python() else { return };
     // Not the one that joined: it drops its clients when it is taken out.
     let founders: Vec<_> = cell.nodes[..FOUNDERS].iter().map(|node| node.client.as_str()).collect();
     let output = Command::new(interpreter)
@@ -38,7 +31,7 @@ fn kazoo(cell: &Cell, what: &str) {
 
 #[test]
 fn kazoo_changes_the_voters_one_by_one_and_all_at_once() {
-    let mut cell = Cell::form(&CHANGEABLE);
+    let mut cell = Ensemble::form(&CHANGEABLE);
     // It refuses the same changes as a ZooKeeper of three.
     kazoo(&cell, "refusals");
     let joined = cell.join(&CHANGEABLE);
@@ -49,15 +42,11 @@ fn kazoo_changes_the_voters_one_by_one_and_all_at_once() {
 
 /// Runs a script of ZooKeeper's command line: what it printed, without the log.
 fn command_line(address: &str, script: &str) -> Option<String> {
-    let lib = peers().join("zookeeper/lib");
-    if !have("java") || !Path::new(&lib).join("zookeeper-3.9.5.jar").exists() {
-        eprintln!("skipped: ZooKeeper isn't there (make setup fetches it where Java and Maven are)");
-        return None;
-    }
-    let mut child = Command::new("sh")
-        .args(["-c", "exec java \"$@\" 2>&1", "java", "-Xmx200m", "-XX:TieredStopAtLevel=1"])
-        .args(["-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp"])
-        .arg(format!("{}/*", lib.display()))
+    let mut child = Java::fetched(zookeeper::PEER)?
+        .heap("200m")
+        .quick_compiler()
+        .log_level("warn")
+        .merged_command()
         .args(["org.apache.zookeeper.ZooKeeperMain", "-waitforconnection", "-server", address])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -70,10 +59,10 @@ fn command_line(address: &str, script: &str) -> Option<String> {
 
 #[test]
 fn zookeepers_command_line_takes_a_server_out_and_back_in() {
-    let mut cell = Cell::form(&CHANGEABLE);
+    let mut cell = Ensemble::form(&CHANGEABLE);
     let joined = cell.join(&CHANGEABLE);
     eventually("it stands by", || cell.nodes[joined].mode() == "observer");
-    let told = cell.nodes[0].ask("conf");
+    let told = cell.nodes[0].four_letter("conf");
     assert!(told.contains("reconfigEnabled=true"), "{told}");
     let line = |said: &str| {
         let found = said.lines().find(|line| line.starts_with("server.4=")).map(str::to_owned);
@@ -113,7 +102,7 @@ fn zookeepers_command_line_takes_a_server_out_and_back_in() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_was_away_when_it_was_taken_out_is_told() {
-    let mut cell = Cell::form(&CHANGEABLE);
+    let mut cell = Ensemble::form(&CHANGEABLE);
     let leader = cell.wait_for_leader();
     let (away, number) = ((leader + 1) % 3, (leader + 1) % 3 + 1);
     cell.nodes[away].kill();
@@ -133,7 +122,7 @@ async fn a_server_that_was_away_when_it_was_taken_out_is_told() {
     for _ in 0..2 {
         cell.nodes[away].start();
         eventually("it is told", || cell.nodes[away].mode() == "removed");
-        assert_eq!(cell.nodes[away].ask("isro"), "null");
+        assert_eq!(cell.nodes[away].four_letter("isro"), "null");
         let status = loggos_ok(&["coordinator", "status", "--http", &cell.nodes[away].http]);
         assert!(status.contains("removed"), "{status}");
         let serves = Client::connector().with_connection_timeout(Duration::from_secs(1));

@@ -2,10 +2,9 @@
 
 use std::process::Output;
 
+use loggos_harness::combined::{cluster, in_sync};
+use loggos_harness::{Server, eventually, http_get, loggos, loggos_ok};
 use tempfile::TempDir;
-
-use crate::support::combined_cluster::{cluster, in_sync};
-use crate::support::process::{Server, eventually, http_get, loggos, loggos_ok};
 
 fn recover(server: &Server, extra: &[&str]) -> (Option<i32>, String) {
     let dir = server.data_dir().to_str().expect("a path");

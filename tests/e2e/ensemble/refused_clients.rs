@@ -3,15 +3,13 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use loggos_harness::{ANY_PORT, DEADLINE, Process, coordinator_command, eventually, free_port};
 use tempfile::TempDir;
 
-use crate::support::process::{DEADLINE, binary, eventually, free_port};
-
 struct Coordinator {
-    child: Child,
+    _process: Process,
     address: String,
     dir: TempDir,
 }
@@ -21,17 +19,8 @@ impl Coordinator {
         let dir = TempDir::with_prefix("loggos-closed-").expect("a temporary directory");
         let address = format!("127.0.0.1:{}", free_port());
         let log = std::fs::File::create(dir.path().join("log")).expect("a file");
-        let child = Command::new(binary())
-            .args(["coordinator", "--coordinator-listen", &address, "--peer-listen", "127.0.0.1:0"])
-            .args(["--http-listen", "127.0.0.1:0", "--data-dir"])
-            .arg(dir.path().join("data"))
-            .args(extra)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .expect("the binary starts");
-        let coordinator = Self { child, address, dir };
+        let mut command = coordinator_command(&[], &dir.path().join("data"), &address, ANY_PORT, ANY_PORT);
+        let coordinator = Self { _process: Process::start(command.args(extra).stderr(log)), address, dir };
         eventually("it serves", || coordinator.said("the coordinator serves") == 1);
         coordinator
     }
@@ -52,13 +41,6 @@ impl Coordinator {
     fn said(&self, text: &str) -> usize {
         let log = std::fs::read_to_string(self.dir.path().join("log")).expect("a log");
         log.lines().filter(|line| line.contains(text)).count()
-    }
-}
-
-impl Drop for Coordinator {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

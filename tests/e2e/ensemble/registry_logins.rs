@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use loggos_client::lock::{LockOptions, LockService};
+use loggos_harness::{DEADLINE, Server, eventually};
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::code::{XID_AUTH, XID_PING, op};
 use loggos_protocol::zookeeper::request::Create;
@@ -13,7 +14,6 @@ use loggos_protocol::zookeeper::{Acl, ConnectRequest, ConnectResponse, ErrorCode
 use loggos_registry::RegistrySecurity;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::support::process::{DEADLINE, Server, eventually};
 use crate::support::scratch::Scratch;
 
 /// A ZooKeeper client that does nothing by itself.

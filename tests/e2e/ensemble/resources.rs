@@ -4,13 +4,13 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use bytes::{Bytes, BytesMut};
+use loggos_harness::{Ensemble, STEADY, Server, eventually, http_get, loggos_ok};
 use loggos_protocol::frame::put_frame;
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::ConnectRequest;
 use tempfile::TempDir;
 
-use crate::support::cell::{Cell, OPEN, connect};
-use crate::support::process::{STEADY, Server, eventually, http_get, loggos_ok};
+use crate::support::tree_client::{OPEN, connect};
 
 #[test]
 fn leaked_connections_leave_descriptors_for_logs_and_probes() {
@@ -47,12 +47,12 @@ fn leaked_connections_leave_descriptors_for_logs_and_probes() {
         loggos_ok(&["topic", "create", &topic, "--partitions", "4", "--bootstrap", &server.bootstrap()]);
         eventually("it is ready", || http_get(http, "/readyz").0 == 200);
     }
-    assert!(!server.said().contains("Too many open files"), "{}", server.said());
+    assert!(!server.log().contains("Too many open files"), "{}", server.log());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn memory_stays_level_while_a_large_node_is_rewritten() {
-    let cell = Cell::form(&["--lease-ms", "2000"]);
+    let cell = Ensemble::form(&["--lease-ms", "2000"]);
     let client = connect(&cell.addresses()).await;
     client.create("/state", b"", &OPEN).await.expect("a new node");
     for round in 0..400_u32 {
@@ -60,7 +60,7 @@ async fn memory_stays_level_while_a_large_node_is_rewritten() {
         let _ = client.set_data("/state", &vec![round as u8; 500_000], None).await;
     }
     for node in &cell.nodes {
-        let status = format!("/proc/{}/status", node.child.as_ref().expect("it runs").id());
+        let status = format!("/proc/{}/status", node.process.as_ref().expect("it runs").id());
         let status = std::fs::read_to_string(status).expect("a Linux");
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("a line");
         let kib: u64 = line.trim_end_matches("kB").trim().parse().expect("a number");

@@ -3,12 +3,11 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use loggos_harness::zookeeper::ZooKeeper;
+use loggos_harness::{Java, Server, eventually, four_letter, loggos, python, root};
 use loggos_registry::{RegistrySecurity, Session, SessionOptions};
 
-use crate::support::paths::{peers, root};
-use crate::support::process::{Server, ask, eventually, loggos};
 use crate::support::scratch::Scratch;
-use crate::support::zookeeper::ZooKeeper;
 
 /// A secured server with the users `app` and `cert`, and the address of its ZooKeeper port.
 fn with_users(scratch: &Scratch) -> (Server, String) {
@@ -32,8 +31,8 @@ fn registry_users_are_confined_to_their_subtrees_and_others_get_nothing() {
     let scratch = Scratch::new();
     let (server, address) = with_users(&scratch);
     let (own, port) = (server.as_server(), address.parse().unwrap());
-    assert_eq!([ask(port, "ruok"), ask(port, "isro")], ["imok", "rw"]);
-    assert!(ask(port, "dump").contains("requires TLS"));
+    assert_eq!([four_letter(port, "ruok"), four_letter(port, "isro")], ["imok", "rw"]);
+    assert!(four_letter(port, "dump").contains("requires TLS"));
     scratch.run(&format!("registry ls / --coordinator {address}"), 1, &["requires TLS", "--client-config"]);
     server.logs(&["127.0.0.1", "doesn't use TLS"]);
     for user in ["app", "cert"] {
@@ -48,13 +47,10 @@ fn registry_users_are_confined_to_their_subtrees_and_others_get_nothing() {
         format!("--group billing --registry {address} --registry-config app-registry/client.properties");
     scratch.run(&format!("consume orders --from beginning --max 1 {member} {own}"), 0, &["first"]);
 
-    let python = peers().join("python/bin/python");
-    if python.exists() {
+    if let Some(python) = python() {
         let script = root().join("tests/interop/python/kazoo_secured.py");
         let (is_ok, said) = output(Command::new(python).arg(script).arg(&address).arg(scratch.path("")));
         assert!(is_ok, "{said}");
-    } else {
-        eprintln!("skipped: kazoo (make setup installs it)");
     }
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -76,10 +72,7 @@ fn interop_zkcli_and_curator_log_in_over_tls_during_a_rotation() {
     let (server, address) = with_users(&scratch);
     scratch.ok(&format!("secret rotate {}", server.as_server()));
     let java = |home: &str, line: String| {
-        let class_path = format!("{0}/build/classes:{0}/lib/*", peers().join(home).display());
-        let options = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", &class_path];
-        output(Command::new("java").current_dir(scratch.path("")).args(options).args(line.split_whitespace()))
-            .1
+        output(Java::of(home).lean().command().current_dir(scratch.path("")).args(line.split_whitespace())).1
     };
     let jaas = "-Djava.security.auth.login.config=app-registry/jaas.conf";
     for (options, user, command, expected) in [
@@ -92,12 +85,12 @@ fn interop_zkcli_and_curator_log_in_over_tls_during_a_rotation() {
             "zookeeper",
             format!("{options} {main} -client-configuration {user}-registry/client.properties {command}"),
         );
-        assert!(said.contains(expected), "{said}\n{}", server.said());
+        assert!(said.contains(expected), "{said}\n{}", server.log());
     }
     let properties = std::fs::read_to_string(scratch.path("app-registry/client.properties")).unwrap();
     let flags: String = properties.lines().map(|line| format!("-D{} ", line.replace('\\', ""))).collect();
     let said = java("curator", format!("{jaas} {flags} loggos.Recipes {address}/apps/a"));
-    assert!(said.contains("curator: ok"), "{said}\n{}", server.said());
+    assert!(said.contains("curator: ok"), "{said}\n{}", server.log());
 }
 
 #[test]

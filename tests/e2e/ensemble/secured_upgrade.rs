@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use loggos_harness::{Addresses, STEADY, Server, binary, eventually, free_port, released_binary};
 use loggos_trust::ClusterSecret;
 
-use crate::support::process::{Addresses, STEADY, Server, binary, eventually, free_port, released_binary};
 use crate::support::scratch::Scratch;
 use crate::support::secured::{Traffic, wait_until_ready};
 

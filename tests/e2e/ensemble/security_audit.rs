@@ -1,8 +1,8 @@
 //! Every change of security is in the audit log, with its values before and after.
 
+use loggos_harness::Server;
 use serde_json::{Value, json};
 
-use crate::support::process::Server;
 use crate::support::scratch::Scratch;
 
 #[test]

@@ -1,10 +1,10 @@
 //! Servers that stand by: one in the lost server's zone takes its place, by itself, after `--replace-after-ms`.
 //! An operator swaps one in with `replace`.
 
+use loggos_harness::{Ensemble, Node, eventually, free_port, loggos};
 use tempfile::TempDir;
 
-use crate::support::cell::{Cell, Node, Writer, check, connect};
-use crate::support::process::{eventually, free_port, loggos};
+use crate::support::tree_client::{Writer, check, connect};
 
 fn node(dir: &TempDir, name: &str, zone: &str, peer: &str, where_to: [&str; 2]) -> Node {
     let extra = [where_to[0], where_to[1], "--zone", zone, "--grow-to", "3", "--replace-after-ms", "3000"];
@@ -28,7 +28,7 @@ async fn a_spare_of_the_same_zone_takes_a_dead_servers_place() {
     for (at, zone) in ["east", "north", "west"].into_iter().enumerate() {
         nodes.push(node(&dir, zone, zone, &peers[at], ["--servers", &servers]));
     }
-    let mut cell = Cell { nodes, dir };
+    let mut cell = Ensemble { nodes, dir };
     cell.nodes.iter_mut().for_each(Node::start);
     let leader = cell.wait_for_leader();
     // The first spare stands where nobody will be missed, the second one beside the server that is lost.
@@ -62,7 +62,7 @@ async fn a_spare_of_the_same_zone_takes_a_dead_servers_place() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replace_swaps_a_voter_for_a_spare_that_works() {
-    let mut cell = Cell::form(&[]);
+    let mut cell = Ensemble::form(&[]);
     let spare = cell.join(&[]);
     eventually("it stands by", || cell.nodes[spare].mode() == "observer");
     let http = cell.nodes[0].http.clone();

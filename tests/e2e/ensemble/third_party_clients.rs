@@ -2,26 +2,26 @@
 //! leader is killed; kazoo reads on where there is no majority, and writes again when there is one.
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use crate::support::cell::{Cell, OPEN, connect};
-use crate::support::paths::{peers, root};
+use loggos_harness::{Ensemble, Process, fetched, python, root};
+
+use crate::support::tree_client::{OPEN, connect};
 
 /// A client that says nothing for this long has hung.
 const CLIENT_DEADLINE: Duration = Duration::from_secs(120);
 
 /// A client that is told of the cell's fate, and says what it sees.
 struct Talker {
-    child: Child,
+    child: Process,
     lines: mpsc::Receiver<String>,
 }
 
 impl Talker {
     fn start(command: &mut Command) -> Self {
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the client starts");
+        let mut child = Process::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
         let output = BufReader::new(child.stdout.take().expect("a pipe"));
         let (sender, lines) = mpsc::channel();
         std::thread::spawn(move || {
@@ -46,19 +46,12 @@ impl Talker {
     }
 }
 
-impl Drop for Talker {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// Writes and `sync`s that one connection has under way together: either may be ready first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whatever_is_ready_first_each_request_is_answered() {
     const CLIENTS: usize = 6;
     const ROUNDS: usize = 300;
-    let cell = Cell::form(&[]);
+    let cell = Ensemble::form(&[]);
     let all = (0..CLIENTS).map(|number| {
         let address = cell.nodes[number % 3].client.clone();
         tokio::spawn(async move {
@@ -88,11 +81,8 @@ async fn whatever_is_ready_first_each_request_is_answered() {
 
 #[test]
 fn go_zookeeper_keeps_its_session_and_its_lock_when_the_leader_is_killed() {
-    let program = peers().join("go/interop");
-    if !program.exists() {
-        return eprintln!("skipped: no Go clients (make setup builds them)");
-    }
-    let mut cell = Cell::form(&[]);
+    let Some(program) = fetched("go/interop") else { return };
+    let mut cell = Ensemble::form(&[]);
     let mut client = Talker::start(Command::new(program).args(["zk", &cell.addresses()]));
     client.says("held");
     for _ in 0..2 {
@@ -108,11 +98,8 @@ fn go_zookeeper_keeps_its_session_and_its_lock_when_the_leader_is_killed() {
 
 #[test]
 fn kazoo_reads_without_a_majority_and_writes_when_there_is_one() {
-    let interpreter = peers().join("python/bin/python");
-    if !interpreter.exists() {
-        return eprintln!("skipped: no Python clients (make setup fetches them)");
-    }
-    let mut cell = Cell::form(&["--read-only-mode"]);
+    let Some(interpreter) = python() else { return };
+    let mut cell = Ensemble::form(&["--read-only-mode"]);
     let script = root().join("tests/interop/python/kazoo_read_only.py");
     let mut client = Talker::start(Command::new(interpreter).arg(script).arg(cell.addresses()));
     client.says("written");
@@ -125,7 +112,7 @@ fn kazoo_reads_without_a_majority_and_writes_when_there_is_one() {
     client.tell("lost");
     client.says("read");
     assert_eq!(
-        (cell.nodes[left].mode().as_str(), cell.nodes[left].ask("isro").as_str()),
+        (cell.nodes[left].mode().as_str(), cell.nodes[left].four_letter("isro").as_str()),
         ("read-only", "ro")
     );
     cell.nodes[other].start();

@@ -1,10 +1,10 @@
 //! Two full servers and a witness: whichever is lost, writes go on and nothing that was acknowledged is lost; a
 //! witness takes no clients, keeps only what a full server lacks, and can't be made or unmade by a slip.
 
+use loggos_harness::{Ensemble, Node, eventually, free_port, loggos, loggos_ok};
 use tempfile::TempDir;
 
-use crate::support::cell::{Cell, Node, Writer, check, connect};
-use crate::support::process::{eventually, free_port, loggos, loggos_ok};
+use crate::support::tree_client::{Writer, check, connect};
 
 fn peer() -> String {
     format!("127.0.0.1:{}", free_port())
@@ -15,7 +15,7 @@ fn arguments(words: &[&str]) -> Vec<String> {
 }
 
 /// Servers 1 and 2 hold the tree, the third is a witness.
-fn two_and_a_witness() -> Cell {
+fn two_and_a_witness() -> Ensemble {
     let dir = TempDir::with_prefix("loggos-witness-").expect("a temporary directory");
     let peers = [peer(), peer(), peer()];
     let servers = peers.join(",");
@@ -25,7 +25,7 @@ fn two_and_a_witness() -> Cell {
         Node::new(dir.path().join(format!("server{at}")), &extra, peers[at].clone())
     };
     let nodes = vec![node(0), node(1), node(2)];
-    let mut cell = Cell { nodes, dir };
+    let mut cell = Ensemble { nodes, dir };
     cell.nodes.iter_mut().for_each(Node::start);
     cell.wait_for_leader();
     cell
@@ -108,7 +108,7 @@ async fn a_witness_shows_what_it_is_and_takes_no_clients() {
 async fn one_grows_to_two_and_a_witness_which_may_lose_its_disk() {
     let dir = TempDir::with_prefix("loggos-witness-").expect("a temporary directory");
     let first = Node::new(dir.path().join("server0"), &[], peer());
-    let mut cell = Cell { nodes: vec![first], dir };
+    let mut cell = Ensemble { nodes: vec![first], dir };
     cell.nodes[0].start();
     eventually("it serves alone", || cell.nodes[0].mode() == "standalone");
     let writer = Writer::start(connect(&cell.nodes[0].client).await, "/growth");
@@ -118,7 +118,7 @@ async fn one_grows_to_two_and_a_witness_which_may_lose_its_disk() {
         node.start();
         cell.nodes.push(node);
     }
-    let settled = |cell: &Cell, wanted: &[&str]| {
+    let settled = |cell: &Ensemble, wanted: &[&str]| {
         eventually("the members are as they should be", || roles(&cell.nodes[0]) == wanted);
     };
     eventually("three vote", || {

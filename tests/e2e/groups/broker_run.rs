@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use loggos_harness::zookeeper::ZooKeeper;
+use loggos_harness::{DEADLINE, Server, eventually, have, loggos, loggos_ok};
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::registry::group::RunBy;
 use loggos_registry::Registry;
@@ -12,9 +14,6 @@ use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
-
-use crate::support::process::{DEADLINE, Server, eventually, have, loggos_ok};
-use crate::support::zookeeper::ZooKeeper;
 
 fn consumer(bootstrap: &str, group: &str) -> BaseConsumer {
     patient_consumer(bootstrap, group, 6)
@@ -340,7 +339,7 @@ fn who_comes_first_says_who_runs_a_group() {
     tree.put("/consumers/old", "");
     tree.put("/consumers/old/ids", "");
     tree.put("/consumers/old/ids/c", "{}");
-    let mut client = crate::support::wire::Client::connect(&server);
+    let mut client = loggos_harness::wire::Client::connect(&server);
     assert_eq!(client.heartbeat("old").error_code, 23);
 }
 
@@ -354,7 +353,7 @@ fn old_offsets_expire_and_what_groups_hold_is_bounded() {
     ]);
     let bootstrap = server.bootstrap();
     loggos_ok(&["topic", "create", "shared", "--partitions", "5", "--bootstrap", &bootstrap]);
-    let mut client = crate::support::wire::Client::connect(&server);
+    let mut client = loggos_harness::wire::Client::connect(&server);
     assert_eq!(client.commit("small", &[0, 1]), vec![0, 0]);
     assert_eq!(client.commit("large", &[0, 1]), vec![28, 28], "one too many");
     assert_eq!(client.commit("small", &[1]), vec![0], "what there is may go on");
@@ -402,7 +401,7 @@ fn the_command_line_lists_describes_resets_and_deletes_groups() {
     let bootstrap = server.bootstrap();
     let group = |arguments: &[&str]| {
         let all = [&["group"], arguments, &["--bootstrap", &bootstrap]].concat();
-        crate::support::process::loggos(&all)
+        loggos(&all)
     };
     let said = |arguments: &[&str]| {
         let output = group(arguments);

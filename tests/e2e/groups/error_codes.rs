@@ -1,9 +1,8 @@
 //! Requests of groups that can't be granted, and the codes that Kafka gives.
 
+use loggos_harness::wire::{Client, name, text};
+use loggos_harness::{STEADY, Server, eventually, loggos_ok};
 use loggos_protocol::kafka::messages::*;
-
-use crate::support::process::{STEADY, Server, eventually, loggos_ok};
-use crate::support::wire::{Client, name, text};
 
 pub fn group(id: &str) -> GroupId {
     GroupId(text(id))

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,9 @@ use loggos_client::{
     ClusterConfig, ConsumerConfig, ConsumerConnector, GroupConfig, MessageStream, OffsetReset, OffsetSpec,
     SimpleConsumer, StreamsConfig,
 };
+use loggos_harness::wire::{Client, batch};
+use loggos_harness::zookeeper::ZooKeeper;
+use loggos_harness::{DEADLINE, Process, Server, binary, child_log, eventually, loggos, loggos_ok};
 use loggos_protocol::ids::{GroupId, Offset, PartitionId, TopicName, TopicPartition};
 use loggos_registry::Registry;
 use rdkafka::config::ClientConfig;
@@ -19,10 +22,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
-use crate::support::process::{DEADLINE, Server, binary, child_log, eventually, loggos, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad};
-use crate::support::wire::{Client, batch};
-use crate::support::zookeeper::ZooKeeper;
 
 const TOPIC: &str = "shared";
 const PARTITIONS: i32 = 6;
@@ -32,20 +32,20 @@ type Seen = Arc<Mutex<Vec<(i32, i64)>>>;
 
 /// `loggos consume --group`, running.
 struct Member {
-    child: Child,
+    child: Process,
     seen: Seen,
 }
 
 impl Member {
     fn start(cluster: &Cluster, group: &str) -> Self {
-        let mut child = Command::new(binary())
-            .args(["consume", TOPIC, "--group", group, "--registry", &cluster.coordinator])
-            .args(["--bootstrap", &cluster.bootstrap, "--from", "beginning", "--format", "json"])
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(child_log())
-            .spawn()
-            .expect("the binary starts");
+        let mut child = Process::start(
+            Command::new(binary())
+                .args(["consume", TOPIC, "--group", group, "--registry", &cluster.coordinator])
+                .args(["--bootstrap", &cluster.bootstrap, "--from", "beginning", "--format", "json"])
+                .stdin(Stdio::null())
+                .stdout(Stdio::piped())
+                .stderr(child_log()),
+        );
         let seen = Seen::default();
         let (lines, kept) =
             (BufReader::new(child.stdout.take().expect("stdout is piped")), Arc::clone(&seen));
@@ -70,21 +70,12 @@ impl Member {
     }
 
     fn kill(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.child.kill();
     }
 
     /// SIGTERM: it leaves the group.
     fn stop(&mut self) {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("a signal to our own child");
-        eventually("a member stops", || self.child.try_wait().expect("a child to ask").is_some());
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        self.kill();
+        self.child.stop();
     }
 }
 

@@ -7,10 +7,9 @@ use loggos_client::{
     ClusterConfig, GroupConfig, GroupConsumer, Message, MessageSet, OffsetReset, Producer, ProducerConfig,
     Subscription,
 };
+use loggos_harness::cluster::Cluster;
+use loggos_harness::{DEADLINE, eventually};
 use tokio::time::{Instant, timeout};
-
-use crate::support::broker_cluster::Cluster;
-use crate::support::process::{DEADLINE, eventually};
 
 const TOPIC: &str = "doubted";
 const RECORDS: usize = 60;

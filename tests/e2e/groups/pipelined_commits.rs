@@ -1,10 +1,10 @@
 //! Offset commits that a client sends without waiting for the answers, as `commitAsync` does.
 
+use loggos_harness::wire::{Client, text};
+use loggos_harness::{STEADY, Server, loggos_ok};
 use loggos_protocol::kafka::messages::*;
 
 use super::error_codes::{code, commit_of, committed, group, member};
-use crate::support::process::{STEADY, Server, loggos_ok};
-use crate::support::wire::{Client, text};
 
 /// A consumer that isn't a member.
 const STANDALONE: (&str, i32) = ("", -1);

@@ -9,11 +9,10 @@ use loggos_client::{
     ClusterConfig, ConsumerError, GroupConfig, GroupConsumer, Message, MessageSet, OffsetReset, OffsetSpec,
     Partitioner, Producer, ProducerConfig, Received, Subscription,
 };
+use loggos_harness::zookeeper::ZooKeeper;
+use loggos_harness::{DEADLINE, Server, loggos, loggos_ok, skip};
 use loggos_protocol::ids::{Offset, PartitionId, TopicPartition};
 use tokio::time::{Instant, timeout};
-
-use crate::support::process::{DEADLINE, Server, loggos, loggos_ok};
-use crate::support::zookeeper::ZooKeeper;
 
 const TOPIC: &str = "shared";
 const PARTITIONS: i32 = 4;
@@ -181,7 +180,7 @@ fn example(name: &str, arguments: &[&str]) -> Option<String> {
     path.pop();
     let path = path.join("examples").join(name);
     if !path.exists() {
-        eprintln!("skipped: {name} isn't built (cargo build -p loggos-client --examples)");
+        skip!("{name} isn't built (cargo build -p loggos-client --examples)");
         return None;
     }
     let output = Command::new(path).args(arguments).output().expect("the example starts");

@@ -5,6 +5,9 @@
 use std::time::{Duration, Instant};
 
 use loggos_client::Connection;
+use loggos_harness::combined::{cluster, in_sync};
+use loggos_harness::wire::{name, text};
+use loggos_harness::{DEADLINE, Server, eventually, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{
     FindCoordinatorRequest, GroupId, HeartbeatRequest, JoinGroupRequest, OffsetCommitRequest,
@@ -13,10 +16,6 @@ use loggos_protocol::kafka::messages::{
 };
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
-
-use crate::support::combined_cluster::{cluster, in_sync};
-use crate::support::process::{DEADLINE, Server, eventually, loggos_ok};
-use crate::support::wire::{name, text};
 
 /// Groups in all; each broker runs its part.
 const GROUPS: usize = 24;

@@ -2,18 +2,16 @@
 //! in order, and a partition's next owner doesn't reread committed ones. `make setup` fetches the clients.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use loggos_harness::{DEADLINE, Java, Process, Server, fetched, have, loggos_ok, peer_path, root};
 use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
-
-use crate::support::paths::{peers, root};
-use crate::support::process::{DEADLINE, Server, have, loggos_ok};
 
 const PARTITIONS: i32 = 6;
 const TOPIC: &str = "shared";
@@ -29,19 +27,15 @@ type Told = (i32, i64, u32);
 
 /// A member in its own process; it leaves when its input ends.
 struct Member {
-    child: Child,
+    child: Process,
     input: Option<ChildStdin>,
     told: Arc<Mutex<Vec<Told>>>,
 }
 
 impl Member {
     fn start(command: &mut Command) -> Self {
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("the member starts");
+        let mut child =
+            Process::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()));
         let told = Arc::new(Mutex::new(Vec::new()));
         let (mine, pipe) = (Arc::clone(&told), child.stdout.take().expect("a pipe"));
         std::thread::spawn(move || {
@@ -70,17 +64,10 @@ impl Member {
     fn leave(&mut self) {
         drop(self.input.take());
         let deadline = Instant::now() + DEADLINE;
-        while self.child.try_wait().expect("a child to ask").is_none() {
+        while self.child.exit_status().is_none() {
             assert!(Instant::now() < deadline, "a member doesn't leave");
             std::thread::sleep(Duration::from_millis(20));
         }
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -199,37 +186,33 @@ fn check(told: &[Vec<Told>], count: u32) {
 /// Settings under which members hear of each other soon.
 const QUICK: [&str; 2] = ["--set", "group.consumer.heartbeat.interval.ms=300"];
 
-fn run(name: &str, program: Option<PathBuf>, arguments: &[&str]) {
-    let Some(program) = program.filter(|program| program.exists()) else {
-        eprintln!("skipped: no {name} (make setup fetches it)");
-        return;
-    };
+/// Runs members with this command line, in which `BOOTSTRAP` stands for the address.
+fn run(program: impl AsRef<OsStr>, arguments: &[&str]) {
     let server = Server::start(&QUICK);
     one_three_one(&server, |bootstrap| {
         let mut command = Command::new(&program);
         command.args(arguments.iter().map(|argument| argument.replace("BOOTSTRAP", bootstrap)));
-        // Where Node finds what was fetched.
-        command.env("NODE_PATH", peers().join("node/node_modules"));
+        command.env("NODE_PATH", peer_path("node/node_modules"));
         command
     });
 }
 
 fn python(client: &str) {
+    let Some(interpreter) = loggos_harness::python() else { return };
     let script = root().join("tests/interop/python/member.py").display().to_string();
-    let interpreter = Some(peers().join("python/bin/python"));
-    run(client, interpreter, &[&script, client, "BOOTSTRAP", "members", TOPIC]);
+    run(interpreter, &[&script, client, "BOOTSTRAP", "members", TOPIC]);
 }
 
 fn java(protocol: &str) {
-    let java = peers().join("java");
-    let program = java.join(".complete-2").exists().then(|| PathBuf::from("/usr/bin/java"));
-    let classpath = format!("{0}/build/classes:{0}/lib/*", java.display());
-    let arguments = ["-Xmx128m", "-cp", &classpath, "loggos.Member", protocol, "BOOTSTRAP", "members", TOPIC];
-    run("Java", program, &arguments);
+    let Some(java) = Java::fetched("java") else { return };
+    let words = java.heap("128m").words();
+    let options: Vec<&str> = words[1..].iter().map(String::as_str).collect();
+    run(&words[0], &[&options[..], &["loggos.Member", protocol, "BOOTSTRAP", "members", TOPIC]].concat());
 }
 
 fn go(client: &str) {
-    run(client, Some(peers().join("go/interop")), &[client, "BOOTSTRAP", "members", TOPIC]);
+    let Some(program) = fetched("go/interop") else { return };
+    run(program, &[client, "BOOTSTRAP", "members", TOPIC]);
 }
 
 #[test]
@@ -269,10 +252,9 @@ fn sarama_members_come_and_go() {
 
 #[test]
 fn kafkajs_members_come_and_go() {
-    let modules = peers().join("node/node_modules");
-    let program = modules.exists().then(|| PathBuf::from("/usr/bin/node"));
+    let Some(_) = fetched("node/node_modules") else { return };
     let script = root().join("tests/interop/node/member.js").display().to_string();
-    run("kafkajs", program, &[&script, "BOOTSTRAP", "members", TOPIC]);
+    run("/usr/bin/node", &[&script, "BOOTSTRAP", "members", TOPIC]);
 }
 
 #[test]
@@ -299,24 +281,17 @@ fn kcat_members_come_and_go() {
 
 #[test]
 fn java_groups_rewind_come_back_are_administered_and_upgraded() {
-    let java = peers().join("java");
-    if !java.join(".complete-2").exists() {
-        eprintln!("skipped: no Java clients (make setup builds them)");
-        return;
-    }
+    let Some(java) = Java::fetched("java").map(|java| java.heap("256m")) else { return };
     let server = Server::start(&QUICK);
-    let classpath = format!("{0}/build/classes:{0}/lib/*", java.display());
     let bootstrap = server.bootstrap();
-    let output = Command::new("java")
-        .args(["-Xmx256m", "-cp", &classpath, "loggos.GroupRound", &bootstrap])
-        .output()
-        .expect("java starts");
+    let output = java.command().args(["loggos.GroupRound", &bootstrap]).output().expect("java starts");
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(said.trim_end().ends_with("ok"), "{said}\n{}", String::from_utf8_lossy(&output.stderr));
     // Kafka's own tool for lags.
     let tool = "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand";
-    let lags = Command::new("java")
-        .args(["-Xmx256m", "-cp", &classpath, tool, "--bootstrap-server", &bootstrap])
+    let lags = java
+        .command()
+        .args([tool, "--bootstrap-server", &bootstrap])
         .args(["--describe", "--group", "rewind-classic"])
         .output()
         .expect("java starts");

@@ -8,17 +8,14 @@
 use std::path::Path;
 use std::process::Command;
 
+use loggos_harness::wire::{Client, text};
+use loggos_harness::{eventually, fetched, peer_path, root};
 use loggos_protocol::kafka::messages::{GroupId, OffsetFetchRequest};
 
 use super::producer::*;
-use crate::support::paths::{peers, root};
-use crate::support::process::eventually;
-use crate::support::wire::{Client, text};
 
 fn copies_exactly_once(installed: &str, program: &Path, arguments: &[&str]) {
-    if !peers().join(installed).exists() {
-        return eprintln!("skipped: no {installed} (make setup fetches it)");
-    }
+    let Some(_) = fetched(installed) else { return };
     let server = server_with_topic();
     mixed_history(&server);
     let mut client = Client::connect(&server);
@@ -27,7 +24,7 @@ fn copies_exactly_once(installed: &str, program: &Path, arguments: &[&str]) {
         .args(arguments)
         .arg(server.bootstrap())
         .current_dir(root().join("tests/interop"))
-        .env("NODE_PATH", peers().join("node/node_modules"))
+        .env("NODE_PATH", peer_path("node/node_modules"))
         .output()
         .expect("the client starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -47,11 +44,11 @@ fn copies_exactly_once(installed: &str, program: &Path, arguments: &[&str]) {
 }
 
 fn python(client: &str) {
-    copies_exactly_once("python", &peers().join("python/bin/python"), &["python/transactions.py", client]);
+    copies_exactly_once("python", &peer_path("python/bin/python"), &["python/transactions.py", client]);
 }
 
 fn go(client: &str) {
-    copies_exactly_once("go/transactions", &peers().join("go/transactions"), &[client]);
+    copies_exactly_once("go/transactions", &peer_path("go/transactions"), &[client]);
 }
 
 #[test]

@@ -1,14 +1,14 @@
 //! A transactional producer for partition 0 of one topic, request by request, and the requests that show its effect.
 
+use loggos_harness::wire::{Client, batch, name, text};
+use loggos_harness::{DEADLINE, STEADY, Server, eventually, loggos_ok};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, RecordView};
 use loggos_protocol::ids;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 use loggos_protocol::registry::transaction;
 
-use crate::support::process::{DEADLINE, STEADY, Server, eventually, loggos_ok};
 use crate::support::requests::{code, end, write};
-use crate::support::wire::{Client, batch, name, text};
 use crate::transactions::raw::RawProducer;
 
 pub const TOPIC: &str = "in";

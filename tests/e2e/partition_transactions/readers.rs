@@ -1,8 +1,9 @@
 //! Our own commands on a topic with markers, aborted records and an open transaction.
 
+use loggos_harness::{STEADY, Server};
+
 use super::producer::*;
 use crate::support::load::visible;
-use crate::support::process::{STEADY, Server};
 use crate::support::scratch::Scratch;
 
 fn server_with_history() -> Server {

@@ -1,11 +1,11 @@
 //! Transactions through restarts and changes of leader.
 
+use loggos_harness::wire::Client;
+use loggos_harness::{STEADY, Server, eventually};
 use loggos_protocol::kafka::ErrorCode;
 
 use super::producer::*;
-use crate::support::process::{STEADY, Server, eventually};
 use crate::support::requests::end;
-use crate::support::wire::Client;
 
 #[test]
 fn open_and_aborted_transactions_survive_a_kill_and_a_stop() {

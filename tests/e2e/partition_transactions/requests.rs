@@ -1,13 +1,13 @@
 //! The answers of Produce, WriteTxnMarkers, DescribeProducers, Fetch and ListOffsets in each state of a transaction.
 
+use loggos_harness::loggos_ok;
+use loggos_harness::wire::{Client, name, text};
 use loggos_protocol::batch::split;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
 use super::producer::*;
-use crate::support::process::loggos_ok;
 use crate::support::requests::{code, end, written};
-use crate::support::wire::{Client, name, text};
 
 fn fetch(offset: i64, max_bytes: i32) -> FetchRequest {
     let partition = fetch_request::FetchPartition::default()

@@ -1,10 +1,11 @@
 //! Three brokers lose each other in every way that a process can be lost: killed, paused, stopped, with its disk
 //! replaced. Nothing that was acknowledged is lost or doubled, and its order is kept.
 
-use crate::support::broker_cluster::{Cluster, brokers, segments};
-use crate::support::process::eventually;
-use crate::support::produce_load::{ProduceLoad, check};
-use crate::support::zookeeper::ZooKeeper;
+use loggos_harness::cluster::{Cluster, brokers, segments};
+use loggos_harness::zookeeper::ZooKeeper;
+use loggos_harness::{eventually, http_get};
+
+use crate::support::produce_load::{Plan, ProduceLoad, check};
 
 const PARTITIONS: i32 = 6;
 /// Acknowledgements between two events.
@@ -14,7 +15,7 @@ const RECORDS_BETWEEN: usize = 300;
 fn a_paused_leader_is_replaced_and_acknowledges_nothing_when_it_wakes() {
     let cluster = Cluster::combined(&[]);
     cluster.create("paused", PARTITIONS);
-    let plan = cluster.plan("paused", PARTITIONS);
+    let plan = Plan::on(&cluster, "paused", PARTITIONS);
     let storm = ProduceLoad::start(plan.clone());
     for victim in [0, 1] {
         storm.wait_for(RECORDS_BETWEEN);
@@ -37,7 +38,7 @@ fn who_stops_hands_over_first_and_who_comes_back_leads_again() {
     let mut cluster = Cluster::combined(&["--set", "leader.imbalance.check.interval.seconds=1"]);
     cluster.create("stopped", PARTITIONS);
     assert_eq!(cluster.leaders("stopped").len(), 3, "leaders are spread");
-    let plan = cluster.plan("stopped", PARTITIONS);
+    let plan = Plan::on(&cluster, "stopped", PARTITIONS);
     let storm = ProduceLoad::start(plan.clone());
     storm.wait_for(RECORDS_BETWEEN);
     assert_eq!(cluster.brokers[0].stop(), Some(0));
@@ -54,7 +55,7 @@ fn who_stops_hands_over_first_and_who_comes_back_leads_again() {
 fn a_broker_whose_disk_was_replaced_refills_itself() {
     let mut cluster = Cluster::combined(&[]);
     cluster.create("refilled", PARTITIONS);
-    let plan = cluster.plan("refilled", PARTITIONS);
+    let plan = Plan::on(&cluster, "refilled", PARTITIONS);
     let storm = ProduceLoad::start(plan.clone());
     for _ in 0..2 {
         storm.wait_for(RECORDS_BETWEEN);
@@ -76,7 +77,7 @@ fn on_a_real_zookeeper_leaders_are_replaced_as_well() {
     let ensemble = format!("{}/three", zookeeper.address());
     let mut cluster = Cluster { first: None, brokers: brokers(&ensemble, 3, &[]) };
     cluster.create("elsewhere", PARTITIONS);
-    let plan = cluster.plan("elsewhere", PARTITIONS);
+    let plan = Plan::on(&cluster, "elsewhere", PARTITIONS);
     let storm = ProduceLoad::start(plan.clone());
     storm.wait_for(RECORDS_BETWEEN);
     cluster.brokers[1].kill();
@@ -95,7 +96,7 @@ fn on_a_real_zookeeper_leaders_are_replaced_as_well() {
 fn a_damaged_batch_is_found_and_mended_from_a_peer() {
     let mut cluster = Cluster::combined(&["--set", "loggos.scrub.bytes.per.second=100000000"]);
     cluster.create("rotten", 1);
-    let plan = cluster.plan("rotten", 1);
+    let plan = Plan::on(&cluster, "rotten", 1);
     let storm = ProduceLoad::start(plan.clone());
     storm.wait_for(3 * RECORDS_BETWEEN);
     let acknowledged = storm.end();
@@ -110,7 +111,7 @@ fn a_damaged_batch_is_found_and_mended_from_a_peer() {
     std::fs::write(&path, &bytes).expect("rot");
     cluster.brokers[0].restart();
     eventually("the damage is mended", || {
-        let metrics = crate::support::process::http_get(cluster.brokers[0].addresses().http, "/metrics").1;
+        let metrics = http_get(cluster.brokers[0].addresses().http, "/metrics").1;
         metrics.lines().any(|line| line.starts_with("loggos_broker_mended ") && !line.ends_with(" 0"))
     });
     eventually("it is in sync again", || cluster.in_sync("rotten") == Some(3));

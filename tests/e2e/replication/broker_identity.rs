@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use loggos_harness::wire::{Client, batch};
+use loggos_harness::{Server, binary, eventually, loggos_ok};
 use tempfile::TempDir;
 
-use crate::support::process::{Server, binary, eventually, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad, check};
-use crate::support::wire::{Client, batch};
 
 const RECORDS: usize = 500;
 /// Long enough for the refused broker to take the id, if it were going to.

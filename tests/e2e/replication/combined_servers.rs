@@ -1,10 +1,10 @@
 //! Three combined servers, each a broker and a coordination server: they form a cluster by themselves, and go on
 //! whichever of them dies.
 
+use loggos_harness::combined::{PARTITIONS, cluster, in_sync};
+use loggos_harness::{Server, eventually, loggos_ok};
 use tempfile::TempDir;
 
-use crate::support::combined_cluster::{PARTITIONS, cluster, in_sync};
-use crate::support::process::{Server, eventually, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 
 /// Acknowledgements between two events.

@@ -2,6 +2,9 @@
 
 use std::path::Path;
 
+use loggos_harness::cluster::{Cluster, segments};
+use loggos_harness::wire::{Client, batch, name};
+use loggos_harness::{DEADLINE, STEADY, Server, eventually, http_get, loggos, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -10,11 +13,8 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::Message;
 use rdkafka::{Offset, TopicPartitionList};
 
-use crate::support::broker_cluster::{Cluster, segments};
-use crate::support::process::{DEADLINE, STEADY, Server, eventually, http_get, loggos, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad};
 use crate::support::scratch::{Scratch, records};
-use crate::support::wire::{Client, batch, name};
 
 /// One led by each broker.
 const PARTITIONS: i32 = 3;
@@ -35,7 +35,7 @@ fn read_past_rot(topic: &str, segment: impl Fn(usize) -> usize, place: usize) {
         "log.segment.bytes=1048576",
     ]);
     cluster.create(topic, PARTITIONS);
-    let storm = ProduceLoad::start(Plan { record_bytes: 2_000, ..cluster.plan(topic, PARTITIONS) });
+    let storm = ProduceLoad::start(Plan { record_bytes: 2_000, ..Plan::on(&cluster, topic, PARTITIONS) });
     storm.wait_for(RECORDS);
     let acknowledged = storm.end();
     let preferred = |row: &&Vec<String>| row[3].starts_with(ROTTEN);
@@ -194,7 +194,7 @@ fn two_replicas_that_are_corrupt_at_different_offsets_repair_each_other() {
     flip_record(&cluster.brokers[1], "both", 16);
     eventually("both are repaired", || {
         // A repair renames the files that are read here.
-        let is_repaired = |broker: &Server| broker.said().contains("repaired a corrupt log");
+        let is_repaired = |broker: &Server| broker.log().contains("repaired a corrupt log");
         cluster.brokers.iter().all(is_repaired) && cluster.in_sync("both") == Some(2)
     });
     assert!(cluster.brokers.iter().all(|broker| contents(broker, "both") == healthy));

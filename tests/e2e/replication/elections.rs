@@ -1,13 +1,13 @@
 //! Elections that an administrator asks for, and producers that want to hear of more replicas than there are: Kafka's
 //! codes, and what becomes of the records.
 
+use loggos_harness::cluster::{Cluster, segments};
+use loggos_harness::wire::{Client, name};
+use loggos_harness::{Server, eventually};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
-use crate::support::broker_cluster::{Cluster, segments};
-use crate::support::process::{Server, eventually};
 use crate::support::requests::{code, create_on, end, write, written};
-use crate::support::wire::{Client, name};
 
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;

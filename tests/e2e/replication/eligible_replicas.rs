@@ -1,14 +1,13 @@
 //! Eligible leader replicas (KIP-966): below `min.insync.replicas` the high watermark stands still, and the replicas that
 //! left the ISR last can lead.
 
+use loggos_harness::cluster::brokers;
+use loggos_harness::wire::Client;
+use loggos_harness::{Coordinator, Server, eventually};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::DescribeTopicPartitionsRequest;
 
-use crate::support::broker_cluster::brokers;
-use crate::support::coordinator::Coordinator;
-use crate::support::process::{Server, eventually};
 use crate::support::requests::{code, create_on, end, write, written};
-use crate::support::wire::Client;
 
 const TOPIC: &str = "eligible";
 

@@ -2,9 +2,9 @@
 //! back catches up and counts again.
 
 use loggos_client::{ClusterConfig, Message, Producer, ProducerConfig};
+use loggos_harness::{DEADLINE, Server, eventually, loggos, loggos_ok};
 use loggos_protocol::ids::{PartitionId, TopicName};
 
-use crate::support::process::{DEADLINE, Server, eventually, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 
 const PARTITIONS: i32 = 6;
@@ -110,7 +110,7 @@ fn with_too_few_replicas_in_sync_nothing_is_taken_and_reads_go_on() {
     }
     eventually("one replica is left", || all_in_sync(&here, "careful", 1));
     let before = storm.acknowledged();
-    let refused = crate::support::process::loggos(&["topic", "describe", "careful", "--bootstrap", &here]);
+    let refused = loggos(&["topic", "describe", "careful", "--bootstrap", &here]);
     assert!(refused.status.success(), "reads and questions go on");
     for other in &mut others {
         other.restart();

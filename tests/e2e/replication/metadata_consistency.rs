@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
+use loggos_harness::cluster::Cluster;
+use loggos_harness::wire::Client;
+use loggos_harness::{Server, eventually};
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
 
-use crate::support::broker_cluster::Cluster;
 use crate::support::metadata_check::{MetadataCheck, log_dirs_agree, metadata};
-use crate::support::process::{Server, eventually};
-use crate::support::produce_load::{ProduceLoad, check as check_storm};
-use crate::support::wire::Client;
+use crate::support::produce_load::{Plan, ProduceLoad, check as check_storm};
 
 /// Whether this broker's metadata names `id`, as a leader or as a broker.
 fn names(server: &Server, topic: &str, id: i32) -> bool {
@@ -28,7 +28,7 @@ fn who_is_lost_is_named_no_more_and_nobody_ever_names_what_cannot_be() {
     let all: Vec<SocketAddr> =
         std::iter::once(first).chain(cluster.brokers.iter().map(|server| server.addresses().kafka)).collect();
     let truth = MetadataCheck::watch(&all, "named");
-    let storm = ProduceLoad::start(cluster.plan("named", 6));
+    let storm = ProduceLoad::start(Plan::on(&cluster, "named", 6));
     for (victim, loss) in ["killed", "paused", "stopped", "killed"].iter().enumerate() {
         let (victim, other) = (victim % 2, (victim + 1) % 2);
         let id = victim as i32 + 11;
@@ -53,7 +53,7 @@ fn who_is_lost_is_named_no_more_and_nobody_ever_names_what_cannot_be() {
         }
         eventually("it is in sync again", || cluster.in_sync("named") == Some(3));
     }
-    check_storm(&cluster.plan("named", 6), &storm.end());
+    check_storm(&Plan::on(&cluster, "named", 6), &storm.end());
     let answers = truth.end();
     assert!(answers > 20, "{answers} answers: too few to say anything");
     let Cluster { first, brokers } = cluster;

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use loggos_harness::cluster::Cluster;
+use loggos_harness::wire::{Client, name, text};
+use loggos_harness::{DEADLINE, Server, eventually, loggos};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
-use crate::support::broker_cluster::Cluster;
-use crate::support::process::{DEADLINE, Server, eventually};
 use crate::support::requests::{code, create_on, end, write, written};
-use crate::support::wire::{Client, name, text};
 
 const ROUNDS: usize = 3;
 /// Requests that wait in the paused broker's socket.
@@ -78,13 +78,7 @@ fn who_wakes_after_another_was_elected_acknowledges_nothing_of_what_waited() {
         let leads = |who: &str| cluster.rows("woken")[0][1] == who;
         eventually("both are in sync", || cluster.in_sync("woken") == Some(2));
         if !leads("11") {
-            let _ = crate::support::process::loggos(&[
-                "broker",
-                "drain",
-                "12",
-                "--bootstrap",
-                &cluster.bootstrap(),
-            ]);
+            let _ = loggos(&["broker", "drain", "12", "--bootstrap", &cluster.bootstrap()]);
             eventually("it leads", || leads("11") && cluster.in_sync("woken") == Some(2));
         }
         let group = group_of(&cluster, round);

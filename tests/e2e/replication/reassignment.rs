@@ -1,12 +1,12 @@
 //! Partitions move between brokers while they are written, throttled or not, and can be called back; brokers are
 //! drained; consumers read near by.
 
+use loggos_harness::cluster::Cluster;
+use loggos_harness::{DEADLINE, Server, binary, eventually, http_get, loggos_ok};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::{Offset, TopicPartitionList};
 
-use crate::support::broker_cluster::Cluster;
-use crate::support::process::{DEADLINE, Server, eventually, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 
 const PARTITIONS: i32 = 4;
@@ -19,7 +19,7 @@ fn stormy(topic: &str) -> (Cluster, String, Plan, ProduceLoad) {
     let here = cluster.bootstrap();
     create(topic, PARTITIONS, 2, &here);
     eventually("in sync", || cluster.in_sync(topic) == Some(2));
-    let plan = cluster.plan(topic, PARTITIONS);
+    let plan = Plan::on(&cluster, topic, PARTITIONS);
     let storm = ProduceLoad::start(plan.clone());
     storm.wait_for(RECORDS_BETWEEN);
     (cluster, here, plan, storm)
@@ -73,7 +73,7 @@ fn a_throttled_move_takes_its_time_and_can_be_called_back() {
     let cluster = Cluster::combined(&[]);
     let here = cluster.bootstrap();
     create("slow", 1, 1, &here);
-    let plan = cluster.plan("slow", 1);
+    let plan = Plan::on(&cluster, "slow", 1);
     let storm = ProduceLoad::start(plan.clone());
     storm.wait_for(4 * RECORDS_BETWEEN);
     let before = replicas(&cluster.rows("slow"));
@@ -90,7 +90,7 @@ fn a_throttled_move_takes_its_time_and_can_be_called_back() {
         "--bootstrap",
         &here,
     ]);
-    let mut moving = std::process::Command::new(crate::support::process::binary())
+    let mut moving = std::process::Command::new(binary())
         .args(["topic", "reassign", "slow", "--replication-factor", "3", "--bootstrap", &here])
         .stdout(std::process::Stdio::null())
         .spawn()
@@ -108,7 +108,7 @@ fn a_throttled_move_takes_its_time_and_can_be_called_back() {
 #[test]
 fn a_move_outlives_its_tool_and_its_controller() {
     let dir = tempfile::TempDir::with_prefix("loggos-moves-").expect("a temporary directory");
-    let mut servers = crate::support::combined_cluster::cluster(&dir, &[]);
+    let mut servers = loggos_harness::combined::cluster(&dir, &[]);
     let here: Vec<String> = servers.iter().map(Server::bootstrap).collect();
     let here = here.join(",");
     let topic = "orphan";
@@ -127,7 +127,7 @@ fn a_move_outlives_its_tool_and_its_controller() {
         let what = ["topic", "reassign", topic, "--replication-factor", "3", "--throttle", throttle];
         [&what[..], &["--bootstrap", &here]].concat()
     };
-    let mut tool = std::process::Command::new(crate::support::process::binary())
+    let mut tool = std::process::Command::new(binary())
         .args(grow("1000"))
         .stdout(std::process::Stdio::null())
         .spawn()
@@ -220,21 +220,14 @@ fn a_drained_broker_leads_and_keeps_nothing() {
 
 #[test]
 fn a_consumer_reads_from_the_replica_in_its_rack() {
-    let first = crate::support::process::Server::start(&["--rack", "a"]);
+    let first = Server::start(&["--rack", "a"]);
     let coordinator = first.addresses().coordinator.expect("a combined server").to_string();
-    let near = crate::support::process::Server::start(&[
-        "--coordinator",
-        &coordinator,
-        "--broker-id",
-        "21",
-        "--rack",
-        "b",
-    ]);
+    let near = Server::start(&["--coordinator", &coordinator, "--broker-id", "21", "--rack", "b"]);
     let here = first.bootstrap();
     let cluster = Cluster { first: Some(first), brokers: vec![near] };
     create("near", 1, 2, &here);
     eventually("in sync", || cluster.in_sync("near") == Some(2));
-    let plan = cluster.plan("near", 1);
+    let plan = Plan::on(&cluster, "near", 1);
     let storm = ProduceLoad::start(plan.clone());
     storm.wait_for(RECORDS_BETWEEN);
     let acknowledged = storm.end();
@@ -261,9 +254,7 @@ fn a_consumer_reads_from_the_replica_in_its_rack() {
             }
         }
     }
-    let metrics = |at: &crate::support::process::Server| {
-        crate::support::process::http_get(at.addresses().http, "/metrics").1
-    };
+    let metrics = |at: &Server| http_get(at.addresses().http, "/metrics").1;
     let (follower, ours) = if leader == "21" {
         (cluster.first.as_ref().expect("it's there"), &cluster.brokers[0])
     } else {

@@ -1,14 +1,14 @@
 //! The replicas and `min.insync.replicas` of new topics, where nothing is configured.
 
+use loggos_harness::cluster::{Cluster, brokers};
+use loggos_harness::combined::form_with;
+use loggos_harness::wire::{Client, batch};
+use loggos_harness::{STEADY, Server, eventually, loggos, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::broker_cluster::{Cluster, brokers};
-use crate::support::combined_cluster::form_with;
 use crate::support::metadata_check::{in_sync_at, metadata};
-use crate::support::process::{STEADY, Server, eventually, loggos, loggos_ok};
-use crate::support::wire::{Client, batch};
 
 const MIN_TWO: &str = "min.insync.replicas=2";
 const GROWS: &str = "loggos.replicas.grow=true";

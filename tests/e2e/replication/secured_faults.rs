@@ -1,8 +1,9 @@
 //! A secured cluster loses a disk and repairs a segment while a mirror copies from it.
 
-use crate::support::broker_cluster::segments;
+use loggos_harness::cluster::segments;
+use loggos_harness::{STEADY, Server, eventually, free_port, loggos};
+
 use crate::support::faulty_disk::{Fault, FaultyDisk};
-use crate::support::process::{STEADY, Server, eventually, free_port, loggos};
 use crate::support::scratch::{Scratch, records, values};
 
 const TOPIC: &str = "orders";

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use loggos_harness::wire::{Client, name};
+use loggos_harness::{Server, eventually, free_port, http_get, is_root, loggos, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::metadata_response::MetadataResponsePartition;
 use loggos_protocol::kafka::messages::*;
@@ -10,10 +12,8 @@ use tempfile::TempDir;
 
 use crate::support::disk_image::Image;
 use crate::support::faulty_disk::{Fault, FaultyDisk};
-use crate::support::process::{Server, eventually, free_port, http_get, is_root, loggos, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad, check};
 use crate::support::requests::written;
-use crate::support::wire::{Client, name};
 
 const PARTITIONS: i32 = 3;
 /// With this session a busy machine changes no ISR.

@@ -1,12 +1,12 @@
 //! A follower sends its fetch offset once, and again only when that has changed. A stale fetch from a broken
 //! connection can arrive after that.
 
+use loggos_harness::cluster::Cluster;
+use loggos_harness::eventually;
+use loggos_harness::wire::{Client, name};
 use loggos_protocol::kafka::messages::*;
 
-use crate::support::broker_cluster::Cluster;
-use crate::support::process::eventually;
-use crate::support::produce_load::ProduceLoad;
-use crate::support::wire::{Client, name};
+use crate::support::produce_load::{Plan, ProduceLoad};
 
 const TOPIC: &str = "quiet";
 const RECORDS: usize = 100;
@@ -51,7 +51,7 @@ fn late_question(known: &MetadataResponse, follower: i32, life: i64) -> FetchReq
 fn a_follower_is_in_sync_again_whatever_arrives_late_of_it() {
     let cluster = Cluster::combined(&["--set", "replica.lag.time.max.ms=1000"]);
     cluster.create(TOPIC, 1);
-    let storm = ProduceLoad::start(cluster.plan(TOPIC, 1));
+    let storm = ProduceLoad::start(Plan::on(&cluster, TOPIC, 1));
     storm.wait_for(RECORDS);
     storm.end();
     eventually("everybody has everything", || cluster.in_sync(TOPIC) == Some(3));

@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
+use loggos_harness::cluster::Cluster;
+use loggos_harness::{Server, binary, eventually, loggos, loggos_ok};
 use zookeeper_client::Client;
 
-use crate::support::broker_cluster::Cluster;
-use crate::support::cell::OPEN;
-use crate::support::process::{Server, eventually, loggos, loggos_ok};
 use crate::support::produce_load::{Plan, ProduceLoad, check, read_numbers};
+use crate::support::tree_client::OPEN;
 
 const PARTITIONS: i32 = 3;
 const RECORDS: usize = 300;
@@ -35,8 +35,8 @@ fn a_broker_that_was_away_gives_up_what_was_deleted_meanwhile() {
     let mut cluster = Cluster::combined(&[]);
     cluster.create("gone", PARTITIONS);
     cluster.create("again", PARTITIONS);
-    written(&cluster.plan("gone", PARTITIONS));
-    written(&cluster.plan("again", PARTITIONS));
+    written(&Plan::on(&cluster, "gone", PARTITIONS));
+    written(&Plan::on(&cluster, "again", PARTITIONS));
     cluster.brokers[0].kill();
     let first = cluster.first.as_ref().expect("it stays").bootstrap();
     delete("gone", &first);
@@ -71,7 +71,7 @@ fn a_broker_that_was_away_gives_up_what_was_deleted_meanwhile() {
         "--bootstrap",
         &cluster.bootstrap(),
     ]);
-    let plan = cluster.plan("again", PARTITIONS);
+    let plan = Plan::on(&cluster, "again", PARTITIONS);
     for partition in 0..PARTITIONS {
         assert!(read_numbers(&plan.bootstrap, "again", partition).is_empty(), "it begins empty");
     }
@@ -157,7 +157,7 @@ fn a_deletion_that_was_cut_short_is_seen_through() {
             // A broker that has just started may lose the coordinator again on a busy machine, when it is made already.
             made.status.success() || String::from_utf8_lossy(&made.stderr).contains("already exists")
         });
-        let mut deleting = std::process::Command::new(crate::support::process::binary())
+        let mut deleting = std::process::Command::new(binary())
             .args(["topic", "delete", &topic, "--bootstrap", &bootstrap])
             .stdout(std::process::Stdio::null())
             .stderr(std::process::Stdio::null())

@@ -1,12 +1,11 @@
 //! While the coordinator is away, `acks=all` goes on as long as the ISR follows its leader, and committed records stay readable.
 
+use loggos_harness::cluster::{Cluster, brokers};
+use loggos_harness::wire::Client;
+use loggos_harness::{Coordinator, eventually, loggos};
 use loggos_protocol::kafka::ErrorCode;
 
-use crate::support::broker_cluster::{Cluster, brokers};
-use crate::support::coordinator::Coordinator;
-use crate::support::process::{eventually, loggos};
 use crate::support::requests::{code, create_on, end, write, written};
-use crate::support::wire::Client;
 
 const TOPIC: &str = "flowing";
 
@@ -43,7 +42,7 @@ fn records_flow_without_a_coordinator_and_stay_readable_without_a_follower() {
         read.status.success() && String::from_utf8_lossy(&read.stdout).lines().count() == 3
     });
 
-    coordinator.run();
+    coordinator.restart();
     cluster.brokers[2].restart();
     eventually("all are in sync", || cluster.in_sync(TOPIC) == Some(3));
     eventually("writes resume", || {

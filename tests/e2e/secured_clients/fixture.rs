@@ -4,10 +4,9 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use loggos_client::Security;
+use loggos_harness::{Server, have, root};
 
 use super::token_endpoint::{CLIENT_SECRET, TokenEndpoint};
-use crate::support::paths::root;
-use crate::support::process::{Server, have};
 use crate::support::scratch::Scratch;
 
 const PASSWORD: &str = "app-password";

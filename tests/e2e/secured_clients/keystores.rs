@@ -2,10 +2,10 @@
 
 use std::time::SystemTime;
 
+use loggos_harness::have;
 use loggos_trust::keystore::{KeyPair, KeyStore, StoreError, TrustStore};
 
 use super::fixture::stores;
-use crate::support::process::have;
 use crate::support::scratch::Scratch;
 
 /// The passwords of the store and of the key.

@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use loggos_client::{Connection, Message, Producer, ProducerConfig};
+use loggos_harness::{DEADLINE, eventually, have};
 use loggos_protocol::kafka::messages::MetadataRequest;
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
@@ -11,7 +12,6 @@ use tokio::time::{Instant, sleep};
 
 use super::fixture::{Fixture, run_in, stores};
 use super::token_endpoint::{CLIENT_SECRET, TokenEndpoint};
-use crate::support::process::{DEADLINE, eventually, have};
 use crate::support::scratch::Scratch;
 
 #[test]

@@ -6,6 +6,8 @@ use std::time::Duration;
 use loggos_client::Security;
 use loggos_client::connection::Connection;
 use loggos_client::lock::{LockError, LockOptions, LockService, Mode};
+use loggos_harness::wire::name;
+use loggos_harness::{DEADLINE, eventually, have};
 use loggos_protocol::kafka::messages::{MetadataRequest, metadata_request::MetadataRequestTopic};
 use loggos_registry::RegistrySecurity;
 use loggos_trust::client::Sasl;
@@ -18,9 +20,7 @@ use tokio::time::{Instant, timeout};
 
 use super::fixture::{Fixture, run_in};
 use super::token_endpoint::TokenEndpoint;
-use crate::support::process::{DEADLINE, eventually, have};
 use crate::support::scratch::Scratch;
-use crate::support::wire::name;
 
 const TAIL: &str = "/api/topics/orders/records?format=tail";
 

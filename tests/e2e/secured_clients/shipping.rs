@@ -1,7 +1,8 @@
 //! The agent, the mirror and the load, each with one client config and the permissions that the guide names.
 
+use loggos_harness::{STEADY, Server, eventually};
+
 use super::fixture::Fixture;
-use crate::support::process::{STEADY, Server, eventually};
 use crate::support::scratch::{Scratch, records, values};
 
 #[test]
@@ -29,10 +30,10 @@ fn an_agent_keeps_its_records_until_it_is_let_in() {
     site.dir.write("app.log", "kept\n");
     site.dir.write("agent.toml", "client-config = 'wrong-password.conf'\ntopic = 'logs'");
     let agent = site.dir.start("agent app.log --http-listen 127.0.0.1:0 --config agent.toml");
-    eventually("it names the login", || agent.said().contains("SASL_AUTHENTICATION_FAILED"));
+    eventually("it names the login", || agent.log().contains("SASL_AUTHENTICATION_FAILED"));
     site.dir.write("wrong-password.conf", site.read("app.conf"));
-    eventually("it names the ACL", || agent.said().contains("TOPIC_AUTHORIZATION_FAILED"));
+    eventually("it names the ACL", || agent.log().contains("TOPIC_AUTHORIZATION_FAILED"));
     site.dir.ok("acl allow app write,create topic logs");
     let consumer = site.dir.start("consume logs --from beginning");
-    eventually("the line arrives", || consumer.said().contains("kept"));
+    eventually("the line arrives", || consumer.log().contains("kept"));
 }

@@ -1,10 +1,10 @@
 //! Kafka Streams and Kafka Connect, exactly once, with nothing but the files and ACLs of `loggos user create`.
 
+use loggos_harness::{free_port, loggos_ok};
 use serde_json::json;
 
 use super::fixture::Fixture;
 use crate::compaction::jvm::{Program, java, patiently};
-use crate::support::process::{free_port, loggos_ok};
 use crate::support::scratch::Scratch;
 
 /// Adds the words of `settings` to the file of the user `app`, and returns its path.

@@ -2,23 +2,16 @@
 
 use std::process::Command;
 
+use loggos_harness::{Java, have, peer_path};
+
 use super::fixture::{Fixture, run_in, script, stores};
 use super::token_endpoint::TokenEndpoint;
-use crate::support::paths::peers;
-use crate::support::process::have;
 use crate::support::scratch::Scratch;
 
 const OK: &str = ": ok";
 const PASSWORDS: [(&str, &str); 3] = [("app", OK), ("scram-256", OK), ("plain", OK)];
 /// How long a script may take beyond the time that it is told to produce for.
 const SCRIPT_DEADLINE_SECONDS: u64 = 300;
-const JVM: [&str; 5] = [
-    "java",
-    "-Xmx256m",
-    "-XX:TieredStopAtLevel=1",
-    "-XX:+UseSerialGC",
-    "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
-];
 
 /// A script that makes rounds.
 struct Client {
@@ -29,13 +22,14 @@ struct Client {
     seconds: u64,
 }
 
-/// Something that `tests/setup` fetches.
+/// The path of something that `tests/setup` fetches, as a word of a command.
 fn fetched(name: &str) -> Option<String> {
-    let path = peers().join(name);
-    if !path.exists() {
-        eprintln!("skipped: no {name} (tests/setup --interop fetches it)");
-    }
-    path.exists().then(|| path.display().to_string())
+    loggos_harness::fetched(name).map(|path| path.display().to_string())
+}
+
+/// A JVM with the jars in this directory of `target/peers`.
+fn jvm(jars: &str) -> Option<Java> {
+    Some(Java::with_jars(&loggos_harness::fetched(jars)?).heap("256m").lean().log_level("warn"))
 }
 
 impl Client {
@@ -53,8 +47,8 @@ impl Client {
 
     fn java(jars: &str, issuer: &TokenEndpoint) -> Option<Self> {
         let allowed = format!("-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={}", issuer.url);
-        let arguments = [allowed.as_str(), "-cp", &format!("{}/*", fetched(jars)?), &script("Round.java")];
-        Some(Self { extension: "properties", ..Self::new(&[&JVM[..], &arguments].concat()) })
+        let command = [jvm(jars)?.option(allowed).words(), vec![script("Round.java")]].concat();
+        Some(Self { command, extension: "properties", seconds: 0 })
     }
 
     /// Runs it with the file of each stem; its line must have the words.
@@ -70,9 +64,9 @@ impl Client {
         command.args(&self.command).args(cases.iter().map(|(file, _)| file));
         command
             .env("ROUND_SECONDS", self.seconds.to_string())
-            .env("NODE_PATH", peers().join("node/node_modules"));
+            .env("NODE_PATH", peer_path("node/node_modules"));
         let (_, said) = run_in(&site.dir, &mut command);
-        eprintln!("{said}\n{}", site.server.said());
+        eprintln!("{said}\n{}", site.server.log());
         for (file, words) in cases {
             assert!(
                 said.lines().any(|line| line.starts_with(&file) && line.contains(words)),
@@ -222,13 +216,13 @@ fn interop_clients_produce_across_sessions_of_ten_seconds() {
 #[test]
 #[ignore = "needs Kafka's tools: make interop"]
 fn apache_kafka_tools_manage_users_with_the_file_of_an_administrator() {
-    let Some(jars) = fetched("kafka-tools/lib") else { return };
+    let Some(java) = jvm("kafka-tools/lib") else { return };
     let site = with_passwords();
     site.dir.write("password", "p\"a\\s;s,=$ü #\\");
     site.dir.ok("user create me --admin --password-file password");
     let tool = |line: &str, words: &str| {
-        let mut command = Command::new(JVM[0]);
-        command.args(&JVM[1..]).args(["-cp", &format!("{jars}/*")]).args(line.split(' '));
+        let mut command = java.command();
+        command.args(line.split(' '));
         command.args(["--bootstrap-server", &site.server.bootstrap(), "--command-config", "me.properties"]);
         let (succeeded, said) = run_in(&site.dir, &mut command);
         assert!(succeeded && said.contains(words), "{line}: {said}");

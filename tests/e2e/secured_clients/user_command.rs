@@ -2,8 +2,9 @@
 
 use std::os::unix::fs::PermissionsExt;
 
+use loggos_harness::Server;
+
 use super::fixture::Fixture;
-use crate::support::process::Server;
 use crate::support::scratch::Scratch;
 
 #[test]

@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
+use loggos_harness::{DEADLINE, STEADY, Server, binary, eventually};
 use loggos_protocol::printable::is_control;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
@@ -10,7 +11,6 @@ use rdkafka::producer::{BaseProducer, Producer};
 use serde_json::{Value, json};
 
 use super::fixture::{Fixture, run_in};
-use crate::support::process::{DEADLINE, STEADY, Server, binary, eventually};
 use crate::support::scratch::Scratch;
 
 const ODD: &str = "x\nROW\r\x1b[35m\u{9b}\u{202e}x";
@@ -48,7 +48,7 @@ fn control_characters_reach_neither_the_tools_output_nor_the_log() {
     eventually("the record arrives", || matches!(consumer.poll(Duration::from_millis(100)), Some(Ok(_))));
     consumer.commit_consumer_state(CommitMode::Sync).unwrap();
     server.logs(&[ESCAPED]);
-    assert_is_text(&server.said());
+    assert_is_text(&server.log());
 
     for line in [
         "group list",

@@ -6,10 +6,10 @@ use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::net::{UnixDatagram, UnixListener};
 
+use loggos_harness::{DEADLINE, STEADY, Server, eventually, free_port, http_get, is_root};
 use serde_json::{Value, json};
 
 use crate::support::disk_image::Image;
-use crate::support::process::{DEADLINE, STEADY, Server, eventually, free_port, http_get, is_root};
 use crate::support::scratch::{Running, Scratch, records, values};
 
 const AGENT: &str = "agent --config agent.toml";
@@ -107,7 +107,7 @@ fn an_unreachable_broker_is_logged_once_shown_and_fails_once() {
     await_fault(&dir, "brokers", &address);
     configured(&address, "once-retry-ms = 0\n[metrics]").run(ONCE, 1, &[&address]);
     configured(&address, "[stdin]").run(ONCE, 1, &[&address]);
-    assert_eq!(agent.said().matches("WARN").count(), 1);
+    assert_eq!(agent.log().matches("WARN").count(), 1);
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn records_wait_for_a_topic_that_is_not_created() {
     dir.ok(&format!("topic create logs --bootstrap {}", server.bootstrap()));
     assert_eq!(header(&records(&server.bootstrap(), "logs", 1)[0], "offset"), "0");
     await_no_fault(&dir);
-    assert_eq!(agent.said().matches("does not exist").count(), 1);
+    assert_eq!(agent.log().matches("does not exist").count(), 1);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use loggos_harness::{DEADLINE, Server, binary, eventually, have, loggos_ok, skip};
 use rand::RngExt;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
@@ -17,7 +18,6 @@ use rdkafka::{Offset, TopicPartitionList};
 use tempfile::TempDir;
 
 use crate::support::agent::{Agent, shipped};
-use crate::support::process::{DEADLINE, Server, binary, eventually, have, loggos_ok};
 
 #[path = "../../../benches/src/text.rs"]
 mod text;
@@ -92,7 +92,7 @@ fn once_ships_files_and_stdin_and_goes_on_where_it_stopped() {
 #[test]
 fn a_real_rsyslog_forwards_to_the_agent() {
     if !Path::new("/usr/sbin/rsyslogd").exists() {
-        eprintln!("skipped: rsyslog isn't installed (make setup installs it)");
+        skip!("rsyslog isn't installed (make setup installs it)");
         return;
     }
     let dir = TempDir::with_prefix("loggos-agent-").expect("a directory");
@@ -162,7 +162,7 @@ const JOURNAL_REMOTE: &str = "/lib/systemd/systemd-journal-remote";
 #[test]
 fn a_journal_is_followed_from_its_file_and_goes_on_after_a_kill() {
     if !Path::new(JOURNAL_REMOTE).exists() || !have("journalctl") {
-        eprintln!("skipped: systemd-journal-remote isn't installed (make setup installs it)");
+        skip!("systemd-journal-remote isn't installed (make setup installs it)");
         return;
     }
     let dir = TempDir::with_prefix("loggos-agent-").expect("a directory");

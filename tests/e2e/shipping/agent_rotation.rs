@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use loggos_harness::{DEADLINE, Server, eventually, have, loggos_ok};
 use rand::RngExt;
 use tempfile::TempDir;
 
 use crate::support::agent::{Agent, shipped};
-use crate::support::process::{DEADLINE, Server, eventually, have, loggos_ok};
 
 /// Numbered lines into a file, for as long as it's wanted, reopening the file when it has another inode.
 struct Writer {

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
+use loggos_harness::{STEADY, Server, binary, have, loggos_ok};
 use rand::RngExt;
 use tempfile::TempDir;
 
 use crate::support::agent::Agent;
-use crate::support::process::{STEADY, Server, binary, have, loggos_ok};
 
 const TICK: Duration = Duration::from_millis(100);
 /// Rotated files that are kept of each log: far more than can be made while the agent is down.

@@ -8,6 +8,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use base64::Engine;
+use loggos_harness::{
+    DEADLINE, Process, Server, binary, child_log, eventually, free_port, loggos, loggos_ok,
+};
 use rand::RngExt;
 use rdkafka::config::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
@@ -16,7 +19,6 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::support::load::{has_module, python, visible};
-use crate::support::process::{DEADLINE, Server, binary, child_log, loggos, loggos_ok};
 
 const PARTITIONS: i32 = 3;
 
@@ -227,9 +229,9 @@ fn a_follower_cuts_by_time_and_commits_when_it_is_stopped() {
     let (to, root) = (dir.path().display().to_string(), dir.path().join("live"));
     let more = ["--max-seconds", "1", "--follow", "--bootstrap", &bootstrap];
     let mut run = spawn(&[&["live", "--to", &to, "--format", "jsonl"], &more[..]].concat());
-    crate::support::process::eventually("the first files", || loaded(&root).len() == 300);
+    eventually("the first files", || loaded(&root).len() == 300);
     expected.extend(fill(&bootstrap, "live", 300..600));
-    crate::support::process::eventually("more files", || loaded(&root).len() == 600);
+    eventually("more files", || loaded(&root).len() == 600);
     rustix::process::kill_process(rustix::process::Pid::from_child(&run), rustix::process::Signal::TERM)
         .expect("a signal to our own child");
     assert!(run.wait().expect("it ends").success());
@@ -275,7 +277,7 @@ fn parquet_is_read_back_by_pyarrow_and_duckdb() {
     });
     let list = dir.path().join("expected.json");
     fs::write(&list, all.collect::<Value>().to_string()).expect("writable");
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/interop/python/load_read_back.py");
+    let script = loggos_harness::root().join("tests/interop/python/load_read_back.py");
     let output = Command::new(python()).arg(script).arg(&root).arg(&list).output().expect("it runs");
     let said =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
@@ -304,7 +306,7 @@ fn runs_in_a_group_share_the_work_and_finish_that_of_one_that_is_killed() {
         &bootstrap,
     ];
     let mut runs: Vec<Child> = (0..3).map(|_| spawn(&arguments)).collect();
-    crate::support::process::eventually("they have begun", || !loaded(&root).is_empty());
+    eventually("they have begun", || !loaded(&root).is_empty());
     kill(runs.remove(1));
     for mut run in runs {
         // Each of them ends when all is loaded, whoever did it.
@@ -315,29 +317,22 @@ fn runs_in_a_group_share_the_work_and_finish_that_of_one_that_is_killed() {
     let follow = [&arguments[..], &["--follow", "--max-seconds", "1"]].concat();
     let first = spawn(&follow);
     expected.extend(fill(&bootstrap, "shared", 60_000..63_000));
-    crate::support::process::eventually("one follows", || loaded(&root).len() == expected.len());
+    eventually("one follows", || loaded(&root).len() == expected.len());
     let second = spawn(&follow);
     std::thread::sleep(Duration::from_millis(1_500));
     expected.extend(fill(&bootstrap, "shared", 63_000..66_000));
-    crate::support::process::eventually("two follow", || loaded(&root).len() == expected.len());
+    eventually("two follow", || loaded(&root).len() == expected.len());
     kill(first);
     expected.extend(fill(&bootstrap, "shared", 66_000..69_000));
-    crate::support::process::eventually("the other follows", || loaded(&root).len() == expected.len());
+    eventually("the other follows", || loaded(&root).len() == expected.len());
     kill(second);
     same(&loaded(&root), &expected);
 }
 
 /// moto's server in a process of its own, and an empty bucket in it.
 struct ObjectStore {
-    child: Child,
+    _process: Process,
     address: String,
-}
-
-impl Drop for ObjectStore {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 const FETCH: &str = "
@@ -359,18 +354,16 @@ impl ObjectStore {
         if !has_module("moto.server") {
             return None;
         }
-        let port = crate::support::process::free_port();
-        let child = Command::new(python())
-            .args(["-m", "moto.server", "-H", "127.0.0.1", "-p", &port.to_string()])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("it starts");
-        let store = Self { child, address: format!("127.0.0.1:{port}") };
-        crate::support::process::eventually("the store is up", || {
-            std::net::TcpStream::connect(&store.address).is_ok()
-        });
+        let port = free_port();
+        let process = Process::start(
+            Command::new(python())
+                .args(["-m", "moto.server", "-H", "127.0.0.1", "-p", &port.to_string()])
+                .stdin(Stdio::null())
+                .stdout(Stdio::null())
+                .stderr(Stdio::null()),
+        );
+        let store = Self { _process: process, address: format!("127.0.0.1:{port}") };
+        eventually("the store is up", || std::net::TcpStream::connect(&store.address).is_ok());
         store.script("new");
         Some(store)
     }

@@ -4,12 +4,12 @@ use std::fs;
 use std::process::Command;
 
 use loggos_client::{ClusterConfig, Message, Producer, ProducerConfig};
+use loggos_harness::{STEADY, Server, eventually};
 use loggos_protocol::ids::Timestamp;
 use parquet::file::reader::{FileReader, SerializedFileReader};
 use rustix::process::Signal;
 
 use crate::support::load::{has_module, python, visible};
-use crate::support::process::{STEADY, Server, eventually};
 use crate::support::scratch::Scratch;
 
 const DAY_MS: i64 = 86_400_000;

@@ -2,23 +2,22 @@
 //! their offsets; no loops; Apache Kafka on either side (`make interop`).
 
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use loggos_harness::kafka::Kafka;
+use loggos_harness::{
+    DEADLINE, Process, Server, binary, child_log, eventually, free_port, http_get, loggos, loggos_ok,
+};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{Offset, TopicPartitionList};
 
-use crate::support::apache_kafka::Kafka;
-use crate::support::process::{
-    DEADLINE, Server, binary, child_log, eventually, free_port, loggos, loggos_ok,
-};
-
 /// A running mirror, ended with its test.
 struct Mirror {
-    child: Child,
+    child: Process,
     arguments: Vec<String>,
 }
 
@@ -29,24 +28,16 @@ impl Mirror {
     }
 
     fn kill_and_restart(&mut self) {
-        self.child.kill().expect("a killable child");
-        self.child.wait().expect("a killed child ends");
+        self.child.kill();
         self.child = spawn(&self.arguments);
     }
 }
 
-impl Drop for Mirror {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn spawn(arguments: &[String]) -> Child {
+fn spawn(arguments: &[String]) -> Process {
     let mut command = Command::new(binary());
     command.arg("mirror").args(arguments).stdin(Stdio::null());
     command.stderr(child_log());
-    command.spawn().expect("the mirror starts")
+    Process::start(&mut command)
 }
 
 fn produce(bootstrap: &str, topic: &str, partitions: i32, numbers: std::ops::Range<u32>) {
@@ -115,9 +106,7 @@ fn commit(bootstrap: &str, group: &str, topic: &str, partition: i32, offset: i64
         .expect("a consumer");
     let mut offsets = TopicPartitionList::new();
     offsets.add_partition_offset(topic, partition, Offset::Offset(offset)).expect("an offset");
-    crate::support::process::eventually("it is committed", || {
-        consumer.commit(&offsets, CommitMode::Sync).is_ok()
-    });
+    eventually("it is committed", || consumer.commit(&offsets, CommitMode::Sync).is_ok());
 }
 
 fn committed(bootstrap: &str, group: &str, topic: &str, partition: i32) -> Option<i64> {
@@ -266,7 +255,7 @@ fn apache_kafka_is_mirrored_to_loggos_and_back() {
 
 /// How many partitions a mirror copies now, as its status says.
 fn share_of(address: std::net::SocketAddr) -> usize {
-    let (_, body) = crate::support::process::http_get(address, "/status");
+    let (_, body) = http_get(address, "/status");
     let status: serde_json::Value = serde_json::from_str(&body).unwrap_or_default();
     status["source"].as_object().map_or(0, serde_json::Map::len)
 }
@@ -293,8 +282,7 @@ fn mirrors_in_a_group_share_the_partitions_and_take_over_from_one_that_is_killed
     eventually("two share", || share_of(ports[0]) == 3 && share_of(ports[1]) == 3);
     produce(&from, "orders", 6, 20_000..40_000);
     // One that is killed says nothing: the group finds out.
-    second.child.kill().expect("a killable child");
-    second.child.wait().expect("a killed child ends");
+    second.child.kill();
     produce(&from, "orders", 6, 40_000..50_000);
     eventually("one has all again", || share_of(ports[0]) == 6);
     // One that is told to stop leaves, and what comes next has no gap either.

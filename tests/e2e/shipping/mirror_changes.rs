@@ -1,10 +1,10 @@
 //! `loggos mirror` while topics grow, lose records, or are deleted and created again.
 
 use loggos_client::{Admin, Cluster, ClusterConfig};
+use loggos_harness::{STEADY, Server, eventually, free_port, http_get};
 use loggos_protocol::ids::{Offset, PartitionId, TopicPartition};
 use rustix::process::Signal;
 
-use crate::support::process::{STEADY, Server, eventually, free_port, http_get};
 use crate::support::scratch::{Scratch, records, values};
 
 fn recreate(dir: &Scratch, topic: &str, lines: &str) {
@@ -36,7 +36,7 @@ fn a_recreated_topic_is_paused_while_the_others_go_on() {
     assert_eq!(values(&records(&to, "orders", 2)), ["old", "same"]);
     dir.ok(&format!("topic delete orders --bootstrap {to}"));
     assert_eq!(values(&records(&to, "orders", 3)), ["new", "same", "more"]);
-    assert_eq!(mirror.said().matches("created again").count(), 1);
+    assert_eq!(mirror.log().matches("created again").count(), 1);
 }
 
 #[test]

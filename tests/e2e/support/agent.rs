@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use crate::support::process::{child_log, eventually, http_get, loggos_ok, wrapped};
+use loggos_harness::{Process, child_log, eventually, http_get, loggos_ok, wrapped};
 
 /// A running agent.
 pub struct Agent {
-    child: Option<Child>,
+    process: Option<Process>,
     config: PathBuf,
     state: PathBuf,
     wrapper: Vec<String>,
@@ -38,7 +38,7 @@ impl Agent {
             state.display()
         );
         fs::write(&config, text).expect("a writable file");
-        Self { child: None, config, state, wrapper: wrapper.iter().map(ToString::to_string).collect() }
+        Self { process: None, config, state, wrapper: wrapper.iter().map(ToString::to_string).collect() }
     }
 
     pub fn command(&self) -> Command {
@@ -51,21 +51,16 @@ impl Agent {
         let _ = fs::remove_file(self.state.join("addresses.json"));
         let mut command = self.command();
         command.stderr(child_log());
-        self.child = Some(command.spawn().expect("the agent starts"));
+        self.process = Some(Process::start(&mut command));
         eventually("the agent is up", || self.state.join("addresses.json").exists());
     }
 
     pub fn kill(&mut self) {
-        let mut child = self.child.take().expect("a running agent");
-        child.kill().expect("a killable child");
-        child.wait().expect("a killed child ends");
+        self.process.take().expect("a running agent").kill();
     }
 
     pub fn stop(&mut self) {
-        let mut child = self.child.take().expect("a running agent");
-        let pid = rustix::process::Pid::from_child(&child);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("a signal to our own child");
-        assert!(child.wait().expect("it ends").success());
+        assert!(self.process.take().expect("a running agent").stop().success());
     }
 
     pub fn addresses(&self) -> Addresses {
@@ -78,15 +73,6 @@ impl Agent {
         assert_eq!(code, 200);
         let fields: BTreeMap<String, serde_json::Value> = serde_json::from_str(&body).expect("JSON");
         fields.into_iter().filter_map(|(name, value)| Some((name, value.as_u64()?))).collect()
-    }
-}
-
-impl Drop for Agent {
-    fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
     }
 }
 

@@ -10,6 +10,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use loggos_client::{ClusterConfig, Message as OwnMessage, Producer as OwnProducer, ProducerConfig};
+use loggos_harness::eventually;
 use loggos_protocol::ids::{PartitionId, TopicName};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -21,7 +22,6 @@ use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, Prod
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
 use crate::support::client_log::ClientLog;
-use crate::support::process::eventually;
 use crate::support::produce_load::watermarks;
 
 /// Pause between two records of one producer.

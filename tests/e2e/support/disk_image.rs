@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use loggos_harness::skip;
 use tempfile::TempDir;
 
 use crate::support::produce_load::read_numbers;
@@ -31,7 +32,7 @@ impl Image {
         std::fs::create_dir(&mount).expect("a mount point");
         let mounted = Command::new("mount").args(["-o", "loop"]).arg(&file).arg(&mount).status();
         if !mounted.is_ok_and(|status| status.success()) {
-            eprintln!("skipped: this machine mounts no loop devices");
+            skip!("this machine mounts no loop devices");
             return None;
         }
         Some(Self { file, mount, _dir: dir })

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::support::process::Server;
+use loggos_harness::Server;
 
 /// A checkpoint, as far as it is looked at; docs/reference/formats.md has all of it.
 #[derive(serde::Deserialize)]

@@ -6,10 +6,9 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use loggos_harness::{Addresses, Server};
 use rustix::io::Errno;
 use tempfile::TempDir;
-
-use crate::support::process::{Addresses, Server};
 
 /// What is wrong with a disk.
 #[derive(Clone, Copy, Debug)]

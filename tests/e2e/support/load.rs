@@ -4,6 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use loggos_harness::{peer_path, skip};
+
 /// Visible files, those that a pattern like `*.jsonl` finds.
 pub fn visible(root: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
@@ -19,9 +21,7 @@ pub fn visible(root: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 pub fn python() -> PathBuf {
-    let target = std::env::var_os("CARGO_TARGET_DIR")
-        .map_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("target"), PathBuf::from);
-    target.join("peers/python/bin/python")
+    peer_path("python/bin/python")
 }
 
 pub fn has_module(module: &str) -> bool {
@@ -30,7 +30,7 @@ pub fn has_module(module: &str) -> bool {
         .output()
         .is_ok_and(|output| output.status.success());
     if !found {
-        eprintln!("skipped: no {module} for Python (make setup fetches it)");
+        skip!("no {module} for Python (make setup fetches it)");
     }
     found
 }

@@ -12,13 +12,12 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use loggos_harness::wire::{Client, name};
+use loggos_harness::{Server, eventually};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{
     DescribeClusterRequest, DescribeLogDirsRequest, MetadataRequest, MetadataResponse, metadata_request,
 };
-
-use crate::support::process::{Server, eventually};
-use crate::support::wire::{Client, name};
 
 /// Between two questions to one broker.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -3,7 +3,7 @@
 
 use std::process::{Command, Stdio};
 
-use crate::support::process::have;
+use loggos_harness::{have, is_root, skip};
 
 /// The ports of the coordinator: its clients, its peers' frames, and their bulk.
 const COORDINATOR: &str = "2181,2888,3888";
@@ -51,11 +51,7 @@ fn run(program: &str, arguments: &str) -> bool {
 impl Network {
     /// Makes `count` hosts, if this machine lets us; `number` tells the networks of this process apart.
     pub fn make(number: u8, count: usize) -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: needs root, to make network namespaces");
-            return None;
-        }
-        if !have("ip") || !have("iptables") {
+        if !is_root() || !have("ip") || !have("iptables") {
             return None;
         }
         let id = std::process::id();
@@ -88,7 +84,7 @@ impl Network {
         }
         let filters = made && network.filter(0, "-L");
         if !filters {
-            eprintln!("skipped: this machine makes no network namespaces with packet filters");
+            skip!("this machine makes no network namespaces with packet filters");
             return None;
         }
         Some(network)

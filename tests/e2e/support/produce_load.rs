@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use loggos_harness::DEADLINE;
+use loggos_harness::cluster::Cluster;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
-
-use crate::support::process::DEADLINE;
 
 /// How many records may be on their way at once: enough to keep the broker busy, few enough to end soon.
 const OUTSTANDING_LIMIT: usize = 2_000;
@@ -27,6 +27,14 @@ pub struct Plan {
     pub partitions: i32,
     pub idempotent: bool,
     pub record_bytes: usize,
+}
+
+impl Plan {
+    /// An idempotent load of small records on a topic of this cluster.
+    pub fn on(cluster: &Cluster, topic: &str, partitions: i32) -> Self {
+        let (bootstrap, topic) = (cluster.bootstrap(), topic.to_owned());
+        Self { bootstrap, topic, partitions, idempotent: true, record_bytes: 150 }
+    }
 }
 
 /// Numbers acknowledged, by partition, in the order of acknowledgement.

@@ -1,18 +1,17 @@
 //! Single requests that create a topic, produce, and read an end offset.
 
+use loggos_harness::wire::{Client, batch, name};
+use loggos_harness::{Server, eventually};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
-
-use crate::support::process::{Server, eventually};
-use crate::support::wire::{Client, batch, name};
 
 /// A topic of one partition on these brokers, the first of them to lead.
 pub fn create_on(server: &Server, topic: &str, brokers: &[i32], min_in_sync: &str) {
     let replicas = create_topics_request::CreatableReplicaAssignment::default()
         .with_broker_ids(brokers.iter().copied().map(BrokerId).collect());
     let config = create_topics_request::CreatableTopicConfig::default()
-        .with_name(crate::support::wire::text("min.insync.replicas"))
-        .with_value(Some(crate::support::wire::text(min_in_sync)));
+        .with_name(loggos_harness::wire::text("min.insync.replicas"))
+        .with_value(Some(loggos_harness::wire::text(min_in_sync)));
     let wanted = create_topics_request::CreatableTopic::default()
         .with_name(name(topic))
         .with_num_partitions(-1)

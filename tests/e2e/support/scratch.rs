@@ -2,19 +2,18 @@
 
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
+use loggos_harness::{Process, binary, eventually, loggos};
 use serde_json::Value;
 use tempfile::{NamedTempFile, TempDir};
-
-use crate::support::process::{binary, eventually, loggos};
 
 /// The working directory of the commands that it starts. Programs in it come first in their `PATH`.
 pub struct Scratch(TempDir);
 
 /// A command in the background; it ends with its test.
 pub struct Running {
-    child: Child,
+    process: Process,
     log: NamedTempFile,
 }
 
@@ -49,16 +48,14 @@ impl Scratch {
     fn spawn(&self, command: &mut Command, line: &str, stderr: Option<File>) -> Running {
         let log = NamedTempFile::new().expect("a file");
         let output = || log.as_file().try_clone().expect("a descriptor");
-        let child = command
+        command
             .args(line.split_whitespace())
             .current_dir(self.0.path())
             .env("PATH", format!("{}:{}", self.0.path().display(), std::env::var("PATH").unwrap_or_default()))
             .stdin(Stdio::null())
             .stdout(output())
-            .stderr(stderr.unwrap_or_else(output))
-            .spawn()
-            .expect("the binary starts");
-        Running { child, log }
+            .stderr(stderr.unwrap_or_else(output));
+        Running { process: Process::start(command), log }
     }
 
     /// Runs a command that must end with `code` and say each of `words`.
@@ -82,32 +79,30 @@ impl Scratch {
 }
 
 impl Running {
-    pub fn said(&self) -> String {
+    pub fn log(&self) -> String {
         fs::read_to_string(self.log.path()).expect("text")
     }
 
     pub fn signal(&self, signal: rustix::process::Signal) {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, signal).expect("a signal to our own child");
+        self.process.signal(signal);
     }
 
     /// Waits for the end, which must come with `code` and each of `words`.
     #[track_caller]
     pub fn ends(mut self, code: i32, words: &[&str]) {
-        eventually("the command ends", || self.child.try_wait().expect("our child").is_some());
-        assert_eq!(self.child.wait().expect("it has ended").code(), Some(code));
+        eventually("the command ends", || self.process.exit_status().is_some());
+        assert_eq!(self.process.wait().expect("it has ended").code(), Some(code));
         for word in words {
-            assert!(self.said().contains(word), "it didn't say {word:?}");
+            assert!(self.log().contains(word), "it didn't say {word:?}");
         }
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.process.kill();
         if std::thread::panicking() {
-            eprintln!("{}", self.said());
+            eprintln!("{}", self.log());
         }
     }
 }

@@ -4,9 +4,8 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
+use loggos_harness::{Server, binary, loggos, loggos_ok};
 use tempfile::TempDir;
-
-use crate::support::process::{Server, binary, loggos, loggos_ok};
 
 fn refusal(arguments: &[&str]) -> String {
     let output = loggos(arguments);

@@ -3,11 +3,11 @@
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
+use loggos_harness::wire::Client;
+use loggos_harness::{Server, binary, free_port, loggos, loggos_ok};
 use serde_json::Value;
 
-use crate::support::process::{Server, binary, free_port, loggos, loggos_ok};
 use crate::support::scratch::Scratch;
-use crate::support::wire::Client;
 
 /// The exit code, and each check that failed.
 fn doctor(server: &Server) -> (Option<i32>, Vec<String>) {

@@ -2,39 +2,36 @@
 //! directories, as its administrators use them. `make interop` fetches them and runs this.
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::Path;
+use std::process::Stdio;
 
-use crate::support::broker_cluster::Cluster;
-use crate::support::process::{eventually, have};
-use crate::support::produce_load::{ProduceLoad, check};
+use loggos_harness::cluster::Cluster;
+use loggos_harness::{Java, eventually, have, loggos_ok};
+
+use crate::support::produce_load::{Plan, ProduceLoad, check};
 
 const RECORDS_BETWEEN: usize = 300;
 
-/// A folder with the tools' jars.
-fn jars() -> Option<PathBuf> {
-    let target = std::env::var_os("CARGO_TARGET_DIR")
-        .map_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("target"), PathBuf::from);
-    let jars =
-        std::env::var_os("LOGGOS_KAFKA_TOOLS").map_or(target.join("peers/kafka-tools/lib"), PathBuf::from);
-    if !jars.is_dir() {
-        eprintln!("skipped: Kafka's tools aren't there (tests/setup --interop fetches them)");
-        return None;
-    }
-    have("java").then_some(jars)
+/// A JVM with the tools' jars.
+fn java() -> Option<Java> {
+    let java = match std::env::var_os("LOGGOS_KAFKA_TOOLS") {
+        Some(jars) => have("java").then(|| Java::with_jars(jars.as_ref())),
+        None => Java::fetched("kafka-tools"),
+    };
+    Some(java?.heap("200m").quick_compiler())
 }
 
 struct Tools {
-    jars: PathBuf,
+    java: Java,
     bootstrap: String,
 }
 
 impl Tools {
     /// Runs a tool to its end; what it printed.
     fn run(&self, main: &str, arguments: &[&str]) -> String {
-        let output = Command::new("java")
-            .args(["-Xmx200m", "-XX:TieredStopAtLevel=1", "-cp"])
-            .arg(format!("{}/*", self.jars.display()))
+        let output = self
+            .java
+            .command()
             .args([main, "--bootstrap-server", &self.bootstrap])
             .args(arguments)
             .stdin(Stdio::null())
@@ -48,9 +45,9 @@ impl Tools {
 
     /// Reads every replica of a topic beside the others, until they are found to be equal; the tool itself never ends.
     fn compare_replicas(&self, topic: &str, report: &Path) {
-        let mut tool = Command::new("java")
-            .args(["-Xmx200m", "-XX:TieredStopAtLevel=1", "-cp"])
-            .arg(format!("{}/*", self.jars.display()))
+        let mut tool = self
+            .java
+            .command()
             .args([COMPARE, "--broker-list", &self.bootstrap, "--topics-include", topic])
             .args(["--time", "-2", "--report-interval-ms", "1000"])
             .stdin(Stdio::null())
@@ -75,9 +72,9 @@ const LOG_DIRS: &str = "org.apache.kafka.tools.LogDirsCommand";
 #[test]
 #[ignore = "long, and needs Apache Kafka's jars: make interop"]
 fn apache_kafka_tools_administer_our_brokers() {
-    let Some(jars) = jars() else { return };
+    let Some(java) = java() else { return };
     let cluster = Cluster::combined(&[]);
-    let tools = Tools { jars, bootstrap: cluster.bootstrap() };
+    let tools = Tools { java, bootstrap: cluster.bootstrap() };
     let dir = tempfile::TempDir::with_prefix("loggos-tools-").expect("a temporary directory");
     let file = |name: &str, text: &str| {
         let path = dir.path().join(name);
@@ -91,7 +88,7 @@ fn apache_kafka_tools_administer_our_brokers() {
         described.contains("PartitionCount: 3") && described.contains("retention.ms=86400000"),
         "{described}"
     );
-    let plan = cluster.plan("tools", 3);
+    let plan = Plan::on(&cluster, "tools", 3);
     let storm = ProduceLoad::start(plan.clone());
     storm.wait_for(RECORDS_BETWEEN);
 
@@ -105,7 +102,7 @@ fn apache_kafka_tools_administer_our_brokers() {
 
     let ids: Vec<String> = {
         let first = cluster.first.as_ref().expect("it's there").bootstrap();
-        let listed = crate::support::process::loggos_ok(&["broker", "list", "--bootstrap", &first]);
+        let listed = loggos_ok(&["broker", "list", "--bootstrap", &first]);
         listed.lines().skip(1).filter_map(|line| line.split_whitespace().next().map(str::to_owned)).collect()
     };
     let topics = file("topics.json", r#"{"topics":[{"topic":"tools"}],"version":1}"#);

@@ -2,6 +2,8 @@
 
 use std::process::{Command, Stdio};
 
+use loggos_harness::wire::{Client, text};
+use loggos_harness::{Server, eventually, fetched, http_get, loggos_ok, root};
 use loggos_protocol::kafka::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
@@ -10,10 +12,7 @@ use loggos_protocol::kafka::{ApiKey, ErrorCode};
 use rdkafka::ClientConfig;
 use rdkafka::producer::BaseProducer;
 
-use crate::support::paths::{peers, root};
-use crate::support::process::{Server, eventually, http_get, loggos_ok};
 use crate::support::scratch::Scratch;
-use crate::support::wire::{Client, text};
 
 const CLIENT_METRICS: i8 = 16;
 
@@ -34,10 +33,7 @@ fn subscribe(client: &mut Client, configs: &[(&str, &str)]) -> ErrorCode {
 
 #[test]
 fn promtool_accepts_the_metrics_and_the_alerts() {
-    let promtool = peers().join("prometheus/usr/bin/promtool");
-    if !promtool.exists() {
-        return eprintln!("skipped: promtool is missing (make setup fetches it)");
-    }
+    let Some(promtool) = fetched("prometheus/usr/bin/promtool") else { return };
     let run = |arguments: &[&str], input: Stdio| {
         let output = Command::new(&promtool)
             .args(arguments)

@@ -3,11 +3,10 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Command, Stdio};
 
-use tempfile::TempDir;
-
-use crate::support::process::{
+use loggos_harness::{
     DEADLINE, Server, binary, eventually, free_port, have, http, http_get, is_root, loggos, loggos_ok,
 };
+use tempfile::TempDir;
 
 #[test]
 fn health_readiness_and_metrics_are_served() {
@@ -75,7 +74,7 @@ fn a_log_in_a_file_has_no_colours_and_is_json_if_wanted() {
         let mut server = Server::start(extra);
         server.stop();
         server.logs(&["stopped cleanly"]);
-        let said = server.said();
+        let said = server.log();
         assert!(!said.contains('\u{1b}') && said.contains("stopped cleanly"), "{said}");
         let all = said.lines().all(|line| serde_json::from_str::<serde_json::Value>(line).is_ok());
         assert_eq!(all, is_json, "{said}");
@@ -152,8 +151,8 @@ fn a_lost_broker_hides_only_what_it_alone_had() {
     });
     let (status, ready) = http_get(http, "/readyz");
     assert!(status == 200 && ready.contains("2 partitions have no leader"), "{ready}");
-    eventually("it is said", || first.said().contains("2 partitions have no leader"));
-    assert!(!first.said().contains("leaders elected partitions=2"), "{}", first.said());
+    eventually("it is said", || first.log().contains("2 partitions have no leader"));
+    assert!(!first.log().contains("leaders elected partitions=2"), "{}", first.log());
 
     let described = loggos_ok(&["topic", "describe", "pay", "--bootstrap", &here]);
     let rows: Vec<&str> =

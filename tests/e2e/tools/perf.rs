@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::support::process::{binary, loggos};
+use loggos_harness::{binary, loggos};
 
 #[test]
 fn it_names_the_bound_and_leaves_nothing_behind() {

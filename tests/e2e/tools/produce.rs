@@ -1,8 +1,8 @@
 //! `loggos produce` with input that isn't short lines of UTF-8, and how it collects acknowledgements.
 
 use loggos_client::{Message, Producer, ProducerConfig};
+use loggos_harness::{STEADY, Server};
 
-use crate::support::process::{STEADY, Server};
 use crate::support::scratch::{Scratch, records, values};
 
 #[test]

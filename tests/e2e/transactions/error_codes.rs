@@ -1,13 +1,13 @@
 //! Requests in a wrong state, epoch or version get Kafka's codes, and a retry gets the first answer.
 
+use loggos_harness::wire::Client;
+use loggos_harness::{eventually, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::transaction::Producer;
 
 use super::raw::{
     ABORT, COMMIT, OK, RawProducer, TOPIC, abandon, aborted_below, edit_record, init_request, server,
 };
-use crate::support::process::{eventually, loggos_ok};
-use crate::support::wire::Client;
 
 const FENCED: ErrorCode = ErrorCode::PRODUCER_FENCED;
 const WRONG_STATE: ErrorCode = ErrorCode::INVALID_TXN_STATE;

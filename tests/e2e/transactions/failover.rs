@@ -1,5 +1,9 @@
 //! Another broker finishes the transactions of a lost coordinator.
 
+use loggos_harness::cluster::brokers;
+use loggos_harness::wire::{Client, name, text};
+use loggos_harness::zookeeper::ZooKeeper;
+use loggos_harness::{Coordinator, DEADLINE, Server, eventually};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::metadata_request::MetadataRequestTopic;
 use loggos_protocol::kafka::messages::{ApiVersionsRequest, FindCoordinatorRequest, MetadataRequest};
@@ -8,11 +12,6 @@ use loggos_protocol::registry::transaction::Producer;
 use loggos_registry::Registry;
 
 use super::raw::{COMMIT, OK, RawProducer, TOPIC, aborted_below, edit_record, init_request, offset};
-use crate::support::broker_cluster::brokers;
-use crate::support::coordinator::Coordinator;
-use crate::support::process::{DEADLINE, Server, eventually};
-use crate::support::wire::{Client, name, text};
-use crate::support::zookeeper::ZooKeeper;
 
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;

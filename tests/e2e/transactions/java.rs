@@ -3,27 +3,14 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 
+use loggos_harness::{Java, root};
+
 use super::raw::{RawProducer, TOPIC, aborted_below, server};
 use super::tools::plant_hanging;
-use crate::support::paths::{peers, root};
-use crate::support::process::have;
 
 /// A JVM with the jars that `tests/setup` has put into this folder.
 fn java(folder: &str) -> Option<Command> {
-    let jars = peers().join(folder).join("lib");
-    if !jars.is_dir() {
-        eprintln!("skipped: no jars in {} (tests/setup --interop fetches them)", jars.display());
-        return None;
-    }
-    let mut command = Command::new("java");
-    command.args([
-        "-Xmx200m",
-        "-XX:TieredStopAtLevel=1",
-        "-XX:+UseSerialGC",
-        "-Dorg.slf4j.simpleLogger.defaultLogLevel=off",
-    ]);
-    command.arg("-cp").arg(format!("{0}/*:{0}/../build/classes", jars.display()));
-    have("java").then_some(command)
+    Some(Java::fetched(folder)?.heap("200m").lean().log_level("off").command())
 }
 
 /// Starts `Transactions.java` on the client in this folder.

@@ -1,11 +1,11 @@
 //! Offsets that are committed in a transaction.
 
+use loggos_harness::wire::{Client, name, text};
+use loggos_harness::{eventually, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::*;
 
 use super::raw::{ABORT, COMMIT, OK, RawProducer, TOPIC, abandon, offset, server};
-use crate::support::process::{eventually, loggos_ok};
-use crate::support::wire::{Client, name, text};
 
 const UNSTABLE: Result<i64, ErrorCode> = Err(ErrorCode::UNSTABLE_OFFSET_COMMIT);
 

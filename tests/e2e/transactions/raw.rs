@@ -1,14 +1,14 @@
 //! A transactional producer that sends single requests, and what consumers see of its work.
 
+use loggos_harness::wire::{Client, name, text};
+use loggos_harness::{STEADY, Server, eventually, loggos_ok};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, BatchProducer, RecordView};
 use loggos_protocol::ids::Sequence;
 use loggos_protocol::kafka::messages::*;
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
 use loggos_protocol::registry::transaction::Producer;
 
-use crate::support::process::{STEADY, Server, eventually, loggos_ok};
 use crate::support::requests;
-use crate::support::wire::{Client, name, text};
 
 /// The topic of all these tests, with two partitions.
 pub const TOPIC: &str = "shared";

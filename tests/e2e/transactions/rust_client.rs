@@ -12,12 +12,11 @@ use loggos_client::{
     PartitionId, Pipeline, Received, Subscription, TopicPartition, TransactionError, TransactionalConfig,
     TransactionalConsumer, TransactionalProducer,
 };
+use loggos_harness::kafka::Kafka;
+use loggos_harness::{DEADLINE, STEADY, Server, loggos_ok};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-
-use crate::support::apache_kafka::Kafka;
-use crate::support::process::{DEADLINE, STEADY, Server, loggos_ok};
 
 const POLL: Duration = Duration::from_millis(20);
 const PARTITIONS: i32 = 2;

@@ -1,12 +1,12 @@
 //! ListTransactions' filters, and `loggos transaction`.
 
+use loggos_harness::wire::text;
+use loggos_harness::{Server, loggos, loggos_ok};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::ListTransactionsRequest;
 use serde_json::{Value, json};
 
 use super::raw::{COMMIT, OK, RawProducer, TOPIC, aborted_below, edit_record, server};
-use crate::support::process::{Server, loggos, loggos_ok};
-use crate::support::wire::text;
 
 /// Leaves a transaction open in partition 0 that its coordinator doesn't know.
 pub fn plant_hanging(server: &Server) {

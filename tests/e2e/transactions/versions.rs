@@ -1,10 +1,10 @@
 //! The coordinator's part of the sweep over all advertised versions.
 
+use loggos_harness::wire::Client;
+use loggos_harness::{Server, loggos_ok};
 use loggos_protocol::kafka::messages::ListTransactionsRequest;
 
 use super::raw::{COMMIT, OK, RawProducer, TOPIC};
-use crate::support::process::{Server, loggos_ok};
-use crate::support::wire::Client;
 
 /// Commits a transaction in each version, and notes the keys in `client`.
 pub fn sweep(client: &mut Client, server: &Server) {

@@ -4,7 +4,7 @@
 #![expect(clippy::print_stdout, reason = "a member tells the test that started it what it reads")]
 
 use std::io::{BufRead, BufReader, Read};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,6 +14,7 @@ use loggos_client::{
     ConsumerConnector, ConsumerError, GroupConfig, GroupConsumer, OffsetReset, Received, StreamsConfig,
     Subscription,
 };
+use loggos_harness::{DEADLINE, Process, child_log, eventually};
 use rdkafka::ClientContext;
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance};
@@ -21,7 +22,6 @@ use rdkafka::message::Message;
 
 use super::verdict::Told;
 use super::{PARTITIONS, TOPIC};
-use crate::support::process::{DEADLINE, child_log, eventually};
 
 /// Tells the started process which member it is: kind, group, brokers, coordinator.
 const VARIABLE: &str = "LOGGOS_GROUP_CHAOS_MEMBER";
@@ -64,21 +64,21 @@ impl Kind {
 
 /// A member, as the test sees it.
 pub struct Member {
-    child: Child,
+    child: Process,
     input: Option<ChildStdin>,
     told: Arc<Mutex<Vec<Told>>>,
 }
 
 impl Member {
     pub fn start(kind: Kind, bootstrap: &str, coordinator: &str) -> Self {
-        let mut child = Command::new(std::env::current_exe().expect("a path"))
-            .args(["--exact", "chaos::group_faults::member::one_member", "--ignored", "--nocapture"])
-            .env(VARIABLE, format!("{} {bootstrap} {coordinator}", kind.name()))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(child_log())
-            .spawn()
-            .expect("the member starts");
+        let mut child = Process::start(
+            Command::new(std::env::current_exe().expect("a path"))
+                .args(["--exact", "chaos::group_faults::member::one_member", "--ignored", "--nocapture"])
+                .env(VARIABLE, format!("{} {bootstrap} {coordinator}", kind.name()))
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .stderr(child_log()),
+        );
         let told = Arc::new(Mutex::new(Vec::new()));
         let (mine, pipe) = (Arc::clone(&told), child.stdout.take().expect("a pipe"));
         std::thread::spawn(move || {
@@ -103,20 +103,13 @@ impl Member {
 
     /// SIGKILL.
     pub fn kill(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.child.kill();
     }
 
     /// It commits, leaves its group, and ends.
     pub fn leave(&mut self) {
         drop(self.input.take());
-        eventually("a member leaves", || self.child.try_wait().expect("a child to ask").is_some());
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        self.kill();
+        eventually("a member leaves", || self.child.exit_status().is_some());
     }
 }
 

@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 use loggos_client::{
     ClusterConfig, ConsumerConfig, Message, OffsetSpec, Producer, ProducerConfig, SimpleConsumer,
 };
+use loggos_harness::combined::{cluster, in_sync};
+use loggos_harness::{Server, eventually, loggos_ok};
 use loggos_protocol::ids::{PartitionId, TopicName};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -22,8 +24,6 @@ use tokio::runtime::Runtime;
 
 use self::member::{Kind, Member, SESSION};
 use self::verdict::{Told, judge};
-use crate::support::combined_cluster::{cluster, in_sync};
-use crate::support::process::{Server, eventually, loggos_ok};
 
 const TOPIC: &str = "storm";
 const PARTITIONS: i32 = 6;

@@ -2,8 +2,9 @@
 
 use std::os::unix::fs::MetadataExt;
 
+use loggos_harness::{eventually, have};
+
 use super::Site;
-use crate::support::process::have;
 
 #[test]
 fn the_target_of_a_link_is_rotated_as_the_kubelet_does_it() {
@@ -200,9 +201,7 @@ fn a_stop_in_the_middle_of_a_chunk_sends_nothing_twice() {
     site.sh("seq 900 >a.log");
     for _ in 0..2 {
         site.sh("echo more >>a.log").start();
-        crate::support::process::eventually("records arrive", || {
-            site.agent.status()["records_acknowledged"] > 0
-        });
+        eventually("records arrive", || site.agent.status()["records_acknowledged"] > 0);
         site.stop();
     }
     site.once().add("a.log", 1..=900).gets("a.log", ["more"; 2]);

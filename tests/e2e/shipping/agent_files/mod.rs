@@ -11,11 +11,11 @@ use std::process::Command;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
+use loggos_harness::{DEADLINE, STEADY, Server, eventually, http_get, loggos_ok};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::agent::Agent;
-use crate::support::process::{DEADLINE, STEADY, Server, eventually, http_get, loggos_ok};
 
 /// A directory of logs, which is the agent's working directory, and a topic.
 struct Site {

@@ -1,12 +1,14 @@
 //! Unread files are reported in the log, in `/status`, and by the exit code of `--once`.
 
 use super::Site;
-use crate::support::process::is_root;
 
 #[test]
 fn unreadable_files_are_reported_once_and_read_when_permission_comes() {
-    let unprivileged: &[&str] =
-        if is_root() { &["setpriv", "--bounding-set=-dac_override,-dac_read_search"] } else { &[] };
+    let unprivileged: &[&str] = if rustix::process::geteuid().is_root() {
+        &["setpriv", "--bounding-set=-dac_override,-dac_read_search"]
+    } else {
+        &[]
+    };
     let mut site = Site::with("[[files]]\npaths = ['**/*.log']", unprivileged);
     let (is_ok, log) = site.sh("mkdir d; echo 1 | tee a.log b.log >d/c.log; chmod 0 b.log d").try_once();
     assert!(!is_ok && log.matches("unreadable").count() == 2 && log.contains("b.log was not read"), "{log}");

@@ -1,8 +1,8 @@
-//! One register's history as a black box: is there an order of its calls that fits both real time and a register's rules?
+//! Checks a register's history for linearizability: is there an order of its calls that fits both real time and the
+//! register's rules?
 //!
-//! Source: Wing and Gong, "Testing and Verifying Concurrent Objects" (1993), with Lowe's memory of configurations
-//! (2017). Calls with an unknown outcome may take effect at any time after they were made, or never. Used by the
-//! simulation, and by `tests/e2e/ensemble/linearizability.rs` on real processes.
+//! Source: Wing and Gong, "Testing and Verifying Concurrent Objects" (1993), with Lowe's cache of configurations
+//! (2017). A call with an unknown outcome may take effect at any time after it was made, or never.
 
 use std::collections::HashSet;
 
@@ -12,34 +12,48 @@ use loggos_protocol::zookeeper::ErrorCode;
 /// Configurations that the search may look at before it gives up undecided.
 const LIMIT: usize = 200_000;
 
-/// The end of a call that nobody saw answered.
+/// The end time of a call that got no response.
 pub const FOREVER: u64 = u64::MAX;
 
 /// An operation on a register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
+    /// Creates it with this value.
     Create(Bytes),
-    Set { value: Bytes, version: i32 },
+    /// A conditional write.
+    Set {
+        /// The new value.
+        value: Bytes,
+        /// The expected version, or -1 for any.
+        version: i32,
+    },
+    /// A read.
     Get,
 }
 
-/// The result of an operation; `None` stands for one that the client never received.
+/// The result of an operation, as its client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum Observed {
+    /// No response arrived.
     Unknown,
+    /// It failed.
     Failed(ErrorCode),
+    /// A write produced this version.
     Version(i32),
+    /// A read returned this value and version.
     Value(Bytes, i32),
 }
 
-/// One call and its answer, with their times in any unit.
+/// One call and its result, with their times in any unit.
 #[derive(Clone, Debug)]
 pub struct Entry {
+    /// The operation.
     pub call: Call,
-    pub told: Told,
-    /// When it was asked.
+    /// Its result.
+    pub observed: Observed,
+    /// When the request was sent.
     pub from: u64,
-    /// When it was answered: [`FOREVER`] if it wasn't.
+    /// When the response arrived, or [`FOREVER`].
     pub to: u64,
 }
 
@@ -57,21 +71,21 @@ pub enum Verdict {
     Undecided,
 }
 
-/// The register's rules: the state after the call, if it may have been answered so.
+/// The register's rules: the state after the call, if they allow its result.
 fn step(state: &State, entry: &Entry) -> Option<State> {
-    let (after, told) = match (&entry.call, state) {
-        (Call::Create(value), None) => (Some((value.clone(), 0)), Told::Version(0)),
-        (Call::Create(_), Some(_)) => (state.clone(), Told::Failed(ErrorCode::NODE_EXISTS)),
-        (_, None) => (None, Told::Failed(ErrorCode::NO_NODE)),
+    let (after, observed) = match (&entry.call, state) {
+        (Call::Create(value), None) => (Some((value.clone(), 0)), Observed::Version(0)),
+        (Call::Create(_), Some(_)) => (state.clone(), Observed::Failed(ErrorCode::NODE_EXISTS)),
+        (_, None) => (None, Observed::Failed(ErrorCode::NO_NODE)),
         (Call::Set { version, .. }, Some((_, known))) if *version != -1 && version != known => {
-            (state.clone(), Told::Failed(ErrorCode::BAD_VERSION))
+            (state.clone(), Observed::Failed(ErrorCode::BAD_VERSION))
         }
         (Call::Set { value, .. }, Some((_, known))) => {
-            (Some((value.clone(), known + 1)), Told::Version(known + 1))
+            (Some((value.clone(), known + 1)), Observed::Version(known + 1))
         }
-        (Call::Get, Some((value, version))) => (state.clone(), Told::Value(value.clone(), *version)),
+        (Call::Get, Some((value, version))) => (state.clone(), Observed::Value(value.clone(), *version)),
     };
-    (entry.told == Told::Unknown || entry.told == told).then_some(after)
+    (entry.observed == Observed::Unknown || entry.observed == observed).then_some(after)
 }
 
 /// Searches an order for these operations.
@@ -87,7 +101,7 @@ pub fn search(entries: &[Entry]) -> Verdict {
             continue;
         }
         let open = |at: usize| done[at / 64] >> (at % 64) & 1 == 0;
-        // An operation that was answered before another began must come first.
+        // An operation that completed before another began must come first.
         let first_end = (0..entries.len()).filter(|at| open(*at)).map(|at| entries[at].to).min();
         let Some(first_end) = first_end.filter(|end| *end != FOREVER) else { return Verdict::Linearizable };
         for (at, entry) in entries.iter().enumerate().filter(|(at, _)| open(*at)) {
@@ -108,21 +122,21 @@ pub fn search(entries: &[Entry]) -> Verdict {
 mod tests {
     use super::*;
 
-    fn set(value: &str, told: Told, from: u64, to: u64) -> Entry {
-        Entry { call: Call::Set { value: Bytes::from(value.to_owned()), version: -1 }, told, from, to }
+    fn set(value: &str, observed: Observed, from: u64, to: u64) -> Entry {
+        Entry { call: Call::Set { value: Bytes::from(value.to_owned()), version: -1 }, observed, from, to }
     }
 
     fn get(value: &str, version: i32, from: u64, to: u64) -> Entry {
-        Entry { call: Call::Get, told: Told::Value(Bytes::from(value.to_owned()), version), from, to }
+        Entry { call: Call::Get, observed: Observed::Value(Bytes::from(value.to_owned()), version), from, to }
     }
 
     fn created() -> Entry {
-        Entry { call: Call::Create(Bytes::from("a")), told: Told::Version(0), from: 0, to: 1 }
+        Entry { call: Call::Create(Bytes::from("a")), observed: Observed::Version(0), from: 0, to: 1 }
     }
 
     #[test]
     fn a_stale_read_has_no_order_and_a_concurrent_one_has() {
-        let write = set("b", Told::Version(1), 10, 20);
+        let write = set("b", Observed::Version(1), 10, 20);
         assert_eq!(search(&[created(), write.clone(), get("a", 0, 30, 40)]), Verdict::Violation);
         assert_eq!(search(&[created(), write.clone(), get("a", 0, 15, 40)]), Verdict::Linearizable);
         assert_eq!(search(&[created(), write, get("b", 1, 30, 40)]), Verdict::Linearizable);
@@ -130,7 +144,7 @@ mod tests {
 
     #[test]
     fn an_unknown_outcome_may_come_late_or_never_but_not_twice() {
-        let unknown = set("b", Told::Unknown, 10, FOREVER);
+        let unknown = set("b", Observed::Unknown, 10, FOREVER);
         assert_eq!(search(&[created(), unknown.clone(), get("a", 0, 30, 40)]), Verdict::Linearizable);
         assert_eq!(
             search(&[created(), unknown.clone(), get("a", 0, 30, 40), get("b", 1, 50, 60)]),

@@ -1,20 +1,23 @@
-//! A cluster of combined servers, each a broker and a coordination server.
+//! A cluster of combined servers, each a broker and a coordinator.
 
 use std::path::PathBuf;
 
 use tempfile::TempDir;
 
-use crate::support::process::{Server, free_port, loggos_ok};
+use crate::binary::{ANY_PORT, loggos_ok};
+use crate::ports::free_address;
+use crate::server::Server;
 
+/// The partitions of the topic `storm`.
 pub const PARTITIONS: i32 = 6;
 
-/// Three servers below one directory.
+/// Starts three servers under one directory.
 pub fn cluster(dir: &TempDir, settings: &[&str]) -> Vec<Server> {
     let dirs: Vec<PathBuf> = (0..3).map(|at| dir.path().join(format!("server{at}"))).collect();
     form(&dirs, settings)
 }
 
-/// Three servers with one line, as on three machines, each in a directory of its own.
+/// A server in each directory, all with the same `--servers`, that replicate topics three times.
 pub fn form(dirs: &[PathBuf], settings: &[&str]) -> Vec<Server> {
     let replicated = ["--set", "default.replication.factor=3", "--set", "min.insync.replicas=2"];
     form_with(dirs, &[&replicated, settings].concat())
@@ -22,14 +25,14 @@ pub fn form(dirs: &[PathBuf], settings: &[&str]) -> Vec<Server> {
 
 /// The same, with no settings but these.
 pub fn form_with(dirs: &[PathBuf], settings: &[&str]) -> Vec<Server> {
-    let peers: Vec<String> = dirs.iter().map(|_| format!("127.0.0.1:{}", free_port())).collect();
+    let peers: Vec<String> = dirs.iter().map(|_| free_address().to_string()).collect();
     let servers = peers.join(",");
     std::thread::scope(|scope| {
         let starting: Vec<_> = peers
             .iter()
             .zip(dirs)
             .map(|(peer, dir)| {
-                let own = ["--servers", &servers, "--peer-listen", peer, "--bulk-listen", "127.0.0.1:0"];
+                let own = ["--servers", &servers, "--peer-listen", peer, "--bulk-listen", ANY_PORT];
                 let arguments = [&own[..], settings].concat();
                 scope.spawn(move || Server::start_in(dir, &arguments))
             })
@@ -38,7 +41,7 @@ pub fn form_with(dirs: &[PathBuf], settings: &[&str]) -> Vec<Server> {
     })
 }
 
-/// Whether all partitions of the topic `storm` have so many replicas in sync.
+/// Whether all partitions of the topic `storm` have `count` replicas in sync.
 pub fn in_sync(bootstrap: &str, count: usize) -> bool {
     let described = loggos_ok(&["topic", "describe", "storm", "--bootstrap", bootstrap]);
     let rows = described.lines().filter(|line| line.starts_with(|c: char| c.is_ascii_digit()));

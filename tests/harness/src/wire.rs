@@ -1,7 +1,7 @@
-//! A client that says exactly what a test wants, for what no well-behaved client says.
+//! A bare Kafka client that sends exactly the request and version that it is given.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -12,37 +12,53 @@ use loggos_protocol::kafka::{
     ErrorCode, KafkaRequest, StrBytes, api, decode_response, encode_request, messages,
 };
 
-use crate::support::process::{DEADLINE, Server, eventually};
+use crate::server::Server;
+use crate::wait::{DEADLINE, eventually};
 
-/// A connection on which requests are made one at a time.
+/// Reads one length-prefixed frame into `frame`, reusing its memory.
+pub fn read_frame(mut socket: impl Read, frame: &mut Vec<u8>) -> io::Result<()> {
+    let mut length = [0; 4];
+    socket.read_exact(&mut length)?;
+    frame.resize(u32::from_be_bytes(length) as usize, 0);
+    socket.read_exact(frame)
+}
+
+/// Reads the response to a `T` from a socket whose requests the caller writes itself.
+pub fn read_response<T: KafkaRequest>(socket: impl Read, version: i16) -> io::Result<T::Response> {
+    let mut frame = Vec::new();
+    read_frame(socket, &mut frame)?;
+    Ok(decode_response::<T>(frame.into(), version).map_err(io::Error::other)?.1)
+}
+
+/// A blocking connection to one broker.
 pub struct Client {
     socket: TcpStream,
     correlation_id: i32,
-    /// The keys that were called.
+    /// The API keys that got a response.
     pub called: BTreeSet<i16>,
 }
 
 impl Client {
     /// Connects to a broker.
     pub fn connect(server: &Server) -> Self {
-        Self::try_connect(server.addresses().kafka, DEADLINE).expect("the broker answers")
+        Self::try_connect(server.addresses().kafka, DEADLINE).expect("the broker listens")
     }
 
-    /// Connects to a broker that may be gone; it is given so long for that, and for each answer.
-    pub fn try_connect(address: SocketAddr, patience: Duration) -> std::io::Result<Self> {
-        let socket = TcpStream::connect_timeout(&address, patience)?;
-        socket.set_read_timeout(Some(patience))?;
+    /// Connects to a broker that may be down. `timeout` also applies to each response.
+    pub fn try_connect(address: SocketAddr, timeout: Duration) -> io::Result<Self> {
+        let socket = TcpStream::connect_timeout(&address, timeout)?;
+        socket.set_read_timeout(Some(timeout))?;
         Ok(Self { socket, correlation_id: 0, called: BTreeSet::new() })
     }
 
-    /// Makes a request of a broker that may be gone.
-    pub fn try_call<T: KafkaRequest>(&mut self, version: i16, body: &T) -> std::io::Result<T::Response> {
+    /// Like [`Client::call`], for a broker that may be down.
+    pub fn try_call<T: KafkaRequest>(&mut self, version: i16, body: &T) -> io::Result<T::Response> {
         self.send(version, body)?;
         self.receive::<T>(version)
     }
 
-    /// Sends a request; its answer is still to be taken.
-    pub fn send<T: KafkaRequest>(&mut self, version: i16, body: &T) -> std::io::Result<()> {
+    /// Sends a request without reading its response.
+    pub fn send<T: KafkaRequest>(&mut self, version: i16, body: &T) -> io::Result<()> {
         self.correlation_id += 1;
         let frame = encode_request(version, self.correlation_id, Some("versions"), body)
             .unwrap_or_else(|error| panic!("key {} version {version}: {error}", T::KEY));
@@ -50,47 +66,45 @@ impl Client {
     }
 
     /// Exchanges frames without headers, as SASL does after a handshake of version 0.
-    pub fn call_raw(&mut self, message: &[u8]) -> std::io::Result<Vec<u8>> {
+    pub fn call_raw(&mut self, message: &[u8]) -> io::Result<Vec<u8>> {
         self.socket.write_all(&[&(message.len() as u32).to_be_bytes(), message].concat())?;
         self.frame()
     }
 
-    fn frame(&mut self) -> std::io::Result<Vec<u8>> {
-        let mut length = [0; 4];
-        self.socket.read_exact(&mut length)?;
-        let mut frame = vec![0; u32::from_be_bytes(length) as usize];
-        self.socket.read_exact(&mut frame)?;
+    fn frame(&mut self) -> io::Result<Vec<u8>> {
+        let mut frame = Vec::new();
+        read_frame(&self.socket, &mut frame)?;
         Ok(frame)
     }
 
-    /// Closes its half of the connection: as a client that waits no more, but for what this test wants to know.
+    /// Closes the sending half: the broker sees a client that has left, yet the test can still read.
     pub fn hang_up(&self) {
         self.socket.shutdown(Shutdown::Write).expect("an open socket");
     }
 
-    /// Takes the answer to what was sent last.
-    pub fn receive<T: KafkaRequest>(&mut self, version: i16) -> std::io::Result<T::Response> {
+    /// Reads the response to the last request.
+    pub fn receive<T: KafkaRequest>(&mut self, version: i16) -> io::Result<T::Response> {
         self.receive_pipelined::<T>(version, 0)
     }
 
-    /// Takes the answer to a request behind which `later` others were sent.
+    /// Reads the response to a request after which `later` others were sent.
     pub fn receive_pipelined<T: KafkaRequest>(
         &mut self,
         version: i16,
         later: i32,
-    ) -> std::io::Result<T::Response> {
-        let answer = self.frame()?;
-        let (id, response) = decode_response::<T>(Bytes::from(answer), version)
+    ) -> io::Result<T::Response> {
+        let frame = self.frame()?;
+        let (id, response) = decode_response::<T>(Bytes::from(frame), version)
             .unwrap_or_else(|error| panic!("key {} version {version}: {error}", T::KEY));
         assert_eq!(id, self.correlation_id - later);
         self.called.insert(T::KEY);
         Ok(response)
     }
 
-    /// Makes a request and takes its answer.
+    /// Sends a request and reads its response.
     pub fn call<T: KafkaRequest>(&mut self, version: i16, body: &T) -> T::Response {
         self.try_call(version, body)
-            .unwrap_or_else(|error| panic!("key {} version {version} was not answered: {error}", T::KEY))
+            .unwrap_or_else(|error| panic!("key {} version {version} got no response: {error}", T::KEY))
     }
 
     /// Calls `T` in each of its versions.
@@ -101,9 +115,7 @@ impl Client {
             check(version, response);
         }
     }
-}
 
-impl Client {
     /// Creates a topic of one partition on these brokers, once this broker knows all of them.
     pub fn create(&mut self, topic: &str, replicas: &[i32], configs: &[(&str, &str)]) {
         use messages::create_topics_request::{
@@ -139,7 +151,7 @@ impl Client {
         ErrorCode::new(self.call(9, &request).responses[0].partition_responses[0].error_code)
     }
 
-    /// A heartbeat of somebody unknown.
+    /// Sends the heartbeat of an unknown member.
     pub fn heartbeat(&mut self, group: &str) -> messages::HeartbeatResponse {
         let request = messages::HeartbeatRequest::default()
             .with_group_id(messages::GroupId(text(group)))
@@ -148,7 +160,7 @@ impl Client {
         self.call(4, &request)
     }
 
-    /// Commits offset 5 of partitions of `shared`, as a consumer without a group does; the code of each.
+    /// Commits offset 5 of partitions of `shared`, without being a member. Returns their error codes.
     pub fn commit(&mut self, group: &str, partitions: &[i32]) -> Vec<i16> {
         let partitions = partitions.iter().map(|id| {
             messages::offset_commit_request::OffsetCommitRequestPartition::default()
@@ -162,8 +174,8 @@ impl Client {
             .with_group_id(messages::GroupId(text(group)))
             .with_generation_id_or_member_epoch(-1)
             .with_topics(vec![topic]);
-        let answer = self.call(8, &request);
-        answer.topics[0].partitions.iter().map(|partition| partition.error_code).collect()
+        let response = self.call(8, &request);
+        response.topics[0].partitions.iter().map(|partition| partition.error_code).collect()
     }
 }
 
@@ -185,12 +197,12 @@ pub fn set_password(user: &str, password: &str) -> messages::AlterUserScramCrede
     messages::AlterUserScramCredentialsRequest::default().with_upsertions(upsertions.into())
 }
 
-/// A text.
+/// A protocol string.
 pub fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-/// A batch of one record of now.
+/// A batch of one record with the current time.
 pub fn batch() -> Batch {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970");

@@ -7,6 +7,8 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
 use std::sync::Mutex;
 
+use socket2::{Domain, Socket, Type};
+
 const PORTS: Range<u16> = 10_000..30_000;
 const BLOCK: u16 = 100;
 
@@ -38,7 +40,7 @@ pub fn free_address() -> SocketAddr {
 
 /// The probe never listens, because a child that another thread is spawning would keep the port until its `exec`.
 fn is_free(port: u16) -> bool {
-    let probe = tokio::net::TcpSocket::new_v4().expect("a socket");
-    probe.set_reuseaddr(true).expect("a socket option");
-    probe.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).is_ok()
+    let probe = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+    probe.set_reuse_address(true).expect("a socket option");
+    probe.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into()).is_ok()
 }

@@ -1,15 +1,19 @@
-//! Three brokers on a separate coordinator.
+//! Three brokers that share one coordinator.
 
-use crate::support::process::{Server, eventually, loggos_ok};
-use crate::support::produce_load::Plan;
-use crate::support::wire::{Client, name};
-use loggos_protocol::kafka::messages::{BrokerId, MetadataRequest, metadata_request};
 use std::collections::BTreeSet;
 
-/// A cluster of three, and the storm's topic in it.
+use loggos_protocol::kafka::messages::{BrokerId, MetadataRequest, metadata_request};
+
+use crate::binary::loggos_ok;
+use crate::server::Server;
+use crate::wait::eventually;
+use crate::wire::{Client, name};
+
+/// Three brokers.
 pub struct Cluster {
-    /// The coordinator's own, which stays.
+    /// The combined server that has the coordinator, unless that runs elsewhere.
     pub first: Option<Server>,
+    /// The servers that are only brokers.
     pub brokers: Vec<Server>,
 }
 
@@ -22,11 +26,13 @@ impl Cluster {
         Self { first: Some(first), brokers }
     }
 
+    /// `host:port,…` of all brokers.
     pub fn bootstrap(&self) -> String {
         let all: Vec<String> = self.first.iter().chain(&self.brokers).map(Server::bootstrap).collect();
         all.join(",")
     }
 
+    /// Creates a topic with three replicas, and waits until all are in sync.
     pub fn create(&self, topic: &str, partitions: i32) {
         let (partitions, here) = (partitions.to_string(), self.bootstrap());
         let common = ["topic", "create", topic, "--partitions", &partitions, "--replication-factor", "3"];
@@ -35,17 +41,17 @@ impl Cluster {
         eventually("all replicas are in sync", || self.in_sync(topic) == Some(3));
     }
 
-    /// The first broker's view of a topic's partitions: partition, leader, epoch, replicas, isr. It is asked
-    /// on the wire, alone, for others may be paused.
+    /// The first broker's view of a topic's partitions: partition, leader, epoch, replicas, isr. Only that
+    /// broker is contacted, since others may be paused.
     pub fn rows(&self, topic: &str) -> Vec<Vec<String>> {
-        let asked = self.first.as_ref().unwrap_or_else(|| &self.brokers[0]);
-        let wanted = metadata_request::MetadataRequestTopic::default().with_name(Some(name(topic)));
-        let request = MetadataRequest::default().with_topics(Some(vec![wanted]));
-        let answer = Client::connect(asked).call(12, &request);
+        let broker = self.first.as_ref().unwrap_or_else(|| &self.brokers[0]);
+        let requested = metadata_request::MetadataRequestTopic::default().with_name(Some(name(topic)));
+        let request = MetadataRequest::default().with_topics(Some(vec![requested]));
+        let response = Client::connect(broker).call(12, &request);
         let list = |brokers: &[BrokerId]| {
             brokers.iter().map(|broker| broker.0.to_string()).collect::<Vec<_>>().join(",")
         };
-        let mut rows: Vec<_> = answer.topics[0].partitions.iter().collect();
+        let mut rows: Vec<_> = response.topics[0].partitions.iter().collect();
         rows.sort_by_key(|partition| partition.partition_index);
         rows.into_iter()
             .map(|partition| {
@@ -61,26 +67,18 @@ impl Cluster {
             .collect()
     }
 
-    /// How many replicas the partition with the fewest has in sync.
+    /// The size of the topic's smallest ISR.
     pub fn in_sync(&self, topic: &str) -> Option<usize> {
         self.rows(topic).iter().map(|row| row[4].split(',').count()).min()
     }
 
+    /// The ids of the topic's leaders.
     pub fn leaders(&self, topic: &str) -> BTreeSet<String> {
         self.rows(topic).into_iter().map(|row| row[1].clone()).collect()
     }
-
-    pub fn plan(&self, topic: &str, partitions: i32) -> Plan {
-        Plan {
-            bootstrap: self.bootstrap(),
-            topic: topic.to_owned(),
-            partitions,
-            idempotent: true,
-            record_bytes: 150,
-        }
-    }
 }
 
+/// Starts brokers with ids from 11 on.
 pub fn brokers(coordinator: &str, count: usize, settings: &[&str]) -> Vec<Server> {
     let start = |number: usize| {
         let id = (number + 11).to_string();
@@ -92,13 +90,13 @@ pub fn brokers(coordinator: &str, count: usize, settings: &[&str]) -> Vec<Server
 /// The segment files of a topic's partitions under a data directory, with their bytes.
 pub fn segments(server: &Server, topic: &str) -> Vec<(std::path::PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
-    let mut folders = vec![server.data_dir().to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).expect("a folder").flatten() {
+    let mut dirs = vec![server.data_dir().to_owned()];
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(&dir).expect("a directory").flatten() {
             let path = entry.path();
-            let of_topic = folder.file_name().is_some_and(|name| name.to_string_lossy().starts_with(topic));
+            let of_topic = dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(topic));
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else if of_topic && path.extension().is_some_and(|extension| extension == "log") {
                 let bytes = std::fs::read(&path).expect("a file");
                 found.push((path, bytes));

@@ -1,0 +1,69 @@
+//! Finds the `loggos` binary and builds its command lines.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+
+use crate::skip;
+
+/// A loopback address whose port the kernel picks.
+pub const ANY_PORT: &str = "127.0.0.1:0";
+
+/// The binary under test: `LOGGOS_BINARY`, or the one of the profile that the test or benchmark was built in.
+pub fn binary() -> PathBuf {
+    std::env::var_os("LOGGOS_BINARY").map(PathBuf::from).unwrap_or_else(|| {
+        // Cargo runs tests and benchmarks from `target/<profile>/deps/`.
+        let own = std::env::current_exe().expect("our own path");
+        own.ancestors().nth(2).expect("a profile's directory").join("loggos")
+    })
+}
+
+/// The binary of the last release. Without one, the test is skipped.
+pub fn released_binary() -> Option<PathBuf> {
+    let released = std::env::var_os("LOGGOS_RELEASED_BINARY").map(PathBuf::from);
+    if released.is_none() {
+        skip!("LOGGOS_RELEASED_BINARY names no released binary");
+    }
+    released
+}
+
+/// The binary, run through `wrapper` (such as `ip netns exec NAME`) unless that is empty.
+pub fn wrapped(wrapper: &[String]) -> Command {
+    wrap(wrapper, &binary())
+}
+
+pub(crate) fn wrap(wrapper: &[String], binary: &Path) -> Command {
+    match wrapper.split_first() {
+        Some((first, rest)) => {
+            let mut command = Command::new(first);
+            command.args(rest).arg(binary);
+            command
+        }
+        None => Command::new(binary),
+    }
+}
+
+/// `loggos coordinator` with its client, peer and HTTP addresses, detached from stdin and stdout.
+pub fn coordinator_command(wrapper: &[String], dir: &Path, client: &str, peer: &str, http: &str) -> Command {
+    let mut command = wrapped(wrapper);
+    command.args(["coordinator", "--data-dir"]).arg(dir);
+    command.args(["--coordinator-listen", client, "--peer-listen", peer, "--http-listen", http]);
+    command.stdin(Stdio::null()).stdout(Stdio::null());
+    command
+}
+
+/// Runs `loggos` to completion.
+pub fn loggos(arguments: &[&str]) -> Output {
+    Command::new(binary()).args(arguments).stdin(Stdio::null()).output().expect("the binary starts")
+}
+
+/// Runs `loggos`, which must succeed, and returns its stdout.
+pub fn loggos_ok(arguments: &[&str]) -> String {
+    let output = loggos(arguments);
+    assert!(
+        output.status.success(),
+        "loggos {arguments:?} failed: {}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8(output.stdout).expect("text")
+}

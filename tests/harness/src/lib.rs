@@ -1,0 +1,49 @@
+//! Starts Loggos, Apache Kafka, ZooKeeper and Java programs for tests and benchmarks. Servers listen on free
+//! loopback ports, keep their data in temporary directories, and are killed when dropped.
+//!
+//! | file | job |
+//! |---|---|
+//! | `process`, `daemon` | child processes that end with their owner |
+//! | `binary` | the `loggos` binary and its command lines |
+//! | `server`, `secured` | one `loggos serve` |
+//! | `cluster`, `combined` | several of them |
+//! | `coordinator`, `ensemble` | one `loggos coordinator`, and several |
+//! | `java`, `kafka`, `zookeeper` | JVMs, and the servers that Loggos is compared with |
+//! | `wire`, `probes` | bare clients: Kafka's protocol, HTTP, four-letter words |
+//! | `register` | the linearizability check |
+//! | `ports`, `paths`, `skip`, `wait` | free ports, fetched files, skipped tests, deadlines |
+
+#![expect(clippy::print_stderr, reason = "skips and servers' logs belong in a test's output")]
+
+mod binary;
+pub mod cluster;
+pub mod combined;
+mod coordinator;
+mod daemon;
+mod ensemble;
+mod java;
+pub mod kafka;
+mod paths;
+mod ports;
+mod probes;
+mod process;
+pub mod register;
+mod secured;
+mod server;
+mod skip;
+mod wait;
+pub mod wire;
+pub mod zookeeper;
+
+pub use binary::{ANY_PORT, binary, coordinator_command, loggos, loggos_ok, released_binary, wrapped};
+pub use coordinator::Coordinator;
+pub use daemon::Daemon;
+pub use ensemble::{Ensemble, Node};
+pub use java::Java;
+pub use paths::{fetched, peer_path, python, root};
+pub use ports::{free_address, free_port};
+pub use probes::{four_letter, http, http_get};
+pub use process::{Process, child_log};
+pub use server::{Addresses, STEADY, Server};
+pub use skip::{have, is_root, report_skip};
+pub use wait::{DEADLINE, eventually};
