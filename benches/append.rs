@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use loggos_benches::table::{Runs, markdown};
-use loggos_broker::log::{LogConfig, LogDir, LogDirOptions, LogError, LogListener};
+use loggos_broker::log::{TopicConfig, LogDir, LogDirOptions, LogError, LogListener};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_storage::disk::FsDisk;
@@ -163,7 +163,7 @@ fn log(dir: &Path, ring: u64, bytes: u64) -> io::Result<f64> {
     let options = LogDirOptions { journal_bytes: ring, ..LogDirOptions::default() };
     let logs = LogDir::open(Arc::new(FsDisk), folder.path(), options, now).map_err(io::Error::other)?;
     let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("bench"), PartitionId::new(0))];
-    let log = logs.create(&wanted, &LogConfig::default()).map_err(io::Error::other)?.remove(0);
+    let log = logs.create(&wanted, &TopicConfig::default()).map_err(io::Error::other)?.remove(0);
     let (tell, told) = mpsc::channel();
     log.listen(Arc::new(Flushed(tell)));
     let batch = batch();

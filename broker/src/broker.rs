@@ -20,8 +20,8 @@ use crate::api::Context;
 use crate::authentication::{Authentication, Settings};
 use crate::cleaner;
 use crate::cluster_policy;
-use crate::config::BrokerConfigs;
-use crate::config::files::Reloadable;
+use crate::config::{BrokerConfig, IGNORED_KEYS, Journal};
+use crate::authentication::Reloadable;
 use crate::controller::{Admin, Controller};
 use crate::dialer::{BrokerCredentials, Dialer};
 use crate::disk_health::{self, SteppingAside, Watchdog};
@@ -116,17 +116,20 @@ impl Broker {
 }
 
 async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, BrokerError> {
-    let configs = BrokerConfigs::from_start(options.configs.clone()).map_err(BrokerError::Config)?;
+    let configs = BrokerConfig::from_startup(options.configs.clone())?;
+    for key in IGNORED_KEYS.iter().filter(|key| configs.sources().is_set(key)) {
+        tracing::info!(config = %key.name, "config is accepted but has no effect: {}", key.doc);
+    }
     let mut listeners = options.listeners().map_err(BrokerError::Config)?;
     let expects_secret = options.beside.is_some() || trust.credentials().is_some();
-    let reloadable = Arc::new(Reloadable::new(&configs.start, &options.config_files));
+    let reloadable = Arc::new(Reloadable::new(&configs.sources().startup, &options.config_files));
     let settings =
         Settings::read_all(&reloadable, &listeners, expects_secret).map_err(BrokerError::Config)?;
     let credentials = BrokerCredentials::new(&reloadable, &listeners).map_err(BrokerError::Config)?;
     let security = SecurityConfig::read(&configs, &listeners, &trust).map_err(BrokerError::Config)?;
     let sockets = Listeners::bind(&mut listeners)?;
     let address = listeners[0].listen;
-    let configs = configs.at(address, &options.coordinator, options.session_timeout);
+    let configs = configs.with_addresses(address, &options.coordinator, options.session_timeout);
     let descriptors = Descriptors::of_process(&options);
     // The disk and the ensemble are waited for side by side.
     let opening = open_logs(options.data_dir.clone(), log_options(&configs, descriptors));
@@ -146,7 +149,7 @@ async fn start(options: BrokerOptions, trust: Trust) -> Result<BrokerHandle, Bro
     let cluster_id = metadata.view().cluster_id.clone();
     let (security, securing) =
         Security::start(id, registry.clone(), cluster_id, security, trust.clone()).await?;
-    let start = configs.start.clone();
+    let start = configs.sources().startup.clone();
     let table = Arc::new(Table::new(id, Arc::clone(&dir), configs, epoch));
     dir.run_blocking_with(off_the_network_threads);
     let connections = Arc::new(OpenConnections::default());
@@ -372,16 +375,12 @@ fn off_the_network_threads(work: &mut dyn FnMut()) {
     }
 }
 
-fn log_options(configs: &BrokerConfigs, descriptors: Descriptors) -> LogDirOptions {
+fn log_options(configs: &BrokerConfig, descriptors: Descriptors) -> LogDirOptions {
     LogDirOptions {
-        journal: if configs.text("loggos.journal") == "none" {
-            JournalMode::None
-        } else {
-            JournalMode::Journal
-        },
+        journal: match configs.loggos_journal { Journal::Direct => JournalMode::Journal, Journal::None => JournalMode::None },
         bypass_bytes: None,
-        journal_bytes: configs.number("loggos.journal.bytes").unsigned_abs(),
-        checkpoint_interval: configs.duration("loggos.checkpoint.interval.ms"),
+        journal_bytes: configs.loggos_journal_bytes,
+        checkpoint_interval: configs.loggos_checkpoint_interval,
         open_files: descriptors.segments(0),
         inline: false,
     }
@@ -467,7 +466,7 @@ async fn settle(metadata: &Metadata, table: &Table, me: BrokerId, epoch: BrokerE
 /// Looks after retention.
 async fn expire(table: Arc<Table>) {
     loop {
-        tokio::time::sleep(table.configs().duration("log.retention.check.interval.ms")).await;
+        tokio::time::sleep(table.configs().log_retention_check_interval).await;
         let mine = Arc::clone(&table);
         if tokio::task::spawn_blocking(move || mine.expire()).await.is_err() {
             tracing::error!("the retention check was interrupted; retrying at the next interval");

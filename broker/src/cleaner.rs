@@ -12,7 +12,7 @@ use loggos_protocol::ids::{Offset, PartitionId, TopicId};
 use loggos_registry::clock;
 use tokio::sync::oneshot;
 
-use crate::config::BrokerConfigs;
+use crate::config::BrokerConfig;
 use crate::features;
 use crate::log::{CleanerResources, LogError};
 use crate::metadata::{Metadata, View};
@@ -63,12 +63,12 @@ pub async fn run(metadata: Metadata, table: Arc<Table>) {
     let (mut has_backlog, mut partly_deleted) = (false, PartlyDeleted::default());
     loop {
         if !std::mem::take(&mut has_backlog) {
-            tokio::time::sleep(table.configs().duration("log.cleaner.backoff.ms").max(BACKOFF_MIN)).await;
+            tokio::time::sleep(table.configs().log_cleaner_backoff.max(BACKOFF_MIN)).await;
         }
         let mut partitions = table.all();
         let erased =
-            partly_deleted.due(&partitions, table.configs().duration("loggos.checkpoint.interval.ms") / 2);
-        partitions.retain(|partition| partition.config().log.compaction.is_some());
+            partly_deleted.due(&partitions, table.configs().loggos_checkpoint_interval / 2);
+        partitions.retain(|partition| partition.config().cleanup_policy.compact);
         if partitions.is_empty() && erased.is_empty() {
             continue;
         }
@@ -89,8 +89,8 @@ pub async fn run(metadata: Metadata, table: Arc<Table>) {
     }
 }
 
-fn pause_reason(configs: &BrokerConfigs, view: &View) -> Option<&'static str> {
-    if !configs.flag("log.cleaner.enable") {
+fn pause_reason(configs: &BrokerConfig, view: &View) -> Option<&'static str> {
+    if !configs.log_cleaner_enable {
         return Some("disabled by log.cleaner.enable");
     }
     // Version 0.1.0 can't follow a compacted log.
@@ -112,8 +112,7 @@ fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static s
             thread::sleep(CHECKPOINT_POLL);
         }
         has_backlog |= partition.clean(CleanerResources {
-            offset_map_bytes: usize::try_from(table.configs().number("log.cleaner.dedupe.buffer.size"))
-                .unwrap_or(0),
+            offset_map_bytes: table.configs().log_cleaner_dedupe_buffer_size,
             hash_secret: rand::random(),
             throttle: &mut throttle(table),
         });
@@ -152,8 +151,8 @@ fn throttle(table: &Table) -> impl FnMut(usize) {
 }
 
 /// How long a read of `bytes` must take.
-fn read_time(configs: &BrokerConfigs, bytes: usize) -> Duration {
-    let rate = configs.text("log.cleaner.io.max.bytes.per.second").parse().unwrap_or(f64::MAX);
+fn read_time(configs: &BrokerConfig, bytes: usize) -> Duration {
+    let rate = configs.log_cleaner_io_max_bytes_per_second;
     Duration::try_from_secs_f64(bytes as f64 / rate).unwrap_or_default().min(THROTTLE_MAX)
 }
 

@@ -17,7 +17,7 @@ use loggos_trust::{Mode, Trust};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::config::files::Reloadable;
+use crate::authentication::Reloadable;
 use crate::config::scope::Scope;
 use crate::config::{Configs, LISTENER_KEYS};
 use crate::listeners::{ListenerSpec, Protocol};

@@ -7,6 +7,7 @@ use loggos_protocol::ids::BrokerId;
 use loggos_registry::RegistryError;
 use thiserror::Error;
 
+use crate::config::StartupConfigError;
 use crate::log::LogError;
 
 /// Why a broker can't start.
@@ -20,6 +21,9 @@ pub enum BrokerError {
         /// The operating system's error.
         source: std::io::Error,
     },
+    /// A static broker config is invalid.
+    #[error(transparent)]
+    StartupConfig(#[from] StartupConfigError),
     /// A broker config that can't be.
     #[error("{0}")]
     Config(String),

@@ -9,7 +9,7 @@ use loggos_protocol::ids::{BrokerId, TopicPartition};
 use loggos_protocol::kafka::disk_health::DiskState;
 use parking_lot::Mutex;
 
-use crate::config::topic_key;
+use crate::config::TopicConfig;
 use crate::metadata::{Metadata, PartitionView, TopicView, View};
 use crate::partition::Table;
 
@@ -120,14 +120,7 @@ pub async fn keep(me: BrokerId, metadata: Metadata, table: Arc<Table>) {
     loop {
         let view = Arc::clone(&views.borrow_and_update());
         let configs = table.configs();
-        let key = topic_key("min.insync.replicas").expect("the name is in the table");
-        let min_isr = |topic: &TopicView| {
-            configs
-                .topic(&topic.configs, key)
-                .first()
-                .and_then(|found| found.converted().parse().ok())
-                .unwrap_or(1)
-        };
+        let min_isr = |topic: &TopicView| TopicConfig::new(&topic.configs, &configs).min_insync_replicas;
         let states = states(&view, me, min_isr);
         show_states(&states);
 

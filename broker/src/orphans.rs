@@ -32,7 +32,7 @@ struct Overdue {
 /// Checks the partitions that this broker leads, until it is aborted.
 pub(crate) async fn run(table: Arc<Table>, transactions: Arc<Transactions>) {
     loop {
-        let limit = table.configs().duration("transaction.max.timeout.ms");
+        let limit = table.configs().transaction_max_timeout;
         tokio::time::sleep(limit.clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
         let overdue = opened_before(&table, Timestamp::new(clock::now().raw() - limit.as_millis() as i64));
         TRANSACTIONS_OVERDUE.set(overdue.len() as f64);

@@ -94,7 +94,7 @@ impl Scrubber {
         // A log can grow faster than it is scrubbed.
         let (end, mut surveyed) = (partition.log().flushed_end(), None);
         while at.max(partition.log().log_start()) < end {
-            let rate = self.table.configs().number("loggos.scrub.bytes.per.second");
+            let rate = self.table.configs().loggos_scrub_bytes_per_second;
             let Some(rate) = u64::try_from(rate).ok().filter(|rate| *rate > 0) else { return };
             let log = Arc::clone(partition.log());
             let scrubbed = spawn_blocking(move || {

@@ -32,18 +32,6 @@ const PAUSE: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// With `--once`, attempts that copy nothing for so long end the run.
 const ONCE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Topic configs that a mirrored topic takes over.
-const CONFIGS: [&str; 9] = [
-    "cleanup.policy",
-    "delete.retention.ms",
-    "max.compaction.lag.ms",
-    "max.message.bytes",
-    "message.timestamp.after.max.ms",
-    "min.cleanable.dirty.ratio",
-    "min.compaction.lag.ms",
-    "retention.bytes",
-    "retention.ms",
-];
 
 /// A source cluster and its settings.
 #[derive(Debug)]
@@ -397,7 +385,8 @@ async fn create(
     partitions: usize,
 ) -> Result<(), Ended> {
     let configs = from.describe_configs(&ConfigOwner::Topic(topic.clone())).await?;
-    let own = configs.into_iter().filter(|config| config.is_own && CONFIGS.contains(&config.name.as_str()));
+    let is_mirrored = |name: &str| loggos_config::topic_key(name).is_some_and(|key| key.is_mirrored);
+    let own = configs.into_iter().filter(|config| config.is_own && is_mirrored(&config.name));
     let mut new = NewTopic {
         name: target.clone(),
         partitions: i32::try_from(partitions).ok(),

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use clap::{Args, Subcommand};
-use loggos_broker::security::AUTHORIZER_CONFIG;
+use loggos_broker::config::keys;
 use loggos_broker::security::authorizer::{Policy, why_ineffective};
 use loggos_client::admin::{Admin, ConfigOwner};
 use loggos_protocol::acl::{
@@ -149,7 +149,7 @@ impl Settings {
         };
         let allow_if_no_acl = value("allow.everyone.if.no.acl.found") == "true";
         let policy = Policy::new(value("super.users"), allow_if_no_acl).map_err(Failure::Failed)?;
-        Ok(Self { is_enforced: !value(AUTHORIZER_CONFIG).is_empty(), allow_if_no_acl, policy })
+        Ok(Self { is_enforced: !value(keys::broker::authorizer_class_name.name).is_empty(), allow_if_no_acl, policy })
     }
 }
 

@@ -110,7 +110,7 @@ mod tests {
     use loggos_storage::disk_sim::{Faults, SimDisk};
 
     use super::*;
-    use crate::{LogConfig, LogDir, LogDirOptions};
+    use crate::{TopicConfig, LogDir, LogDirOptions};
 
     const NOW: Timestamp = Timestamp::new(1);
     const BATCHES: i64 = 12;
@@ -130,7 +130,7 @@ mod tests {
     /// A log of several segments.
     fn filled(disk: &SimDisk) -> Option<(LogDir, Arc<Log>)> {
         let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
-        let config = LogConfig { segment_bytes: 500, ..LogConfig::default() };
+        let config = TopicConfig { segment_bytes: 500, ..TopicConfig::default() };
         let dir = open(disk)?;
         let log = dir.create(&wanted, &config).ok()?.remove(0);
         for _ in 0..BATCHES {

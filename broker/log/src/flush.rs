@@ -19,8 +19,9 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::journal::Lsn;
 
 use crate::entry::Written;
+use crate::policy::FlushPolicy;
 use crate::segment::Segment;
-use crate::{Log, LogConfig, LogError, Recorded, Writer};
+use crate::{Log, TopicConfig, LogError, Recorded, Writer};
 
 /// A log that holds back more than this flushes, whatever its policy says.
 const HELD_BYTES_MAX: usize = 4 << 20;
@@ -102,7 +103,7 @@ impl Log {
     }
 
     /// Decides whether the next `bytes` are appended to the page cache, or wait for a direct write.
-    pub(super) fn plan_append(&self, unflushed: &mut Unflushed, bytes: usize, config: &LogConfig) {
+    pub(super) fn plan_append(&self, unflushed: &mut Unflushed, bytes: usize, config: &TopicConfig) {
         let spend = |credit: usize| (credit > 0).then(|| credit.saturating_sub(bytes));
         let is_read = self.cache_credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
         unflushed.is_direct = !is_read
@@ -116,7 +117,7 @@ impl Log {
     }
 
     /// Keeps an appended batch until its flush.
-    pub(super) fn hold(unflushed: &mut Unflushed, written: Written, config: &LogConfig, now: Timestamp) {
+    pub(super) fn hold(unflushed: &mut Unflushed, written: Written, config: &TopicConfig, now: Timestamp) {
         let header = &written.batch.header;
         if config.never_flushes() {
             return unflushed.leave_to_checkpoint(header.next_offset());
@@ -130,7 +131,7 @@ impl Log {
         unflushed.held.push(written);
     }
 
-    pub(super) fn flush_if_due(&self, writer: &mut Writer, config: &LogConfig, now: Timestamp) {
+    pub(super) fn flush_if_due(&self, writer: &mut Writer, config: &TopicConfig, now: Timestamp) {
         let unflushed = &mut writer.unflushed;
         if unflushed.records == 0 {
             return;

@@ -76,7 +76,7 @@ pub use epochs::Epochs;
 pub use error::LogError;
 pub use integrity::Uncertain;
 pub use open_files::RunBlocking;
-pub use policy::{CompactionConfig, LogConfig};
+pub use loggos_config::{CleanupPolicy, TopicConfig};
 pub use producers::precedes;
 pub use producers::{
     AbortedTransaction, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction, ProducerState, Producers,
@@ -174,7 +174,7 @@ pub struct Log {
     files: Arc<OpenFiles>,
     commit: Arc<Commit>,
     me: Weak<Self>,
-    config: RwLock<Arc<LogConfig>>,
+    config: RwLock<Arc<TopicConfig>>,
     writer: Mutex<Writer>,
     /// Apart from the writer, so that readers never wait for the disk. Locked last.
     producers: Mutex<Producers>,
@@ -196,7 +196,7 @@ impl Log {
         dir: PathBuf,
         files: Arc<OpenFiles>,
         commit: Arc<Commit>,
-        config: LogConfig,
+        config: TopicConfig,
     ) -> Arc<Self> {
         let core = Core::new(id);
         let writer = Writer {
@@ -264,13 +264,13 @@ impl Log {
 
     /// The configs in force.
     #[inline]
-    pub fn config(&self) -> Arc<LogConfig> {
+    pub fn config(&self) -> Arc<TopicConfig> {
         Arc::clone(&self.config.read())
     }
 
     /// Sets the configs; they hold from the next append on.
-    pub fn set_config(&self, config: LogConfig) {
-        *self.config.write() = Arc::new(config);
+    pub fn set_config(&self, config: impl Into<Arc<TopicConfig>>) {
+        *self.config.write() = config.into();
     }
 
     /// The largest leader epoch not above `epoch` that this log knows, and where it ends (KIP-101).
@@ -347,7 +347,7 @@ impl Log {
             return Ok(Appended { base_offset: known.base_offset, end, duplicate: true });
         }
         let (next, given) = (self.log_end(), batch.header.base_offset);
-        if config.offsets_given && given != next {
+        if config.offsets_given() && given != next {
             return Err(LogError::NotNext { next, given });
         }
         self.append_at_end(&mut writer, batch, epoch, &config, now)
@@ -359,7 +359,7 @@ impl Log {
         writer: &mut Writer,
         mut batch: Batch,
         epoch: LeaderEpoch,
-        config: &LogConfig,
+        config: &TopicConfig,
         now: Timestamp,
     ) -> Result<Appended, LogError> {
         batch.header.base_offset = self.log_end();
@@ -394,7 +394,7 @@ impl Log {
         &self,
         writer: &mut Writer,
         batch: &Batch,
-        config: &LogConfig,
+        config: &TopicConfig,
         now: Timestamp,
     ) -> Result<(), LogError> {
         let (expected, found) = (self.log_end(), batch.header.base_offset);
@@ -418,7 +418,7 @@ impl Log {
         &self,
         writer: &mut Writer,
         batch: &Batch,
-        config: &LogConfig,
+        config: &TopicConfig,
         now: Timestamp,
     ) -> Result<(), LogError> {
         let header = &batch.header;
@@ -452,7 +452,7 @@ impl Log {
         &self,
         batch: BatchFacts,
         base: Offset,
-        config: &LogConfig,
+        config: &TopicConfig,
     ) -> Result<Arc<Segment>, LogError> {
         let active = self.segments.read().last().cloned();
         if let Some(active) = &active

@@ -3,99 +3,35 @@
 
 use std::time::Duration;
 
+use loggos_config::TopicConfig;
 use loggos_protocol::ids::{Offset, Timestamp};
 
-/// The part of a topic's configs that its logs honour, parsed (Kafka's names in the comments).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogConfig {
-    /// `segment.bytes`.
-    pub segment_bytes: u64,
-    /// `segment.ms`.
-    pub segment_ms: i64,
-    /// `index.interval.bytes`: bytes of log per index entry.
-    pub index_interval_bytes: u64,
-    /// `retention.ms`; `None` keeps for ever.
-    pub retention_ms: Option<i64>,
-    /// `retention.bytes`; `None` sets no limit.
-    pub retention_bytes: Option<u64>,
-    /// Whether `cleanup.policy` says delete.
-    pub expires: bool,
-    /// The compaction configs, if `cleanup.policy` says compact.
-    pub compaction: Option<CompactionConfig>,
-    /// `flush.messages`: records after which a flush is due; 1 is at once, with whatever else waits for the disk.
-    pub flush_messages: u64,
-    /// `flush.ms`: how long an unflushed record may wait for others.
-    pub flush_ms: i64,
-    /// `loggos.expose=appended`: the page cache counts as flushed.
-    pub exposes_appended: bool,
-    /// `producer.id.expiration.ms` of the broker.
-    pub producer_expiration_ms: i64,
-    /// `loggos.append.offsets=given`: a produced batch says at which offset it goes.
-    pub offsets_given: bool,
-}
-
-/// The configs of a compacted topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CompactionConfig {
-    /// `min.cleanable.dirty.ratio`, in parts per million.
-    pub min_dirty_ppm: u32,
-    /// `min.compaction.lag.ms`.
-    pub min_lag_ms: i64,
-    /// `max.compaction.lag.ms`.
-    pub max_lag_ms: i64,
-    /// `delete.retention.ms`.
-    pub delete_retention_ms: i64,
-}
-
-impl CompactionConfig {
-    pub(super) fn min_dirty_ratio(&self) -> f64 {
-        f64::from(self.min_dirty_ppm) / 1e6
-    }
-}
-
-impl Default for CompactionConfig {
-    fn default() -> Self {
-        Self { min_dirty_ppm: 500_000, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 86_400_000 }
-    }
-}
-
-impl Default for LogConfig {
-    fn default() -> Self {
-        Self {
-            segment_bytes: 1 << 30,
-            segment_ms: 604_800_000,
-            index_interval_bytes: 4096,
-            retention_ms: Some(604_800_000),
-            retention_bytes: None,
-            expires: true,
-            compaction: None,
-            flush_messages: 1,
-            flush_ms: i64::MAX,
-            producer_expiration_ms: 86_400_000,
-            exposes_appended: false,
-            offsets_given: false,
-        }
-    }
-}
-
-impl LogConfig {
+/// When a topic's configs make a flush due.
+pub(super) trait FlushPolicy {
     /// Whether `records` that wait since `since` are to be flushed now.
-    pub(super) fn flush_due(&self, records: u64, since: Timestamp, now: Timestamp) -> bool {
+    fn flush_due(&self, records: u64, since: Timestamp, now: Timestamp) -> bool;
+    /// Whether flushing is left to the checkpoints.
+    fn never_flushes(&self) -> bool;
+    /// Whether each append is flushed at once, and is not exposed before.
+    fn flushes_each_append(&self) -> bool;
+    /// How long until records that wait since `since` are due; `None` when only more records decide.
+    fn flush_in(&self, since: Timestamp, now: Timestamp) -> Option<Duration>;
+}
+
+impl FlushPolicy for TopicConfig {
+    fn flush_due(&self, records: u64, since: Timestamp, now: Timestamp) -> bool {
         records >= self.flush_messages || now.raw().saturating_sub(since.raw()) >= self.flush_ms
     }
 
-    /// Whether flushing is left to the checkpoints.
-    pub(super) const fn never_flushes(&self) -> bool {
+    fn never_flushes(&self) -> bool {
         self.flush_messages >= i64::MAX as u64 && self.flush_ms == i64::MAX
     }
 
-    /// Whether each append is flushed at once, and counts for nothing before.
-    pub(super) const fn flushes_each_append(&self) -> bool {
-        (self.flush_messages <= 1 || self.flush_ms == 0) && !self.exposes_appended
+    fn flushes_each_append(&self) -> bool {
+        (self.flush_messages <= 1 || self.flush_ms == 0) && !self.exposes_appended()
     }
 
-    /// How long until records that wait since `since` are to be flushed; `None` when only more records decide.
-    pub(super) fn flush_in(&self, since: Timestamp, now: Timestamp) -> Option<Duration> {
+    fn flush_in(&self, since: Timestamp, now: Timestamp) -> Option<Duration> {
         let due = since.raw().checked_add(self.flush_ms)?;
         Some(Duration::from_millis(due.saturating_sub(now.raw()).max(0).unsigned_abs()))
     }
@@ -126,7 +62,7 @@ impl SegmentFacts {
 }
 
 /// Whether the active segment is to be closed before `batch` is appended.
-pub(super) fn must_roll(active: SegmentFacts, batch: BatchFacts, config: &LogConfig) -> bool {
+pub(super) fn must_roll(active: SegmentFacts, batch: BatchFacts, config: &TopicConfig) -> bool {
     if active.len == 0 {
         return false;
     }
@@ -157,8 +93,8 @@ pub(super) struct BatchFacts {
 
 /// How many of the oldest segments have expired. The active one, the last, goes only when it holds something;
 /// its place is then taken by an empty one.
-pub(super) fn expired(segments: &[SegmentFacts], upto: Offset, config: &LogConfig, now: Timestamp) -> usize {
-    if !config.expires {
+pub(super) fn expired(segments: &[SegmentFacts], upto: Offset, config: &TopicConfig, now: Timestamp) -> usize {
+    if !config.cleanup_policy.delete {
         return 0;
     }
     let mut excess = match config.retention_bytes {
@@ -211,26 +147,26 @@ mod tests {
 
     #[test]
     fn the_oldest_go_by_time_and_by_size_and_never_out_of_order() {
-        let config = LogConfig { retention_ms: Some(100), retention_bytes: None, ..LogConfig::default() };
+        let config = TopicConfig { retention_ms: Some(100), retention_bytes: None, ..TopicConfig::default() };
         let by_time = segments(&[(5, 0), (5, 50), (5, 10), (5, 200)]);
         assert_eq!(expired(&by_time, ALL, &config, Timestamp::new(120)), 1);
         assert_eq!(expired(&by_time, ALL, &config, Timestamp::new(151)), 3);
         assert_eq!(expired(&by_time, Offset::new(15), &config, Timestamp::new(151)), 1);
         assert_eq!(expired(&by_time, ALL, &config, Timestamp::new(1000)), 4);
-        let config = LogConfig { retention_ms: None, retention_bytes: Some(12), ..LogConfig::default() };
+        let config = TopicConfig { retention_ms: None, retention_bytes: Some(12), ..TopicConfig::default() };
         let by_size = segments(&[(5, 0), (5, 0), (5, 0), (5, 0)]);
         assert_eq!(expired(&by_size, ALL, &config, Timestamp::new(0)), 1);
-        let compacted = LogConfig { expires: false, ..config.clone() };
+        let compacted = TopicConfig { cleanup_policy: crate::CleanupPolicy { compact: false, delete: false }, ..config.clone() };
         assert_eq!(expired(&by_size, ALL, &compacted, Timestamp::new(0)), 0);
-        let nothing = LogConfig { retention_bytes: Some(0), ..config.clone() };
+        let nothing = TopicConfig { retention_bytes: Some(0), ..config.clone() };
         assert_eq!(expired(&by_size, ALL, &nothing, Timestamp::new(0)), 4, "the active one is excess too");
-        let little = LogConfig { retention_bytes: Some(1), ..config };
+        let little = TopicConfig { retention_bytes: Some(1), ..config };
         assert_eq!(expired(&by_size, ALL, &little, Timestamp::new(0)), 3);
     }
 
     #[test]
     fn records_without_a_time_are_as_old_as_their_file() {
-        let config = LogConfig { retention_ms: Some(100), segment_ms: 50, ..LogConfig::default() };
+        let config = TopicConfig { retention_ms: Some(100), segment_ms: 50, ..TopicConfig::default() };
         let mut timeless = segments(&[(5, -1), (5, -1)]);
         assert_eq!(expired(&timeless, ALL, &config, Timestamp::new(1120)), 0);
         assert_eq!(expired(&timeless, ALL, &config, Timestamp::new(1121)), 2);
@@ -253,7 +189,7 @@ mod tests {
 
     #[test]
     fn a_segment_is_closed_when_the_next_batch_would_not_fit_or_it_is_old() {
-        let config = LogConfig { segment_bytes: 100, segment_ms: 50, ..LogConfig::default() };
+        let config = TopicConfig { segment_bytes: 100, segment_ms: 50, ..TopicConfig::default() };
         let active = segments(&[(90, 10)])[0];
         let batch = |len, timestamp| BatchFacts {
             len,
@@ -269,12 +205,12 @@ mod tests {
 
     #[test]
     fn a_flush_is_due_by_count_or_by_time() {
-        let config = LogConfig { flush_messages: 10, flush_ms: 500, ..LogConfig::default() };
+        let config = TopicConfig { flush_messages: 10, flush_ms: 500, ..TopicConfig::default() };
         let at = Timestamp::new;
         assert!(!config.flush_due(9, at(0), at(499)));
         assert!(config.flush_due(10, at(0), at(0)));
         assert!(config.flush_due(1, at(0), at(500)));
         assert_eq!(config.flush_in(at(0), at(200)), Some(Duration::from_millis(300)));
-        assert_eq!(LogConfig::default().flush_in(at(1), at(200)), None);
+        assert_eq!(TopicConfig::default().flush_in(at(1), at(200)), None);
     }
 }

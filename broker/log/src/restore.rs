@@ -23,7 +23,7 @@ use crate::open_files::OpenFiles;
 use crate::producer_files::{self, ProducerFiles};
 use crate::producers::{FileId, Producers};
 use crate::segment::{Hole, LOG_SUFFIX, Scanner, Segment, file_name, is_damage};
-use crate::{Log, LogConfig, LogError, LogId, aside, swap};
+use crate::{Log, TopicConfig, LogError, LogId, aside, swap};
 
 const UNLIMITED: Offset = Offset::new(i64::MAX);
 
@@ -386,7 +386,7 @@ impl Recovering {
         self.segments.iter().for_each(|segment| segment.allow_gaps_before(start));
         has_changed |= self.replace_lost_files(files)?;
         self.compare_with_checkpoint().map_err(&failed)?;
-        let every = LogConfig::default().index_interval_bytes;
+        let every = TopicConfig::default().index_interval_bytes;
         if let Some(active) = self.segments.last() {
             match active.reopen_index(every) {
                 Err(error) if is_damage(&error) => drop(self.integrity.reported.insert(active.base)),
@@ -466,7 +466,7 @@ impl Recovering {
             if is_same {
                 continue;
             }
-            match pair[0].ends_at(pair[1].base, LogConfig::default().index_interval_bytes) {
+            match pair[0].ends_at(pair[1].base, TopicConfig::default().index_interval_bytes) {
                 Ok(true) => {}
                 Err(error) if !is_damage(&error) => return Err(error),
                 _ => drop(self.integrity.reported.insert(pair[0].base)),
@@ -512,7 +512,7 @@ impl Recovering {
 
     pub(super) fn into_log(self, files: &Arc<OpenFiles>, commit: &Arc<Commit>) -> Arc<Log> {
         let log =
-            Log::assemble(self.id, self.dir, Arc::clone(files), Arc::clone(commit), LogConfig::default());
+            Log::assemble(self.id, self.dir, Arc::clone(files), Arc::clone(commit), TopicConfig::default());
         *log.integrity.lock() = self.integrity;
         *log.segments.write() = self.segments;
         *log.producers.lock() = self.producers;

@@ -67,7 +67,7 @@ impl Log {
         let count = policy::expired(&facts, upto, &config, now);
         {
             let mut writer = self.writer.lock();
-            let oldest = Timestamp::new(now.raw().saturating_sub(config.producer_expiration_ms));
+            let oldest = Timestamp::new(now.raw().saturating_sub(config.producer_id_expiration_ms));
             writer.changes += u64::from(self.producers.lock().expire(oldest));
         }
         if count == 0 {
@@ -91,7 +91,7 @@ impl Log {
         oldest
             .facts()
             .max_timestamp
-            .filter(|time| *time > horizon && config.expires && config.retention_ms.is_some())
+            .filter(|time| *time > horizon && config.cleanup_policy.delete && config.retention_ms.is_some())
     }
 
     /// Puts an empty segment behind the active one; gives its base. Does nothing if the log has grown beyond `upto`, which

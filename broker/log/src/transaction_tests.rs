@@ -12,7 +12,7 @@ use loggos_storage::disk_sim::{Faults, SimDisk};
 use rand::prelude::*;
 
 use crate::checkpoint::Checkpoint;
-use crate::{AbortedTransaction, Log, LogConfig, LogDir, LogDirOptions, LogError, MarkerSource};
+use crate::{AbortedTransaction, Log, TopicConfig, LogDir, LogDirOptions, LogError, MarkerSource};
 
 const NOW: Timestamp = Timestamp::new(1);
 const LEADER: LeaderEpoch = LeaderEpoch::new(0);
@@ -20,7 +20,7 @@ const LEADER: LeaderEpoch = LeaderEpoch::new(0);
 fn open(disk: &SimDisk) -> (LogDir, Arc<Log>) {
     let options = LogDirOptions { inline: true, journal_bytes: 8 << 20, ..LogDirOptions::default() };
     let dir = LogDir::open(Arc::new(disk.clone()), Path::new("/data"), options, || NOW).unwrap();
-    let config = LogConfig { segment_bytes: 900, index_interval_bytes: 200, ..LogConfig::default() };
+    let config = TopicConfig { segment_bytes: 900, index_interval_bytes: 200, ..TopicConfig::default() };
     let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
     let log = dir.logs().pop().unwrap_or_else(|| dir.create(&wanted, &config).unwrap().remove(0));
     assert!(log.failure().is_none(), "{:?}", log.failure());

@@ -28,7 +28,7 @@ impl Log {
         let producers = self.producers.lock();
         let state = producers.state(marker.producer_id);
         // Where producers give the offsets, a needless marker would take the offset of their next record.
-        let is_needless = config.offsets_given && state.is_none_or(|state| state.transaction.is_none());
+        let is_needless = config.offsets_given() && state.is_none_or(|state| state.transaction.is_none());
         if producers.check_marker(marker, source)? == MarkerVerdict::Duplicate || is_needless {
             let base_offset =
                 state.and_then(|state| state.last_marker).map_or(Offset::new(-1), |last| last.offset);

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use loggos_log::{Log, LogConfig, LogDir, LogDirOptions};
+use loggos_log::{Log, TopicConfig, LogDir, LogDirOptions};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, Compression, RecordView};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_storage::disk::{Disk, OpenMode};
@@ -19,7 +19,7 @@ fn open(disk: &SimDisk) -> (LogDir, Arc<Log>) {
     let dir = LogDir::open(Arc::new(disk.clone()), Path::new(DIR), options, || NOW).expect("opens");
     let log = dir.logs().pop().unwrap_or_else(|| {
         let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
-        dir.create(&wanted, &LogConfig::default()).expect("made").remove(0)
+        dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0)
     });
     (dir, log)
 }
@@ -76,7 +76,7 @@ fn compare(log: &Log, times: &[i64]) {
 fn headers_without_a_greatest_time_hide_no_record_and_make_no_segments() {
     let disk = SimDisk::new(0, Faults::default());
     let (dir, log) = open(&disk);
-    log.set_config(LogConfig { index_interval_bytes: 100, ..LogConfig::default() });
+    log.set_config(TopicConfig { index_interval_bytes: 100, ..TopicConfig::default() });
     let mut times = Vec::new();
     for codec in Compression::ALL {
         for batch in [[10, 30, 20], [25, 5, 60], [100, 90, 95]] {
@@ -105,7 +105,7 @@ fn segments_closed_since_the_last_checkpoint_keep_their_times_over_a_crash() {
     let (dir, log) = open(&disk);
     append(&log, new(Compression::None, &[1000]));
     dir.checkpoint().expect("a checkpoint");
-    log.set_config(LogConfig { segment_bytes: 300, ..LogConfig::default() });
+    log.set_config(TopicConfig { segment_bytes: 300, ..TopicConfig::default() });
     let times: Vec<i64> = (0..40).map(|n| 1000 + n * 10).collect();
     for time in &times[1..] {
         append(&log, old(Compression::None, &[*time]));
@@ -118,7 +118,7 @@ fn segments_closed_since_the_last_checkpoint_keep_their_times_over_a_crash() {
         compare(&log, &times);
     }
     let (_dir, log) = open(&disk.after_crash(1, Faults::default()));
-    log.set_config(LogConfig { retention_ms: Some(100), segment_bytes: 300, ..LogConfig::default() });
+    log.set_config(TopicConfig { retention_ms: Some(100), segment_bytes: 300, ..TopicConfig::default() });
     log.expire(ALL, Timestamp::new(1250)).expect("expired");
     let start = log.log_start().raw();
     assert!((10..=15).contains(&start), "older than 1150 are 15 records, but the log begins at {start}");
@@ -169,7 +169,7 @@ fn grow_old(disk: &SimDisk) {
 fn what_an_older_version_wrote_is_found_by_time_and_expires() {
     let disk = SimDisk::new(0, Faults::default());
     let (dir, log) = open(&disk);
-    log.set_config(LogConfig { segment_bytes: 900, index_interval_bytes: 100, ..LogConfig::default() });
+    log.set_config(TopicConfig { segment_bytes: 900, index_interval_bytes: 100, ..TopicConfig::default() });
     let times: Vec<i64> = (0..60).map(|n| 1000 + n * 10).collect();
     for pair in times.chunks(2) {
         append(&log, old(Compression::Zstd, pair));
@@ -188,7 +188,7 @@ fn what_an_older_version_wrote_is_found_by_time_and_expires() {
         dir.close();
     }
     let (_dir, log) = open(&disk);
-    log.set_config(LogConfig { retention_ms: Some(100), ..LogConfig::default() });
+    log.set_config(TopicConfig { retention_ms: Some(100), ..TopicConfig::default() });
     log.learn_times();
     log.expire(ALL, Timestamp::new(9000)).expect("expired");
     assert_eq!(log.log_start(), log.log_end(), "all of it is old");
@@ -198,7 +198,7 @@ fn what_an_older_version_wrote_is_found_by_time_and_expires() {
 fn records_without_any_time_share_a_segment_and_expire_with_their_file() {
     let disk = SimDisk::new(0, Faults::default());
     let (_dir, log) = open(&disk);
-    log.set_config(LogConfig { retention_ms: Some(1000), ..LogConfig::default() });
+    log.set_config(TopicConfig { retention_ms: Some(1000), ..TopicConfig::default() });
     for _ in 0..5 {
         append(&log, old(Compression::Gzip, &[-1, -1]));
     }

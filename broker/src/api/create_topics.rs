@@ -147,7 +147,7 @@ fn described(
     };
     let brokers = context.table.configs();
     let configs = TOPIC_KEYS.iter().filter_map(|key| {
-        let first = brokers.topic(&topic.configs, key).into_iter().next()?;
+        let first = brokers.sources().topic_synonyms(&topic.configs, key).into_iter().next()?;
         Some(
             CreatableTopicConfigs::default()
                 .with_name(names::text(key.name))

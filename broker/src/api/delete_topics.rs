@@ -87,7 +87,7 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsReques
 }
 
 async fn delete(context: &RequestContext, name: &TopicName, id: Option<TopicId>) -> Result<(), AdminError> {
-    if !context.table.configs().flag("delete.topic.enable") {
+    if !context.table.configs().delete_topic_enable {
         let message = "Topic deletion is disabled (delete.topic.enable=false).";
         return Err(AdminError::new(ErrorCode::TOPIC_DELETION_DISABLED, message));
     }

@@ -13,12 +13,11 @@ use loggos_protocol::kafka::messages::{DescribeConfigsRequest, DescribeConfigsRe
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::{RequestContext, names, no_topic};
 use crate::config::{
-    BROKER_KEYS, BrokerConfigs, Candidate, Configs, KEPT_KEYS, Key, LISTENER_KEYS, PLACE_KEYS, Set, Source,
-    TOPIC_KEYS, TopicConfig, broker_key, is_sensitive, scope,
+    BROKER_KEYS, BrokerConfig, ConfigSources, Configs, STANDARD_AUTHORIZER, keys, Synonym, IGNORED_KEYS, Key, LISTENER_KEYS, OPTION_KEYS, UpdateMode, Source,
+    TOPIC_KEYS, TopicConfig, is_sensitive, scope,
 };
 use crate::controller::AdminError;
 use crate::listeners::ListenerSpec;
-use crate::security::{AUTHORIZER_CONFIG, STANDARD_AUTHORIZER};
 
 /// Kafka's config resource types.
 pub(super) const TOPIC: i8 = 2;
@@ -31,9 +30,9 @@ pub(super) const GROUP: i8 = 32;
 const PASSWORD: i8 = 9;
 
 /// A group's configs, each with the broker config that supplies its value.
-const GROUP_CONFIGS: [(&str, &str); 2] = [
-    ("consumer.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"),
-    ("consumer.session.timeout.ms", "group.consumer.session.timeout.ms"),
+const GROUP_CONFIGS: [(&str, &Key); 2] = [
+    ("consumer.heartbeat.interval.ms", keys::broker::group_consumer_heartbeat_interval),
+    ("consumer.session.timeout.ms", keys::broker::group_consumer_session_timeout),
 ];
 
 pub(super) fn guard(
@@ -87,7 +86,7 @@ struct ConfigEntry {
     key: &'static Key,
     value: Option<String>,
     read_only: bool,
-    synonyms: Vec<Candidate>,
+    synonyms: Vec<Synonym>,
 }
 
 fn describe(
@@ -106,10 +105,10 @@ fn describe(
         }
         BROKER if name.is_empty() => {
             let said = |key| {
-                let said = brokers.broker(key).into_iter().filter(|said| said.source == Source::AllBrokers);
+                let said = brokers.sources().broker_synonyms(key).into_iter().filter(|said| said.source == Source::ClusterDefault);
                 ConfigEntry::of_broker(key, said.collect())
             };
-            let told = BROKER_KEYS.iter().chain(KEPT_KEYS).map(said);
+            let told = BROKER_KEYS.iter().chain(IGNORED_KEYS).map(said);
             Ok(told.filter(|told| !told.synonyms.is_empty()).collect())
         }
         BROKER | BROKER_LOGGER if name.parse() != Ok(context.me.raw()) => refused(format!(
@@ -117,25 +116,22 @@ fn describe(
             context.me
         )),
         BROKER => {
-            let mut brokers = BrokerConfigs::clone(&brokers);
-            brokers.start.extend(place(context));
-            if context.security.is_enforcing() && brokers.text(AUTHORIZER_CONFIG).is_empty() {
+            let mut sources = brokers.sources().clone();
+            sources.startup.extend(place(context));
+            if context.security.is_enforcing() && brokers.authorizer_class_name.is_empty() {
                 // Tools read this to learn whether ACLs are enforced.
-                brokers.start.insert(AUTHORIZER_CONFIG.to_owned(), STANDARD_AUTHORIZER.to_owned());
+                sources.startup.insert(keys::broker::authorizer_class_name.name.to_owned(), STANDARD_AUTHORIZER.to_owned());
             }
-            let told = |key| ConfigEntry::of_broker(key, brokers.broker(key));
-            let known = PLACE_KEYS.iter().chain(KEPT_KEYS).map(told).filter(|told| !told.synonyms.is_empty());
-            Ok(BROKER_KEYS.iter().map(told).chain(known).chain(of_listeners(&brokers.start)).collect())
+            let told = |key| ConfigEntry::of_broker(key, sources.broker_synonyms(key));
+            let known = OPTION_KEYS.iter().chain(IGNORED_KEYS).map(told).filter(|told| !told.synonyms.is_empty());
+            Ok(BROKER_KEYS.iter().map(told).chain(known).chain(of_listeners(&sources.startup)).collect())
         }
         GROUP if name.is_empty() => refused("Group name must not be empty".to_owned()),
         GROUP => {
-            let told = GROUP_CONFIGS.iter().filter_map(|(name, broker)| {
-                let key = broker_key(broker)?;
-                Some(ConfigEntry {
-                    name: (*name).to_owned(),
+            let told = GROUP_CONFIGS.iter().map(|&(name, key)| { ConfigEntry {
+                    name: name.to_owned(),
                     read_only: true,
-                    ..ConfigEntry::of_broker(key, brokers.broker(key))
-                })
+                    ..ConfigEntry::of_broker(key, brokers.sources().broker_synonyms(key)) }
             });
             Ok(told.collect())
         }
@@ -155,9 +151,9 @@ pub(super) fn without_configs(resource_type: i8) -> String {
 }
 
 fn of_subscription(start: Configs) -> Vec<ConfigEntry> {
-    let stored = BrokerConfigs { start, ..BrokerConfigs::default() };
+    let stored = ConfigSources { startup: start, ..ConfigSources::default() };
     let entry = |key| {
-        let mut candidates = stored.broker(key);
+        let mut candidates = stored.broker_synonyms(key);
         candidates
             .iter_mut()
             .filter(|one| one.source != Source::Default)
@@ -167,18 +163,18 @@ fn of_subscription(start: Configs) -> Vec<ConfigEntry> {
     crate::client_metrics::subscription::KEYS.iter().map(entry).collect()
 }
 
-fn of_topic(own: &Configs, brokers: &BrokerConfigs) -> Vec<ConfigEntry> {
-    let flush_messages = TopicConfig::new(own, brokers).log.flush_messages.to_string();
+fn of_topic(own: &Configs, brokers: &BrokerConfig) -> Vec<ConfigEntry> {
+    let flush_messages = TopicConfig::new(own, brokers).flush_messages.to_string();
     let told = TOPIC_KEYS.iter().map(|key| {
-        let said = brokers.topic(own, key);
+        let said = brokers.sources().topic_synonyms(own, key);
         // Setting `flush.ms` alone changes the count: report the effective value.
-        let is_count = key.name == "flush.messages";
+        let is_count = key.name == keys::topic::flush_messages.name;
         let value =
-            if is_count { Some(flush_messages.clone()) } else { said.first().map(Candidate::converted) };
+            if is_count { Some(flush_messages.clone()) } else { said.first().map(Synonym::converted) };
         // As in Kafka, a value set only under a secondary name (`log.retention.hours`) is not listed as a
         // synonym.
-        let first = key.broker.first().map(|(name, _)| *name);
-        let is_lesser = |said: &Candidate| said.source != Source::Topic && said.name != first;
+        let first = key.synonyms.first().map(|synonym| synonym.name);
+        let is_lesser = |said: &Synonym| said.source != Source::Topic && said.name != first;
         let synonyms = said.into_iter().skip_while(is_lesser).filter(|said| said.name.is_some()).collect();
         ConfigEntry { name: key.name.to_owned(), key, value, read_only: false, synonyms }
     });
@@ -191,11 +187,11 @@ fn of_listeners(start: &Configs) -> impl Iterator<Item = ConfigEntry> {
         let key =
             LISTENER_KEYS.iter().find(|key| key.name == name).or_else(|| Some(scope::split(name)?.1))?;
         let alone =
-            BrokerConfigs { start: [(key.name.to_owned(), value.clone())].into(), ..Default::default() };
+            ConfigSources { startup: [(key.name.to_owned(), value.clone())].into(), ..Default::default() };
         Some(ConfigEntry {
             name: name.clone(),
             read_only: true,
-            ..ConfigEntry::of_broker(key, alone.broker(key))
+            ..ConfigEntry::of_broker(key, alone.broker_synonyms(key))
         })
     })
 }
@@ -230,9 +226,9 @@ fn place(context: &RequestContext) -> Configs {
 }
 
 impl ConfigEntry {
-    fn of_broker(key: &'static Key, synonyms: Vec<Candidate>) -> Self {
-        let value = synonyms.first().map(Candidate::converted);
-        Self { name: key.name.to_owned(), key, value, read_only: key.set != Set::Always, synonyms }
+    fn of_broker(key: &'static Key, synonyms: Vec<Synonym>) -> Self {
+        let value = synonyms.first().map(Synonym::converted);
+        Self { name: key.name.to_owned(), key, value, read_only: key.update_mode != UpdateMode::Dynamic, synonyms }
     }
 
     fn result(self, request: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {

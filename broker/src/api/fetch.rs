@@ -128,7 +128,7 @@ async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) 
     let max_bytes = usize::try_from(body.max_bytes)
         .unwrap_or(0)
         .min(allowance.unwrap_or(0))
-        .min(usize::try_from(context.table.configs().number("fetch.max.bytes")).unwrap_or(usize::MAX));
+        .min(context.table.configs().fetch_max_bytes);
     // A consumer that closes its session names no partition. A follower does so while it flushes, and needs
     // the wait.
     let is_pointless = session.members.is_empty() && !session.follows;

@@ -82,7 +82,7 @@ fn metadata_refusal(
     let denial = check.deny_topic(Describe, name).or_else(|| {
         let creates = auto_creates
             && !check.context.metadata.view().topics.contains_key(&names::topic(name))
-            && check.context.table.configs().flag("auto.create.topics.enable");
+            && check.context.table.configs().auto_create_topics_enable;
         if creates { check.deny_topic_and_cluster(Create, name) } else { None }
     })?;
     Some(answer(denial).with_name(Some(name.clone())))
@@ -102,7 +102,7 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
                 if let Some(name) = &by_name
                     && !view.topics.contains_key(name)
                     && request.allow_auto_topic_creation
-                    && context.table.configs().flag("auto.create.topics.enable")
+                    && context.table.configs().auto_create_topics_enable
                     && TopicName::is_valid(name.as_str())
                 {
                     make(context, name).await;

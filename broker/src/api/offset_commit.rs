@@ -87,7 +87,7 @@ type Refusals = BTreeMap<(usize, i32), ErrorCode>;
 
 fn valid_offsets(context: &Context, request: &OffsetCommitRequest, refused: &mut Refusals) -> Offsets {
     let view = context.metadata.view();
-    let longest = usize::try_from(context.table.configs().number("offset.metadata.max.bytes")).unwrap_or(0);
+    let longest = context.table.configs().offset_metadata_max_bytes;
     let mut offsets = Offsets::new();
     for (at, topic) in request.topics.iter().enumerate() {
         let found = view.topics.get(&names::topic(&topic.name));

@@ -204,9 +204,9 @@ fn append(
     };
     let config = partition.config();
     let (oldest, newest) =
-        (now.raw().saturating_sub(config.before_max_ms), now.raw().saturating_add(config.after_max_ms));
-    let mut limits = Limits::produced(config.max_message_bytes).with_offsets_given(config.log.offsets_given);
-    if !config.append_time {
+        (now.raw().saturating_sub(config.message_timestamp_before_max_ms), now.raw().saturating_add(config.message_timestamp_after_max_ms));
+    let mut limits = Limits::produced(config.max_message_bytes).with_offsets_given(config.offsets_given());
+    if !config.uses_append_time() {
         limits = limits.with_timestamps(Timestamp::new(oldest), Timestamp::new(newest));
     }
     let bytes = data.records.clone().unwrap_or_default();
@@ -220,8 +220,8 @@ fn append(
         return failed(ErrorCode::NOT_LEADER_OR_FOLLOWER, None);
     }
     // A mirrored topic accepts whatever its source holds.
-    if config.log.compaction.is_some()
-        && !config.log.offsets_given
+    if config.cleanup_policy.compact
+        && !config.offsets_given()
         && let Err(error) = check_keys(&batch)
     {
         return failed(ErrorCode::INVALID_RECORD, Some(error.to_string()));
@@ -239,7 +239,7 @@ fn append(
         Some(_) if acks == Acks::None => {
             return refused(ErrorCode::INVALID_REQUIRED_ACKS, "a transaction needs acknowledgements");
         }
-        Some(_) if config.log.offsets_given => {
+        Some(_) if config.offsets_given() => {
             return refused(ErrorCode::INVALID_RECORD, "a mirrored topic takes no transactions");
         }
         Some(transaction) => {

@@ -26,12 +26,12 @@ fn client(context: &RequestContext, instance_id: Uuid) -> Client {
 /// Whether ApiVersions offers `key` to the client that sent `request`.
 pub(super) fn is_offered(context: &Context, request: &ApiVersionsRequest, key: ApiKey) -> bool {
     !matches!(key, ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry)
-        || (context.table.configs().flag("loggos.client.metrics.enable")
+        || (context.table.configs().loggos_client_metrics_enable
             && client_metrics::can_push(&request.client_software_name, &request.client_software_version))
 }
 
 fn max_bytes(context: &Context) -> i32 {
-    i32::try_from(context.table.configs().number("telemetry.max.bytes")).unwrap_or(i32::MAX)
+    context.table.configs().telemetry_max_bytes
 }
 
 pub(super) async fn subscriptions(

@@ -92,7 +92,7 @@ pub(super) async fn handle(
 /// Checks each offset as a plain commit does, in the order of the request.
 fn check_offsets(context: &Context, request: &TxnOffsetCommitRequest) -> Vec<Result<Checked, ErrorCode>> {
     let view = context.metadata.view();
-    let longest = usize::try_from(context.table.configs().number("offset.metadata.max.bytes")).unwrap_or(0);
+    let longest = context.table.configs().offset_metadata_max_bytes;
     let offsets = request.topics.iter().flat_map(|topic| {
         let found = view.topics.get(&names::topic(&topic.name)).map(AsRef::as_ref);
         topic.partitions.iter().map(move |asked| {

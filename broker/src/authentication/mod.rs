@@ -4,11 +4,13 @@
 //! |---|---|
 //! | `authenticator` | one listener's checks of certificates, passwords and tokens |
 //! | `settings`, `tls` | its configs; its certificates and their reload |
+//! | `reloadable` | store passwords and contents that follow their `@FILE` |
 //! | `users`, `revocations` | credentials and revoked certificates in the registry |
 //! | `outcome` | grants and failures |
 
 mod authenticator;
 mod outcome;
+mod reloadable;
 mod revocations;
 mod settings;
 mod tls;
@@ -28,6 +30,7 @@ pub use authenticator::{Authenticator, log_failed_handshake};
 pub(crate) use outcome::Basis;
 pub use outcome::{Failure, Grant};
 pub(crate) use revocations::revoke_certificates;
+pub(crate) use reloadable::Reloadable;
 pub(crate) use settings::Settings;
 pub(crate) use users::{NAME_BYTES_MAX, credential_in};
 

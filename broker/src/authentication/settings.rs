@@ -14,18 +14,20 @@ use loggos_trust::sasl::Mechanism;
 use rustls::pki_types::CertificateDer;
 
 use super::tls::{Tls, TlsError};
-use crate::config::files::Reloadable;
+use super::Reloadable;
+use crate::config::ClientAuth;
+use crate::config::keys::{broker, listener as key};
 use crate::config::scope::{self, Scope};
 use crate::listeners::{ListenerSpec, Protocol};
 
 /// The HTTP port's name in `listener.name.…`.
 const HTTP: &str = "HTTP";
-const ENABLED: &str = "sasl.enabled.mechanisms";
-const ISSUER: &str = "sasl.oauthbearer.expected.issuer";
-const AUDIENCE: &str = "sasl.oauthbearer.expected.audience";
-const JWKS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
-const JAAS: &str = "sasl.jaas.config";
-const CLIENT_AUTH: &str = "ssl.client.auth";
+const ENABLED: &str = key::sasl_enabled_mechanisms.name;
+const ISSUER: &str = key::sasl_oauthbearer_expected_issuer.name;
+const AUDIENCE: &str = key::sasl_oauthbearer_expected_audience.name;
+const JWKS_URL: &str = key::sasl_oauthbearer_jwks_endpoint_url.name;
+const JAAS: &str = key::sasl_jaas_config.name;
+const CLIENT_AUTH: &str = key::ssl_client_auth.name;
 
 /// Why a listener's configs are unusable.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +61,9 @@ pub(crate) struct Settings {
     pub mechanisms: BTreeMap<Mechanism, Option<Duration>>,
     /// The largest frame before a login.
     pub frame_limit: usize,
+    /// The listener's own limits, which apply besides the broker's.
+    pub max_connections: Option<usize>,
+    pub max_connection_creation_rate: Option<u32>,
     pub(super) failure_delay: Duration,
     pub(super) tls: Option<Tls>,
     pub(super) mapping: MappingRules,
@@ -105,24 +110,33 @@ impl Settings {
         audience_is_optional: bool,
     ) -> Result<Self, SettingsError> {
         let scope = Scope::new(&configs.start, &spec.name);
+        let config = scope.config();
         // The general setting doesn't apply where clients have another way to log in (KIP-684).
+        let own_client_auth = scope.listener_override(key::ssl_client_auth);
         let client_auth = match spec.protocol {
-            Some(Protocol::SaslSsl) => scope.own(CLIENT_AUTH).unwrap_or("none"),
-            None if spec.name == HTTP => scope.own(CLIENT_AUTH).unwrap_or("requested"),
-            _ => scope.text(CLIENT_AUTH),
+            Some(Protocol::SaslSsl) => own_client_auth.unwrap_or(ClientAuth::None),
+            None if spec.name == HTTP => own_client_auth.unwrap_or(ClientAuth::Requested),
+            _ => config.ssl_client_auth,
         };
+        let own_mechanisms: Option<Vec<String>> = scope.listener_override(key::sasl_enabled_mechanisms);
+        let oauth = scope.for_mechanism(Mechanism::OAuthBearer.name());
+        let has_issuer = oauth.is_set(key::sasl_oauthbearer_expected_issuer);
+        let has_audience = oauth.is_set(key::sasl_oauthbearer_expected_audience);
         let tls =
             spec.protocol.is_none_or(Protocol::has_tls).then(|| Tls::load(&spec.name, configs, client_auth));
         let enabled = match spec.protocol {
             Some(protocol) if !protocol.has_sasl() => Vec::new(),
-            None if spec.name == HTTP && scope.own(ENABLED).is_none() => default_mechanisms(
-                has_oauth(scope, ISSUER) && (has_oauth(scope, AUDIENCE) || audience_is_optional),
+            None if spec.name == HTTP && own_mechanisms.is_none() => {
+                default_mechanisms(has_issuer && (has_audience || audience_is_optional))
+            }
+            _ if config.sasl_enabled_mechanisms.is_empty() => default_mechanisms(
+                has_issuer || has_audience || oauth.is_set(key::sasl_oauthbearer_jwks_endpoint_url),
             ),
-            _ => mechanisms(scope)?,
+            _ => config.sasl_enabled_mechanisms.iter().map(|name| mechanism(name)).collect::<Result<_, _>>()?,
         };
         let issuer = enabled.contains(&Mechanism::OAuthBearer).then(|| issuer(spec, configs));
         let lifetime =
-            |mechanism| Duration::from_millis(scope.of(mechanism).number("connections.max.reauth.ms"));
+            |mechanism: Mechanism| scope.for_mechanism(mechanism.name()).config().connections_max_reauth;
         Ok(Self {
             name: spec.name.as_str().into(),
             protocol: spec.protocol,
@@ -131,11 +145,13 @@ impl Settings {
                 .into_iter()
                 .map(|one| (one, Some(lifetime(one)).filter(|time| !time.is_zero())))
                 .collect(),
-            frame_limit: scope.number("sasl.server.max.receive.size") as usize,
-            failure_delay: Duration::from_millis(scope.number("connection.failed.authentication.delay.ms")),
+            frame_limit: config.sasl_server_max_receive_size,
+max_connections: scope.listener_override(broker::max_connections),
+max_connection_creation_rate: scope.listener_override(broker::max_connection_creation_rate),
+            failure_delay: config.connection_failed_authentication_delay,
             tls: tls.transpose()?,
-            mapping: scope.text("ssl.principal.mapping.rules").parse()?,
-            fixed_users: fixed_users(scope.of(Mechanism::Plain))?,
+            mapping: config.ssl_principal_mapping_rules.parse()?,
+            fixed_users: fixed_users(scope.for_mechanism(Mechanism::Plain.name()))?,
             issuer: issuer.transpose()?,
         })
     }
@@ -151,21 +167,8 @@ impl Settings {
     }
 }
 
-fn mechanisms(scope: Scope<'_>) -> Result<Vec<Mechanism>, SettingsError> {
-    let named = |name: &str| {
-        Mechanism::from_name(name).ok_or_else(|| SettingsError::UnknownMechanism(name.to_owned()))
-    };
-    let names = scope.list(ENABLED);
-    let wants_oauth = [ISSUER, AUDIENCE, JWKS_URL].iter().any(|name| has_oauth(scope, name));
-    if names.is_empty() {
-        Ok(default_mechanisms(wants_oauth))
-    } else {
-        names.into_iter().map(named).collect()
-    }
-}
-
-fn has_oauth(scope: Scope<'_>, name: &str) -> bool {
-    scope.of(Mechanism::OAuthBearer).get(name).is_some()
+fn mechanism(name: &str) -> Result<Mechanism, SettingsError> {
+    Mechanism::from_name(name).ok_or_else(|| SettingsError::UnknownMechanism(name.to_owned()))
 }
 
 fn default_mechanisms(with_oauth: bool) -> Vec<Mechanism> {
@@ -176,7 +179,7 @@ fn default_mechanisms(with_oauth: bool) -> Vec<Mechanism> {
 }
 
 fn jaas_options(scope: Scope<'_>) -> Result<BTreeMap<String, Password>, JaasError> {
-    Ok(scope.get(JAAS).map(jaas::parse).transpose()?.unwrap_or_default().options)
+    Ok(scope.config().sasl_jaas_config.as_deref().map(jaas::parse).transpose()?.unwrap_or_default().options)
 }
 
 fn fixed_users(scope: Scope<'_>) -> Result<BTreeMap<String, Password>, JaasError> {
@@ -202,7 +205,7 @@ fn listener_truststore(scope: Scope<'_>) -> Result<Option<TrustStore>, StoreErro
 /// The issuer's own truststore, or else the listener's together with the system's authorities.
 fn issuer_roots(configs: &Reloadable, listener: &str) -> Result<Vec<CertificateDer<'static>>, StoreError> {
     let configs = configs.current()?;
-    let scope = Scope::new(&configs, listener).of(Mechanism::OAuthBearer);
+    let scope = Scope::new(&configs, listener).for_mechanism(Mechanism::OAuthBearer.name());
     match (issuer_truststore(scope)?, listener_truststore(scope)?) {
         (Some(own), _) => own.certificates(),
         (None, Some(shared)) => Ok([shared.certificates()?, system_certificates()].concat()),
@@ -211,17 +214,16 @@ fn issuer_roots(configs: &Reloadable, listener: &str) -> Result<Vec<CertificateD
 }
 
 fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, SettingsError> {
-    let (listener, scope) = (&spec.name, Scope::new(&configs.start, &spec.name).of(Mechanism::OAuthBearer));
-    if scope.text(ISSUER).is_empty() {
-        return Err(SettingsError::NoIssuer);
-    }
-    if scope.list(AUDIENCE).is_empty() {
+    let (listener, scope) = (&spec.name, Scope::new(&configs.start, &spec.name).for_mechanism(Mechanism::OAuthBearer.name()));
+    let config = scope.config();
+    let issuer = config.sasl_oauthbearer_expected_issuer.filter(|issuer| !issuer.is_empty()).ok_or(SettingsError::NoIssuer)?;
+    if config.sasl_oauthbearer_expected_audience.is_empty() {
         tracing::warn!(
             listener,
             "{AUDIENCE} is not set, so all of the issuer's tokens without an audience log in"
         );
     }
-    let url = scope.get(JWKS_URL).unwrap_or_else(|| scope.text(ISSUER));
+    let url = config.sasl_oauthbearer_jwks_endpoint_url.as_deref().unwrap_or(&issuer);
     match url.split_once(':') {
         Some(("https" | "file", _)) => {}
         Some(("http", _)) => {
@@ -230,8 +232,7 @@ fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, Sett
         _ => return Err(SettingsError::KeysUrl(url.to_owned())),
     }
     let asks_by_default = spec.protocol.is_none()
-        && scope.own(CLIENT_AUTH).is_none()
-        && !configs.start.contains_key(CLIENT_AUTH);
+        && !scope.is_set(key::ssl_client_auth);
     if url.starts_with("https:")
         && asks_by_default
         && issuer_truststore(scope)?.is_none()
@@ -246,15 +247,27 @@ fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, Sett
     issuer_roots(configs, listener)?;
     let (configs, listener) = (Arc::clone(configs), listener.clone());
     let source = KeySource {
-        jwks_url: scope.get(JWKS_URL).map(str::to_owned),
+        jwks_url: config.sasl_oauthbearer_jwks_endpoint_url,
         roots: Arc::new(move || issuer_roots(&configs, &listener)),
-        refresh_interval: Duration::from_millis(scope.number("sasl.oauthbearer.jwks.endpoint.refresh.ms")),
+        refresh_interval: config.sasl_oauthbearer_jwks_endpoint_refresh,
     };
     let validator = Validator {
-        issuer: scope.text(ISSUER).to_owned(),
-        audiences: scope.list(AUDIENCE).into_iter().map(str::to_owned).collect(),
-        subject_claim: scope.text("sasl.oauthbearer.sub.claim.name").to_owned(),
-        clock_skew: scope.number("sasl.oauthbearer.clock.skew.seconds") as i64,
+        issuer,
+        audiences: config.sasl_oauthbearer_expected_audience,
+        subject_claim: config.sasl_oauthbearer_sub_claim_name,
+        clock_skew: config.sasl_oauthbearer_clock_skew_seconds,
     };
     Ok(Issuer::new(validator, source))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_config_prefix_can_name_every_mechanism() {
+        let mut names = Mechanism::ALL.map(Mechanism::name);
+        names.sort_unstable();
+        assert_eq!(names, scope::MECHANISMS);
+    }
 }

@@ -16,8 +16,8 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ConfigBuilder, ServerConfig, WantsVerifier};
 use tokio::sync::watch;
 
-use crate::config::Configs;
-use crate::config::files::Reloadable;
+use crate::config::{ClientAuth, Configs, ListenerConfig};
+use super::Reloadable;
 use crate::config::scope::Scope;
 
 loggos_metrics::declare! {
@@ -45,8 +45,7 @@ pub(super) struct Tls {
     /// Its setting and file.
     truststore: Option<String>,
     builder: ConfigBuilder<ServerConfig, WantsVerifier>,
-    /// `required`, `requested` or `none`.
-    client_auth: String,
+    client_auth: ClientAuth,
     current: Mutex<Loaded>,
     reloads: Mutex<Reloads>,
     changes: watch::Sender<()>,
@@ -71,7 +70,7 @@ struct Reloads {
 }
 
 impl Tls {
-    pub fn load(listener: &str, configs: &Arc<Reloadable>, client_auth: &str) -> Result<Self, TlsError> {
+    pub fn load(listener: &str, configs: &Arc<Reloadable>, client_auth: ClientAuth) -> Result<Self, TlsError> {
         let (keystore, truststore) = stores(&configs.start, listener)?;
         let files =
             keystore.iter().flat_map(KeyStore::files).chain(truststore.iter().flat_map(TrustStore::files));
@@ -81,8 +80,8 @@ impl Tls {
             configs: Arc::clone(configs),
             has_keystore: keystore.is_some(),
             truststore: truststore.map(|store| store.to_string()),
-            builder: builder(Scope::new(&configs.start, listener))?,
-            client_auth: client_auth.to_ascii_lowercase(),
+            builder: builder(&Scope::new(&configs.start, listener).config())?,
+            client_auth,
             current: Mutex::default(),
             reloads: Mutex::new(Reloads { files, failure: None }),
             changes: watch::Sender::default(),
@@ -100,7 +99,7 @@ impl Tls {
     }
 
     pub fn requires_certificate(&self) -> bool {
-        self.client_auth == "required"
+        self.client_auth == ClientAuth::Required
     }
 
     /// Whether the current truststore accepts this client chain now.
@@ -136,8 +135,8 @@ impl Tls {
         if self.requires_certificate() && own.is_empty() && loaded.trusted.is_empty() {
             return None;
         }
-        let builder = match self.client_auth.as_str() {
-            "none" => self.builder.clone().with_no_client_auth(),
+        let builder = match self.client_auth {
+            ClientAuth::None => self.builder.clone().with_no_client_auth(),
             _ => self.builder.clone().with_client_cert_verifier(self.verifier(&own, &loaded.trusted)),
         };
         Some(builder.with_cert_resolver(certificates))
@@ -216,9 +215,8 @@ fn stores(configs: &Configs, listener: &str) -> Result<(Option<KeyStore>, Option
 }
 
 /// The versions and cipher suites that both the configs and rustls allow.
-fn builder(scope: Scope<'_>) -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, TlsError> {
-    let lists = |config, name: &str| {
-        let names = scope.list(config);
+fn builder(config: &ListenerConfig) -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, TlsError> {
+    let lists = |names: &[String], name: &str| {
         names.is_empty() || names.iter().any(|listed| listed.eq_ignore_ascii_case(name))
     };
     let name = |suite: &rustls::SupportedCipherSuite| {
@@ -226,10 +224,10 @@ fn builder(scope: Scope<'_>) -> Result<ConfigBuilder<ServerConfig, WantsVerifier
     };
     let mut provider = default_provider();
     let supported: Vec<_> = provider.cipher_suites.iter().map(name).collect();
-    provider.cipher_suites.retain(|suite| lists("ssl.cipher.suites", &name(suite)));
+    provider.cipher_suites.retain(|suite| lists(&config.ssl_cipher_suites, &name(suite)));
     // A version without a suite would be negotiated, and then fail.
     let versions = [("TLSv1.3", &TLS13), ("TLSv1.2", &TLS12)].into_iter().filter(|(name, version)| {
-        lists("ssl.enabled.protocols", name)
+        lists(&config.ssl_enabled_protocols, name)
             && provider.cipher_suites.iter().any(|suite| suite.version() == *version)
     });
     let versions: Vec<_> = versions.map(|(_, version)| version).collect();

@@ -5,22 +5,23 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use loggos_protocol::ids::TopicId;
+use loggos_protocol::kafka::ErrorCode;
 use regex::Regex;
 use uuid::Uuid;
 
-use crate::config::change::{Change, Refusal};
-use crate::config::value::between;
+use crate::config::change::Change;
+use crate::config::value::{InvalidValue, between};
 use crate::config::{Configs, Key, Kind};
+use crate::controller::AdminError;
 
 const INTERVAL: Key = Key::new(
     "interval.ms",
     Kind::Int(between(100, 3_600_000)),
-    "300000",
     "How often clients push their metrics.",
-);
+).with_default("300000");
 const MATCH: Key =
-    Key::new("match", Kind::List(&[]), "", "Which clients are asked, as NAME=PATTERN; empty is all.");
-const METRICS: Key = Key::new("metrics", Kind::List(&[]), "", "Prefixes of the requested metrics; * is all.");
+    Key::new("match", Kind::List(&[]), "Which clients are asked, as NAME=PATTERN; empty is all.").with_default("");
+const METRICS: Key = Key::new("metrics", Kind::List(&[]), "Prefixes of the requested metrics; * is all.").with_default("");
 /// A subscription's configs.
 pub(crate) const KEYS: &[Key] = &[INTERVAL, MATCH, METRICS];
 
@@ -63,6 +64,30 @@ const ATTRIBUTES: [(&str, Attribute); 6] = [
 /// An instance id as clients print it: in base64, like a topic id.
 fn instance_name(id: Uuid) -> String {
     TopicId::from_bytes(id.into_bytes()).to_string()
+}
+
+/// Why a subscription's configs are rejected.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SubscriptionError {
+    #[error("Unknown client metrics configuration: {0}")]
+    UnknownConfig(String),
+    #[error(transparent)]
+    Interval(#[from] InvalidValue),
+    #[error(
+        "Illegal client matching pattern: {0}; expected NAME=REGEX, with one of {names}",
+        names = ATTRIBUTES.map(|(name, _)| name).join(", ")
+    )]
+    Pattern(String),
+}
+
+impl From<SubscriptionError> for AdminError {
+    fn from(error: SubscriptionError) -> Self {
+        let code = match error {
+            SubscriptionError::Pattern(_) => ErrorCode::INVALID_CONFIG,
+            _ => ErrorCode::INVALID_REQUEST,
+        };
+        Self::new(code, error.to_string())
+    }
 }
 
 /// One subscription.
@@ -130,16 +155,10 @@ fn condition(text: &str) -> Option<(Attribute, Regex)> {
     Some((*read, Regex::new(&format!("^(?:{})$", pattern.trim())).ok()?))
 }
 
-fn parse(configs: &Configs) -> Result<Subscription, Refusal> {
+fn parse(configs: &Configs) -> Result<Subscription, SubscriptionError> {
     let value = |key: &Key| configs.get(key.name).map(String::as_str).or(key.default).unwrap_or_default();
-    let interval = INTERVAL.read(value(&INTERVAL)).map_err(Refusal::Request)?;
-    let conditions = items(value(&MATCH)).map(|text| {
-        let names = || ATTRIBUTES.map(|(name, _)| name).join(", ");
-        let illegal = || {
-            format!("Illegal client matching pattern: {text}; expected NAME=REGEX, with one of {}", names())
-        };
-        condition(text).ok_or_else(|| Refusal::Config(illegal()))
-    });
+    let interval = INTERVAL.validate(value(&INTERVAL))?;
+    let conditions = items(value(&MATCH)).map(|text| condition(text).ok_or_else(|| SubscriptionError::Pattern(text.to_owned())));
     let terms = Terms {
         metrics: items(value(&METRICS)).map(str::to_owned).collect(),
         interval: interval.parse().map_or(UNMATCHED_INTERVAL, Duration::from_millis),
@@ -156,10 +175,10 @@ pub(super) fn parse_all(stored: &BTreeMap<String, Configs>) -> Vec<Subscription>
 }
 
 /// A subscription's configs after `changes`, if they are valid.
-pub(crate) fn alter(mut configs: Configs, changes: &[(&str, Change<'_>)]) -> Result<Configs, Refusal> {
+pub(crate) fn alter(mut configs: Configs, changes: &[(&str, Change<'_>)]) -> Result<Configs, SubscriptionError> {
     for &(name, change) in changes {
         if !KEYS.iter().any(|key| key.name == name) {
-            return Err(Refusal::Request(format!("Unknown client metrics configuration: {name}")));
+            return Err(SubscriptionError::UnknownConfig(name.to_owned()));
         }
         let before = configs.remove(name).unwrap_or_default();
         let without = |list| items(&before).filter(move |item| !items(list).any(|other| other == *item));
@@ -188,7 +207,7 @@ pub(super) mod tests {
         }
     }
 
-    fn subscribe(pairs: &[(&str, &str)]) -> Result<Subscription, Refusal> {
+    fn subscribe(pairs: &[(&str, &str)]) -> Result<Subscription, SubscriptionError> {
         let changes: Vec<_> = pairs.iter().map(|(name, value)| (*name, Change::Set(value))).collect();
         parse(&alter(Configs::new(), &changes)?)
     }

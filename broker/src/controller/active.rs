@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::states::{Due, due_elections, new_state};
 use super::{balance, reassignment};
-use crate::config::{BrokerConfigs, Configs};
+use crate::config::{BrokerConfig, ConfigSources, Configs};
 use crate::metadata::{Metadata, TopicView, View};
 
 loggos_metrics::declare! {
@@ -89,7 +89,7 @@ impl Controller {
             let configs = self.configs(&view);
             let mut done = self.look_after(&view, &configs, fence).await;
             let interval =
-                u64::try_from(configs.number("leader.imbalance.check.interval.seconds")).unwrap_or(1);
+                configs.leader_imbalance_check_interval_seconds;
             if done.is_ok() && balanced.elapsed() >= Duration::from_secs(interval) {
                 balanced = Instant::now();
                 done = self.balance(&view, &configs, fence).await;
@@ -112,15 +112,15 @@ impl Controller {
         }
     }
 
-    fn configs(&self, view: &View) -> BrokerConfigs {
+    fn configs(&self, view: &View) -> BrokerConfig {
         let of = |who| view.broker_configs.get(&who).cloned().unwrap_or_default();
-        BrokerConfigs { own: of(Some(self.me)), all: of(None), start: self.start.clone() }
+        BrokerConfig::new(ConfigSources { broker: of(Some(self.me)), cluster_default: of(None), startup: self.start.clone() })
     }
 
     async fn look_after(
         &self,
         view: &View,
-        configs: &BrokerConfigs,
+        configs: &BrokerConfig,
         fence: &Fence,
     ) -> Result<(), Interrupted> {
         // First what somebody waits for.
@@ -153,11 +153,11 @@ impl Controller {
     }
 
     /// Gives preferred replicas their partitions back, where too many of a broker's are led by others.
-    async fn balance(&self, view: &View, configs: &BrokerConfigs, fence: &Fence) -> Result<(), Interrupted> {
-        if configs.text("auto.leader.rebalance.enable") != "true" {
+    async fn balance(&self, view: &View, configs: &BrokerConfig, fence: &Fence) -> Result<(), Interrupted> {
+        if !configs.auto_leader_rebalance_enable {
             return Ok(());
         }
-        let percentage = configs.number("leader.imbalance.per.broker.percentage");
+        let percentage = configs.leader_imbalance_per_broker_percentage;
         let due: Vec<Due> = balance::due(view, percentage)
             .into_iter()
             .filter_map(|(topic, id, elected)| {

@@ -11,15 +11,13 @@ use tokio::time::Instant;
 
 use super::durability::{ClusterSize, GROW, MIN_INSYNC_REPLICAS, REPLICAS, require_two_in_sync};
 use super::{Admin, AdminError, Entity, Placement, TopicSpec, placement, racks};
-use crate::config::{BrokerConfigs, Configs};
+use crate::config::{BrokerConfig, ConfigSources, Configs, keys};
 use crate::metadata::{TopicView, View};
 
 /// How long after its own start a broker holds creations for brokers that started with it.
 const FORMING: Duration = Duration::from_secs(5);
 /// The pause between two rounds of adding replicas, and the deadline of each write.
 const GROWTH_PAUSE: Duration = Duration::from_secs(1);
-
-const DEFAULT_FACTOR: &str = "default.replication.factor";
 
 impl Admin {
     /// The topic with its number of partitions, its replication factor and the configs that go with them; and the view that
@@ -31,14 +29,14 @@ impl Admin {
         };
         let brokers = self.broker_configs(&view);
         let partitions = match partitions {
-            -1 => i32::try_from(brokers.number("num.partitions")).unwrap_or(1),
+            -1 => brokers.num_partitions,
             given => given,
         };
         let (mut size, mut configs, mut grows) = (ClusterSize::default(), spec.configs.clone(), false);
         let factor = if factor != -1 {
             factor
-        } else if !spec.is_internal && brokers.is_set(DEFAULT_FACTOR) {
-            i16::try_from(brokers.number(DEFAULT_FACTOR)).unwrap_or(1)
+        } else if !spec.is_internal && brokers.sources().is_set(keys::broker::default_replication_factor) {
+            i16::try_from(brokers.default_replication_factor).unwrap_or(1)
         } else {
             (size, view) = self.cluster_size().await?;
             let is_replicated = spec.is_internal || size.may_be_replicated();
@@ -57,9 +55,9 @@ impl Admin {
         ))
     }
 
-    fn broker_configs(&self, view: &View) -> BrokerConfigs {
+    fn broker_configs(&self, view: &View) -> BrokerConfig {
         let of = |broker| view.broker_configs.get(&broker).cloned().unwrap_or_default();
-        BrokerConfigs { own: of(Some(self.me)), all: of(None), start: Configs::clone(&self.start) }
+        BrokerConfig::new(ConfigSources { broker: of(Some(self.me)), cluster_default: of(None), startup: Configs::clone(&self.start) })
     }
 
     /// Whether a broker config gives `min.insync.replicas`, which a topic config would override.

@@ -1,13 +1,13 @@
 //! How many replicas a new topic gets, and how many must be in sync, where nothing is configured (docs/decisions/0030). Pure.
 
-use crate::config::Configs;
+use crate::config::{Configs, keys};
 
 /// The replication factor that survives the loss of one broker.
 pub(super) const REPLICAS: usize = 3;
 const MIN_IN_SYNC: usize = 2;
 /// The topic config that marks a topic as short of replicas.
-pub(super) const GROW: &str = "loggos.replicas.grow";
-pub(super) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
+pub(super) const GROW: &str = keys::topic::loggos_replicas_grow.name;
+pub(super) const MIN_INSYNC_REPLICAS: &str = keys::topic::min_insync_replicas.name;
 
 /// What is known of the cluster's size.
 #[derive(Clone, Copy, Debug, Default)]

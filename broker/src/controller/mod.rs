@@ -32,8 +32,8 @@ use loggos_registry::{NewTopic, Registry, RegistryError};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::config::change::{Change, Of};
-use crate::config::{Configs, Refusal};
+use crate::config::change::{Change, ConfigResourceType};
+use crate::config::{ChangeError, Configs};
 use crate::metadata::{Metadata, View};
 use placement::{Leads, Tally};
 
@@ -82,12 +82,9 @@ impl From<RegistryError> for AdminError {
     }
 }
 
-impl From<Refusal> for AdminError {
-    fn from(refusal: Refusal) -> Self {
-        match refusal {
-            Refusal::Config(message) => Self::new(ErrorCode::INVALID_CONFIG, message),
-            Refusal::Request(message) => Self::new(ErrorCode::INVALID_REQUEST, message),
-        }
+impl From<ChangeError> for AdminError {
+    fn from(error: ChangeError) -> Self {
+        Self::new(error.code(), error.to_string())
     }
 }
 
@@ -164,7 +161,7 @@ impl Admin {
         }
         let (spec, view) = self.with_defaults(spec).await?;
         let given = spec.configs.iter().map(|(key, value)| (key.as_str(), Change::Set(value)));
-        let configs = Of::Topic.change(Configs::new(), given)?;
+        let configs = ConfigResourceType::Topic.change(Configs::new(), given)?;
         let replicas = settle(&view, self.tally.lock().at(&view), &spec.placement)?;
         check_assignment_size(&replicas, ErrorCode::INVALID_PARTITIONS)?;
         let id = TopicId::new(uuid::Uuid::new_v4());
@@ -364,10 +361,10 @@ impl Entity {
     }
 
     /// Its kind.
-    pub const fn of(&self) -> Of {
+    pub const fn of(&self) -> ConfigResourceType {
         match self {
-            Self::Topic(_) => Of::Topic,
-            Self::Broker(_) => Of::Broker,
+            Self::Topic(_) => ConfigResourceType::Topic,
+            Self::Broker(_) => ConfigResourceType::Broker,
         }
     }
 

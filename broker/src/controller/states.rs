@@ -5,7 +5,7 @@ use loggos_protocol::registry::record::{Elr, PartitionState};
 use loggos_registry::{NewState, Op, Registry};
 
 use super::election::{self, Elected};
-use crate::config::{BrokerConfigs, TopicConfig};
+use crate::config::{BrokerConfig, TopicConfig};
 use crate::features;
 use crate::metadata::{PartitionView, TopicView, View};
 
@@ -40,7 +40,7 @@ pub fn new_state(
 pub fn due_elections(
     view: &View,
     topic: &TopicView,
-    configs: &BrokerConfigs,
+    configs: &BrokerConfig,
     controller_epoch: i32,
 ) -> Vec<Due> {
     let needs = |partition: &PartitionView| {
@@ -52,7 +52,7 @@ pub fn due_elections(
     if due.is_empty() {
         return Vec::new();
     }
-    let unclean = TopicConfig::new(&topic.configs, configs).elects_uncleanly;
+    let unclean = TopicConfig::new(&topic.configs, configs).unclean_leader_election_enable;
     let elected = due.into_iter().filter_map(|(id, partition)| {
         let (elected, checks) = elect(view, partition, unclean)?;
         Some(Due { state: new_state(view, topic, *id, elected, controller_epoch)?, checks })

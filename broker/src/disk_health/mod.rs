@@ -19,7 +19,7 @@ mod watchdog;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::disk_health::DiskState;
 
-use crate::config::{BrokerConfigs, TopicConfig};
+use crate::config::{BrokerConfig, TopicConfig};
 use crate::controller::Named;
 use crate::controller::election::{self, Elected};
 use crate::metadata::{PartitionView, View};
@@ -29,8 +29,6 @@ pub(crate) use stepping_aside::SteppingAside;
 pub use watchdog::DISK_FAULT;
 pub(crate) use watchdog::Watchdog;
 
-/// The config that says after how long a write counts as hung.
-pub const TIMEOUT_CONFIG: &str = "loggos.disk.timeout.ms";
 
 /// The new states of the partitions that broker `me` leaves while its disk has the `fault` of [`Diagnosis::fault`].
 ///
@@ -39,7 +37,7 @@ pub const TIMEOUT_CONFIG: &str = "loggos.disk.timeout.ms";
 pub fn departures(
     (me, fault): (BrokerId, DiskState),
     view: &View,
-    configs: &BrokerConfigs,
+    configs: &BrokerConfig,
     has_healthy_disk: impl Fn(BrokerId) -> bool,
 ) -> Vec<(Named, Elected)> {
     let is_hung = fault == DiskState::Hung;
@@ -77,7 +75,7 @@ mod tests {
         (leader, isr): (i32, &[i32]),
     ) -> Option<(i32, usize)> {
         let start = Configs::from([("min.insync.replicas".to_owned(), "2".to_owned())]);
-        let configs = BrokerConfigs::from_start(start).expect("valid configs");
+        let configs = BrokerConfig::from_startup(start).expect("valid configs");
         let view = view(live, &[(leader, &[1, 2, 3], isr)]);
         let due = departures((BrokerId::new(1), fault), &view, &configs, |id| healthy.contains(&id.raw()));
         due.first().map(|(_, elected)| (elected.leader.raw(), elected.isr.len()))

@@ -12,7 +12,7 @@ use loggos_registry::clock;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::{Monitor, TIMEOUT_CONFIG};
+use super::Monitor;
 use crate::partition::Table;
 
 loggos_metrics::declare! {
@@ -80,7 +80,7 @@ impl Sampler {
         let mut canary: Option<(tokio::task::JoinHandle<()>, u32)> = None;
         set_gauges(DiskState::Healthy);
         while stopped.recv_timeout(SAMPLE_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {
-            let timeout = self.table.configs().duration(TIMEOUT_CONFIG);
+            let timeout = self.table.configs().loggos_disk_timeout;
             let others_are_slow = self.shared.others_are_slow.load(Ordering::Relaxed);
             let seen = monitor.observe(&self.table.dir().signs(), others_are_slow, timeout, clock::moment());
             if seen.wants_probe {

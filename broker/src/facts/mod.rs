@@ -98,7 +98,7 @@ impl Collector {
 
     /// The configured time between two samples.
     pub fn interval(&self) -> Duration {
-        self.table.configs().duration("loggos.facts.interval.ms")
+        self.table.configs().loggos_facts_interval
     }
 
     /// Whether this broker coordinates any group.

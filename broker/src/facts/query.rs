@@ -35,7 +35,7 @@ impl Collector {
     }
 
     fn shows_clients(&self) -> bool {
-        self.table.configs().flag("loggos.facts.clients.enable")
+        self.table.configs().loggos_facts_clients_enable
     }
 
     fn overview(&self, query: &Query, may: &MayDescribe) -> Facts {
@@ -57,7 +57,7 @@ impl Collector {
     async fn group(&self, id: &GroupId, may: &MayDescribe) -> Option<GroupFacts> {
         let mut group = self.groups.facts(id).await?;
         group.commits.retain(|topic, _| may(Resource::topic(topic.as_str())));
-        group.stall_ms = self.table.configs().number("loggos.group.stall.ms");
+        group.stall_ms = self.table.configs().loggos_group_stall_ms;
         group.trend = self.trends.lock().get(id).cloned().unwrap_or_default();
         if !self.shows_clients() {
             group.departures.clear();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::assignor::Topics;
-use crate::config::BrokerConfigs;
+use crate::config::{BrokerConfig, MigrationPolicy};
 
 /// Bounds that the broker's configs set.
 #[derive(Clone, Debug)]
@@ -53,24 +53,23 @@ pub struct Setting {
 }
 
 /// Builds the machines' setting from the configs.
-pub(super) fn setting_of(configs: &BrokerConfigs, topics: Arc<Topics>) -> Setting {
-    let count = |name: &str| usize::try_from(configs.number(name)).unwrap_or(usize::MAX);
-    let policy = configs.text("group.consumer.migration.policy").to_lowercase();
+pub(super) fn setting_of(configs: &BrokerConfig, topics: Arc<Topics>) -> Setting {
+    let policy = configs.group_consumer_migration_policy;
     Setting {
         classic: Limits {
-            session_min: configs.duration("group.min.session.timeout.ms"),
-            session_max: configs.duration("group.max.session.timeout.ms"),
-            members: count("group.max.size"),
-            initial_delay: configs.duration("group.initial.rebalance.delay.ms"),
+            session_min: configs.group_min_session_timeout,
+            session_max: configs.group_max_session_timeout,
+            members: configs.group_max_size,
+            initial_delay: configs.group_initial_rebalance_delay,
         },
         consumer: ConsumerLimits {
-            session: configs.duration("group.consumer.session.timeout.ms"),
-            interval: configs.duration("group.consumer.heartbeat.interval.ms"),
-            members: count("group.consumer.max.size"),
+            session: configs.group_consumer_session_timeout,
+            interval: configs.group_consumer_heartbeat_interval,
+            members: configs.group_consumer_max_size,
         },
         migration: Migration {
-            upgrade: policy == "bidirectional" || policy == "upgrade",
-            downgrade: policy == "bidirectional" || policy == "downgrade",
+            upgrade: matches!(policy, MigrationPolicy::Bidirectional | MigrationPolicy::Upgrade),
+            downgrade: matches!(policy, MigrationPolicy::Bidirectional | MigrationPolicy::Downgrade),
         },
         topics,
     }

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::fencing::Fencing;
 use super::replication::Role;
 use super::{Acks, Partition, RETRY_BATCH, TransactionalBatch};
-use crate::config::{BrokerConfigs, TopicConfig};
+use crate::config::{BrokerConfig, TopicConfig};
 use crate::log::{LogDir, LogDirOptions, MarkerSource};
 
 const ME: BrokerId = BrokerId::new(1);
@@ -36,9 +36,9 @@ impl Leader {
         let disk = Arc::new(SimDisk::new(0, Faults::default()));
         let options = LogDirOptions { inline: true, journal_bytes: 8 << 20, ..LogDirOptions::default() };
         let dir = LogDir::open(disk, Path::new("/data"), options, clock::now).unwrap();
-        let config = Arc::new(TopicConfig::new(&BTreeMap::new(), &BrokerConfigs::default()));
+        let config = Arc::new(TopicConfig::new(&BTreeMap::new(), &BrokerConfig::default()));
         let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
-        let log = dir.create(&wanted, &config.log).unwrap().remove(0);
+        let log = dir.create(&wanted, &config).unwrap().remove(0);
         let fencing = Arc::new(Fencing::default());
         fencing.lease().extend(clock::moment().plus(Duration::from_secs(3600)));
         let (ask, asked) = mpsc::channel(8);

@@ -52,7 +52,7 @@ impl Partition {
 
     /// From where to copy, when everything that is here is flushed (see [`divergence::asks_from`]).
     pub fn asks_from(&self) -> Option<Offset> {
-        let exposes = self.config.read().log.exposes_appended;
+        let exposes = self.config.read().exposes_appended();
         divergence::asks_from(self.log.log_end(), self.log.flushed_end(), exposes)
     }
 

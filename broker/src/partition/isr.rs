@@ -44,7 +44,7 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
             () = tokio::time::sleep_until(next_look) => {}
             changed = applied.changed() => if changed.is_err() { return },
         }
-        let lag = table.configs().duration("replica.lag.time.max.ms");
+        let lag = table.configs().replica_lag_time_max;
         let (mut candidates, view) = (subscription.take(), metadata.view());
         if Instant::now() >= next_look {
             next_look = Instant::now() + LOOK;

@@ -264,10 +264,10 @@ impl Partition {
 
     /// Sets the topic's configs.
     pub fn set_config(&self, config: Arc<TopicConfig>) {
-        self.log.set_config(config.log.clone());
+        self.log.set_config(Arc::clone(&config));
         let policy =
-            Policy { exposes_appended: config.log.exposes_appended, min_in_sync: config.min_insync_replicas };
-        self.progress.needs_lease.store(config.elects_uncleanly, Ordering::Relaxed);
+            Policy { exposes_appended: config.exposes_appended(), min_in_sync: config.min_insync_replicas };
+        self.progress.needs_lease.store(config.unclean_leader_election_enable, Ordering::Relaxed);
         *self.config.write() = config;
         self.progress.change(|replication| replication.set_policy(policy));
     }
@@ -405,8 +405,8 @@ impl Partition {
         now: Timestamp,
     ) -> Result<Ticket, ErrorCode> {
         let (header, config, moment) = (batch.header, self.config(), clock::moment());
-        let append_time = if config.append_time { now } else { Timestamp::NONE };
-        if config.append_time {
+        let append_time = if config.uses_append_time() { now } else { Timestamp::NONE };
+        if config.uses_append_time() {
             batch.restamp_append_time(now);
         }
         let mut refusals = self.refusals.lock();
@@ -442,7 +442,7 @@ impl Partition {
         });
         drop(turn);
         self.progress.waiters.appended();
-        let answer = self.wait(acks, appended.end, config.log.exposes_appended);
+        let answer = self.wait(acks, appended.end, config.exposes_appended());
         Ok(Ticket { appended, append_time, log_start: self.log.log_start(), answer })
     }
 
@@ -497,13 +497,13 @@ impl Partition {
 
     /// Whether this broker's copying is to be bounded: it isn't in sync, and the topic names it.
     pub fn is_throttled_here(&self, me: BrokerId) -> bool {
-        let names = self.config.read().follower_throttled.names(self.id, me);
+        let names = self.config.read().follower_replication_throttled_replicas.contains(self.id, me);
         names && !self.progress.replication.lock().role().isr.contains(&me)
     }
 
     /// Whether what this broker, the leader, gives to `follower` is to be bounded.
     pub fn is_throttled_for(&self, me: BrokerId, follower: BrokerId) -> bool {
-        let names = self.config.read().leader_throttled.names(self.id, me);
+        let names = self.config.read().leader_replication_throttled_replicas.contains(self.id, me);
         names && !self.progress.replication.lock().role().isr.contains(&follower)
     }
 

@@ -12,7 +12,8 @@ impl Partition {
     /// Kafka's error code.
     pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
         self.check_leader(LeaderEpoch::NONE)?;
-        if self.config().is_only_compacted {
+        let policy = self.config().cleanup_policy;
+if policy.compact && !policy.delete {
             return Err(ErrorCode::POLICY_VIOLATION);
         }
         let high_watermark = self.high_watermark();

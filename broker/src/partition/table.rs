@@ -21,8 +21,8 @@ use super::changes::{ChangedTopic, Subscribers, Subscription, changed_topics};
 use super::fencing::Fencing;
 use super::replication::Role;
 use super::throttle::Bucket;
-use crate::config::{BrokerConfigs, TopicConfig};
-use crate::log::{Log, LogConfig, LogDir, LogError};
+use crate::config::{BrokerConfig, ConfigSources, TopicConfig};
+use crate::log::{Log, LogDir, LogError};
 use crate::metadata::{PartitionView, View};
 
 /// Logs that are made with one write at most.
@@ -42,7 +42,7 @@ pub struct Table {
     dir: Arc<LogDir>,
     topics: RwLock<HashMap<TopicId, OfTopic>>,
     names: RwLock<HashMap<TopicName, TopicId>>,
-    configs: RwLock<Arc<BrokerConfigs>>,
+    configs: RwLock<Arc<BrokerConfig>>,
     /// Which life of this broker it is.
     epoch: Mutex<BrokerEpoch>,
     fencing: Arc<Fencing>,
@@ -64,7 +64,7 @@ pub struct Table {
 
 impl Table {
     /// An empty table over a log directory.
-    pub fn new(me: BrokerId, dir: Arc<LogDir>, configs: BrokerConfigs, epoch: BrokerEpoch) -> Self {
+    pub fn new(me: BrokerId, dir: Arc<LogDir>, configs: BrokerConfig, epoch: BrokerEpoch) -> Self {
         Self {
             me,
             dir,
@@ -121,7 +121,7 @@ impl Table {
     }
 
     /// The broker's configs in force.
-    pub fn configs(&self) -> Arc<BrokerConfigs> {
+    pub fn configs(&self) -> Arc<BrokerConfig> {
         Arc::clone(&self.configs.read())
     }
 
@@ -218,7 +218,7 @@ impl Table {
 
     /// Whether more may be given to throttled followers now (`leader.replication.throttled.rate`).
     pub fn may_give(&self) -> bool {
-        self.given.flows(self.configs().number("leader.replication.throttled.rate"), clock::moment())
+        self.given.flows(self.configs().leader_replication_throttled_rate, clock::moment())
     }
 
     /// So much was given to them.
@@ -228,7 +228,7 @@ impl Table {
 
     /// Whether more may be copied to throttled replicas here (`follower.replication.throttled.rate`).
     pub fn may_copy(&self) -> bool {
-        self.copied.flows(self.configs().number("follower.replication.throttled.rate"), clock::moment())
+        self.copied.flows(self.configs().follower_replication_throttled_rate, clock::moment())
     }
 
     /// So much was copied to them.
@@ -334,13 +334,14 @@ impl Table {
     }
 
     fn take_configs(&self, view: &View) -> bool {
-        let own = view.broker_configs.get(&Some(self.me)).cloned().unwrap_or_default();
-        let all = view.broker_configs.get(&None).cloned().unwrap_or_default();
+        let broker = view.broker_configs.get(&Some(self.me)).cloned().unwrap_or_default();
+        let cluster_default = view.broker_configs.get(&None).cloned().unwrap_or_default();
         let mut configs = self.configs.write();
-        if configs.own == own && configs.all == all {
+        if configs.sources().broker == broker && configs.sources().cluster_default == cluster_default {
             return false;
         }
-        *configs = Arc::new(BrokerConfigs { own, all, start: configs.start.clone() });
+        let startup = configs.sources().startup.clone();
+*configs = Arc::new(BrokerConfig::new(ConfigSources { startup, broker, cluster_default }));
         true
     }
 
@@ -377,7 +378,7 @@ impl Table {
         let (mut logs, absent) = self.find_logs(missing);
         let mut failed = Vec::new();
         for chunk in absent.chunks(CREATED_AT_ONCE) {
-            match self.dir.create(chunk, &LogConfig::default()) {
+            match self.dir.create(chunk, &TopicConfig::default()) {
                 Ok(made) => logs.extend(made),
                 // The failure of a folder or of the disk is logged already, and the other partitions need their roles.
                 Err(LogError::Io { .. } | LogError::Full { .. } | LogError::Journal(_)) => {
@@ -530,7 +531,7 @@ mod tests {
         let options = LogDirOptions { inline: true, ..LogDirOptions::default() };
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
         let dir = LogDir::open(disk, dir, options, clock::now).expect("opens");
-        Table::new(ME, Arc::new(dir), BrokerConfigs::default(), BrokerEpoch::new(1))
+        Table::new(ME, Arc::new(dir), BrokerConfig::default(), BrokerEpoch::new(1))
     }
 
     fn view(version: u64, topics: &[(&str, u8)]) -> Arc<View> {

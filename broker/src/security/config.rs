@@ -7,13 +7,8 @@ use loggos_trust::{Mode, Trust};
 use super::audit::Level;
 use super::authorizer::Policy;
 use super::identity::Principal;
-use crate::config::BrokerConfigs;
+use crate::config::BrokerConfig;
 use crate::listeners::ListenerSpec;
-
-/// The config that, as in Kafka, has ACLs enforced whatever the mode.
-pub const AUTHORIZER_CONFIG: &str = "authorizer.class.name";
-/// Its usual value.
-pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 
 /// What `Security` starts with.
 pub(crate) struct SecurityConfig {
@@ -27,24 +22,24 @@ pub(crate) struct SecurityConfig {
 
 impl SecurityConfig {
     pub(crate) fn read(
-        configs: &BrokerConfigs,
+        configs: &BrokerConfig,
         listeners: &[ListenerSpec],
         trust: &Trust,
     ) -> Result<Self, String> {
         let policy =
-            Policy::new(&configs.text("super.users"), configs.flag("allow.everyone.if.no.acl.found"))?;
+            Policy::new(&configs.super_users, configs.allow_everyone_if_no_acl_found)?;
         if trust.mode() != Mode::Local && policy.is_super_user(Principal::Guest.name()) {
             let message = "super.users has User:ANONYMOUS, which gives everything to every client without a login: \
                            remove it, brokers don't need it";
             return Err(message.to_owned());
         }
-        let has_authorizer = !configs.text(AUTHORIZER_CONFIG).is_empty();
-        let seconds = configs.number("quota.window.num") * configs.number("quota.window.size.seconds");
+        let has_authorizer = !configs.authorizer_class_name.is_empty();
+        let seconds = configs.quota_window_num * configs.quota_window_size_seconds;
         Ok(Self {
             policy,
             has_authorizer,
-            quota_window: Duration::from_secs(seconds.unsigned_abs()),
-            audit_level: Level::new(&configs.text("loggos.audit"), has_authorizer),
+            quota_window: Duration::from_secs(seconds),
+            audit_level: Level::new(configs.loggos_audit, has_authorizer),
             has_default_listener: listeners.iter().any(|listener| listener.protocol.is_none()),
         })
     }

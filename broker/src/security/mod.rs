@@ -38,7 +38,6 @@ use crate::error::BrokerError;
 pub(crate) use access::{Access, Enforcement, Ruling};
 use audit::Audit;
 pub(crate) use config::SecurityConfig;
-pub use config::{AUTHORIZER_CONFIG, STANDARD_AUTHORIZER};
 pub use identity::{Identity, Principal};
 use quotas::Quotas;
 pub(crate) use quotas::Throttle;

@@ -88,7 +88,7 @@ impl Port {
         address: SocketAddr,
         slot: &Slot,
     ) -> Option<(Stream, Option<Grant>)> {
-        let idle = self.context.table.configs().duration("connections.max.idle.ms");
+        let idle = self.context.table.configs().connections_max_idle;
         let is_open =
             self.context.trust.mode() != Mode::Required && self.authenticator.settings.admits_anonymous();
         let silence = if is_open { idle } else { idle.min(LOGIN_DEADLINE) };

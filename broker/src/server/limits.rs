@@ -194,10 +194,10 @@ impl Drop for Slot {
 }
 
 /// Looks up the hosts of `max.connections.per.ip.overrides`. Blocks.
-pub(super) fn resolve_overrides(text: &str) -> BTreeMap<IpAddr, usize> {
+pub(super) fn resolve_overrides(hosts: Vec<(String, usize)>) -> BTreeMap<IpAddr, usize> {
     let mut overrides = BTreeMap::new();
-    for (host, count) in crate::config::value::host_counts(text).unwrap_or_default() {
-        match (host, 0).to_socket_addrs() {
+    for (host, count) in hosts {
+        match (host.as_str(), 0).to_socket_addrs() {
             Ok(found) => overrides.extend(found.map(|address| (address.ip().to_canonical(), count))),
             Err(error) => {
                 tracing::warn!(host, %error, "can't resolve a host of max.connections.per.ip.overrides; ignoring it")

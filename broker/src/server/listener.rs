@@ -19,8 +19,7 @@ use super::limits::{Allowance, Limits, Rate, resolve_overrides};
 use super::open_connections::OpenConnections;
 use crate::api::Context;
 use crate::authentication::Authentication;
-use crate::config::BrokerConfigs;
-use crate::config::scope::Scope;
+use crate::config::BrokerConfig;
 use crate::error::BrokerError;
 use crate::listeners::ListenerSpec;
 use crate::refusal_log;
@@ -136,8 +135,8 @@ struct Acceptor {
     descriptors: Descriptors,
     broker_rate: Option<Arc<Mutex<Rate>>>,
     own_rate: Rate,
-    /// The text of `max.connections.per.ip.overrides`, and what it resolved to.
-    overrides: (String, BTreeMap<IpAddr, usize>),
+    /// The value of `max.connections.per.ip.overrides`, and what it resolved to.
+    overrides: (Vec<(String, usize)>, BTreeMap<IpAddr, usize>),
     connections: JoinSet<()>,
 }
 
@@ -180,10 +179,10 @@ impl Acceptor {
             of_address: self
                 .override_for(host, &configs)
                 .await
-                .unwrap_or(configs.number("max.connections.per.ip") as usize),
-            total: configs.number("max.connections") as usize,
+                .unwrap_or(configs.max_connections_per_ip),
+            total: configs.max_connections,
             descriptors: self.descriptors.connections(),
-            of_listener: self.own_limit("max.connections", &configs).map_or(usize::MAX, |most| most as usize),
+            of_listener: self.port.authenticator.settings.max_connections.unwrap_or(usize::MAX),
             address_rate: self.port.context.security.store.connection_creation_rate(host),
         };
         let slot = self.limits.admit(self.port.index, host, &allowed, Instant::now());
@@ -193,25 +192,22 @@ impl Acceptor {
     }
 
     /// Meanwhile, later clients wait in the backlog.
-    async fn wait_for_rate(&mut self, configs: &BrokerConfigs) {
-        let (name, now) = ("max.connection.creation.rate", Instant::now());
+    async fn wait_for_rate(&mut self, configs: &BrokerConfig) {
+        let now = Instant::now();
         let shared =
-            self.broker_rate.as_ref().map(|rate| rate.lock().take(1.0, configs.number(name) as f64, now));
-        let own = self.own_limit(name, configs).map(|limit| self.own_rate.take(1.0, limit.into(), now));
+            self.broker_rate.as_ref().map(|rate| rate.lock().take(1.0, configs.max_connection_creation_rate.into(), now));
+        let own = self.port.authenticator.settings.max_connection_creation_rate.map(|limit| self.own_rate.take(1.0, limit.into(), now));
         if let Some(delay) = shared.max(own).filter(|delay| !delay.is_zero()) {
             tokio::time::sleep(delay).await;
         }
     }
 
-    fn own_limit(&self, name: &str, configs: &BrokerConfigs) -> Option<u32> {
-        Scope::new(&configs.start, &self.port.authenticator.settings.name).own(name)?.parse().ok()
-    }
-
-    async fn override_for(&mut self, host: IpAddr, configs: &BrokerConfigs) -> Option<usize> {
-        let text = configs.text("max.connections.per.ip.overrides");
-        if text != self.overrides.0 {
-            self.overrides =
-                (text.clone(), tokio::task::spawn_blocking(move || resolve_overrides(&text)).await.ok()?);
+    async fn override_for(&mut self, host: IpAddr, configs: &BrokerConfig) -> Option<usize> {
+        let configured = &configs.max_connections_per_ip_overrides;
+        if *configured != self.overrides.0 {
+            let hosts = configured.clone();
+            let resolved = tokio::task::spawn_blocking(move || resolve_overrides(hosts)).await.ok()?;
+            self.overrides = (configured.clone(), resolved);
         }
         self.overrides.1.get(&host).copied()
     }

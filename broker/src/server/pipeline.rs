@@ -95,8 +95,8 @@ struct Reader<'a, 'client> {
 impl Reader<'_, '_> {
     async fn read(mut self, stream: &Stream) -> Result<(), End> {
         let configs = self.context.table.configs();
-        let limit = usize::try_from(configs.number("socket.request.max.bytes")).unwrap_or(usize::MAX);
-        let idle = configs.duration("connections.max.idle.ms");
+        let limit = configs.socket_request_max_bytes;
+        let idle = configs.connections_max_idle;
         drop(configs);
         let mut received = Received::default();
         let mut is_new = true;

@@ -34,8 +34,6 @@ const RESCAN_AFTER: Duration = Duration::from_secs(5);
 const SCAN_EVERY: Duration = Duration::from_secs(600);
 /// The longest time between scans while there are too many ids.
 const EVICT_EVERY: Duration = Duration::from_secs(60);
-/// The config that protects recently used ids from eviction.
-const MIN_IDLE: &str = "loggos.transaction.ids.min.idle.ms";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Buckets {
@@ -82,7 +80,7 @@ impl Transactions {
         loop {
             let brokers = broker_epochs(&self.metadata.view());
             if self.ids.load(Ordering::Relaxed) > self.share_of_ids() {
-                interval = interval.min(EVICT_EVERY).min((self.groups.configs)().duration(MIN_IDLE));
+                interval = interval.min(EVICT_EVERY).min((self.groups.configs)().loggos_transaction_ids_min_idle);
             }
             let has_changed = brokers != scanned_for;
             if (has_changed || scanned_at.elapsed() >= interval)
@@ -102,14 +100,14 @@ impl Transactions {
     }
 
     fn share_of_ids(&self) -> usize {
-        let limit = usize::try_from((self.groups.configs)().number("loggos.transaction.ids.max"))
-            .unwrap_or(usize::MAX);
+        let limit = (self.groups.configs)().loggos_transaction_ids_max;
         limit.div_ceil(self.metadata.view().brokers.len().max(1))
     }
 
     /// Counts this broker's ids, hands the unfinished transactions to the driver, and evicts the ids that have been idle longest.
     async fn take_inventory(&self) -> Result<(), ErrorCode> {
-        let idle_before = clock::now().raw().saturating_sub((self.groups.configs)().number(MIN_IDLE));
+        let min_idle = (self.groups.configs)().loggos_transaction_ids_min_idle;
+ let idle_before = clock::now().raw().saturating_sub(min_idle.as_millis() as i64);
         let (mut count, mut unfinished, mut idle) = (0_usize, Vec::new(), Vec::new());
         let before = self.ids.load(Ordering::Relaxed);
         let mut visit = |id, StoredTransaction { record, version }| {

@@ -38,7 +38,7 @@ impl World {
         let (table, watchdog) = (&process.table, &mut process.watchdog);
         let (configs, mut signs) = (table.configs(), table.dir().signs());
         signs.waits[2] = watchdog.is_probing.then_some(0);
-        let timeout = configs.duration(disk_health::TIMEOUT_CONFIG);
+        let timeout = configs.loggos_disk_timeout;
         let seen = watchdog.monitor.observe(&signs, others_are_slow, timeout, clock::moment());
         watchdog.is_probing |= seen.wants_probe;
         if !is_hung && std::mem::take(&mut watchdog.is_probing) {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_broker::config::BrokerConfigs;
+use loggos_broker::config::BrokerConfig;
 use loggos_broker::controller::states::{self, Due};
 use loggos_broker::controller::{election, reassignment};
 use loggos_broker::lifecycle::replaced_directory::{Distrusted, running_state};
@@ -93,7 +93,7 @@ impl World {
             table: Arc::new(Table::new(
                 broker,
                 Arc::new(dir),
-                BrokerConfigs::default(),
+                BrokerConfig::default(),
                 BrokerEpoch::new(-1),
             )),
             session: 0,
@@ -280,9 +280,10 @@ impl World {
     }
 
     fn control(&mut self, broker: BrokerId, view: &View) {
-        let mut configs = BrokerConfigs::default();
+        let mut configs = BrokerConfig::default();
         if self.bug == Some(Bug::ElectsUncleanly) {
-            configs.start.insert("unclean.leader.election.enable".to_owned(), "true".to_owned());
+            let startup = [("unclean.leader.election.enable".to_owned(), "true".to_owned())];
+configs = BrokerConfig::from_startup(startup.into()).expect("valid configs");
         }
         for due in states::due_elections(view, topic(view), &configs, 0) {
             self.request(broker, Some(Write::State(due, None)));

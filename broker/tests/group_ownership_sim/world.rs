@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use loggos_broker::config::BrokerConfigs;
+use loggos_broker::config::BrokerConfig;
 use loggos_broker::group::ownership::table::Groups;
 use loggos_broker::metadata::{BrokerView, TopicView, View};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, Generation, GroupId, Offset, TopicId};
@@ -103,7 +103,7 @@ impl World {
     fn new(seed: u64, faults: Faults) -> Self {
         let (chance, tree) = (Chance::new(seed), Arc::default());
         let configs = [("group.initial.rebalance.delay.ms".to_owned(), "0".to_owned())];
-        let configs = Arc::new(BrokerConfigs::from_start(configs.into()).expect("valid configs"));
+        let configs = Arc::new(BrokerConfig::from_startup(configs.into()).expect("valid configs"));
         let brokers = [0, 1].map(|id| {
             let store =
                 GroupStore::new(Session::new(Arc::clone(&tree), Arc::clone(&chance), faults == Faults::All));

@@ -27,7 +27,7 @@ use loggos_storage::journal::Lsn;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::segment::Segment;
-use crate::{Log, LogError, Recorded, Writer, replay_fence, swap};
+use crate::{Log, LogError, Recorded, TopicConfig, Writer, replay_fence, swap};
 pub(super) use output::Output;
 use pass::Pass;
 pub use plan::CleaningBounds;
@@ -141,7 +141,8 @@ impl Compaction {
 
 impl Log {
     fn planner(&self) -> Option<Planner> {
-        let config = self.config().compaction?;
+        let config = TopicConfig::clone(&self.config());
+if !config.cleanup_policy.compact { return None; }
         let segments = self.segments.read().iter().map(|segment| segment.facts()).collect();
         Some(Planner { segments, progress: self.compaction.progress(), config })
     }
@@ -162,7 +163,7 @@ impl Log {
     /// Whether the log is or was compacted, so that its replicas can differ.
     pub fn is_compacted(&self) -> bool {
         let progress = self.compaction.progress();
-        self.config().compaction.is_some()
+        self.config().cleanup_policy.compact
             || progress.last_cleaned.is_some()
             || progress.cleaned_before > Offset::ZERO
     }
@@ -180,7 +181,7 @@ impl Log {
 
     /// Notes the leader's high watermark, which bounds its cleaning of the batches that were copied from it.
     pub fn leader_cleans_before(&self, high_watermark: Offset) {
-        if self.config().compaction.is_none() {
+        if !self.config().cleanup_policy.compact {
             return;
         }
         let mut state = self.compaction.state.lock();
@@ -272,7 +273,7 @@ impl Log {
     /// Fails if a pass that began after the truncation `truncated_at` must stop.
     fn check_cleanable(&self, truncated_at: u64) -> Result<(), LogError> {
         self.check_not_truncated(truncated_at)?;
-        self.config().compaction.map(drop).ok_or(LogError::Closed)
+        if self.config().cleanup_policy.compact { Ok(()) } else { Err(LogError::Closed) }
     }
 
     /// Fails if the log was closed, or truncated after the truncation `truncated_at`.

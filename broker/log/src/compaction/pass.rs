@@ -15,7 +15,7 @@ use super::offset_map::OffsetMap;
 use super::output::Output;
 use super::plan::{self, CleaningBounds, Progress};
 use super::{Cleaned, CleanerResources, State, Swap};
-use crate::policy::CompactionConfig;
+use crate::TopicConfig;
 use crate::reader::walked;
 use crate::segment::Segment;
 use crate::{Log, LogError};
@@ -37,7 +37,7 @@ pub(super) struct Pass<'a, 'r> {
     pub log: &'a Log,
     /// The log's state when the pass began.
     pub state: State,
-    pub config: CompactionConfig,
+    pub config: TopicConfig,
     pub bounds: CleaningBounds,
     pub resources: CleanerResources<'r>,
 }

@@ -3,7 +3,8 @@
 use loggos_protocol::ids::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::policy::{CompactionConfig, LogConfig, SegmentFacts};
+use crate::TopicConfig;
+use crate::policy::SegmentFacts;
 
 /// The dirty ratio alone closes an active segment only at this size and age, so that small logs cost no syncs.
 const ROLL_BYTES_MIN: u64 = 1 << 20;
@@ -73,7 +74,7 @@ pub(super) struct Planner {
     /// All segments; the last is the active one.
     pub segments: Vec<SegmentFacts>,
     pub progress: Progress,
-    pub config: CompactionConfig,
+    pub config: TopicConfig,
 }
 
 impl Planner {
@@ -96,12 +97,12 @@ impl Planner {
         let CleaningBounds { stable, fully_replicated, now } = bounds;
         let (limit, (clean, dirty)) = (limit.min(stable), self.split());
         let is_cleanable = |pair: &&[SegmentFacts]| {
-            pair[1].base <= limit && age(newest(&pair[0]), now) >= self.config.min_lag_ms
+            pair[1].base <= limit && age(newest(&pair[0]), now) >= self.config.min_compaction_lag_ms
         };
         let (cleanable, rest) = dirty.split_at(dirty.windows(2).take_while(is_cleanable).count());
         let (upto, ratio) = (rest.first()?.base, dirty_ratio(clean, cleanable));
         let is_overdue = cleanable.iter().any(|segment| self.is_overdue(segment, now));
-        let is_due = is_overdue || self.progress.has_backlog || ratio >= self.config.min_dirty_ratio();
+        let is_due = is_overdue || self.progress.has_backlog || ratio >= self.config.min_cleanable_dirty_ratio;
         if is_due && !cleanable.is_empty() {
             return Some(Plan { upto, urgency: ratio + f64::from(u8::from(is_overdue)) });
         }
@@ -116,21 +117,21 @@ impl Planner {
         let Some(active) = self.segments.last().filter(|active| active.len > 0) else { return false };
         let (open_for, (clean, dirty)) = (age(active.begun, now), self.split());
         let is_worthwhile = active.len >= ROLL_BYTES_MIN
-            && open_for >= ROLL_AGE_MIN_MS.max(self.config.min_lag_ms)
-            && dirty_ratio(clean, dirty) >= self.config.min_dirty_ratio();
+            && open_for >= ROLL_AGE_MIN_MS.max(self.config.min_compaction_lag_ms)
+            && dirty_ratio(clean, dirty) >= self.config.min_cleanable_dirty_ratio;
         is_worthwhile || open_for >= segment_ms || self.is_overdue(active, now)
     }
 
     fn is_overdue(&self, segment: &SegmentFacts, now: Timestamp) -> bool {
-        age(oldest(segment), now) >= self.config.max_lag_ms
+        age(oldest(segment), now) >= self.config.max_compaction_lag_ms
     }
 }
 
 /// Whether `next`, which ends at `end`, may be cleaned into the segment that so far holds `merged`.
-pub(super) fn may_merge(merged: &SegmentFacts, next: &SegmentFacts, end: Offset, config: &LogConfig) -> bool {
+pub(super) fn may_merge(merged: &SegmentFacts, next: &SegmentFacts, end: Offset, config: &TopicConfig) -> bool {
     // Retention deletes whole segments, so old records would never expire if they kept joining new ones.
     let span = merged.first_timestamp.map_or(0, |first| age(first, newest(next)));
-    let delays_retention = config.expires
+    let delays_retention = config.cleanup_policy.delete
         && config.retention_ms.is_some_and(|retention| span > retention.min(config.segment_ms));
     (merged.len == 0 || merged.len + next.len <= config.segment_bytes)
         && end.raw() - merged.base.raw() <= i64::from(u32::MAX)
@@ -178,7 +179,7 @@ mod tests {
             }
         };
         let progress = Progress { first_dirty: Offset::new(first_dirty), ..Progress::default() };
-        Planner { segments: (0..4).map(segment).collect(), progress, config: CompactionConfig::default() }
+        Planner { segments: (0..4).map(segment).collect(), progress, config: TopicConfig::default() }
     }
 
     fn upto(planner: &Planner, stable: i64, now: i64) -> Option<i64> {
@@ -194,7 +195,7 @@ mod tests {
             [upto(&log, 40, 300), upto(&log, 29, 300), upto(&log, 9, 300)],
             [Some(30), Some(20), None]
         );
-        log.config.min_lag_ms = 250;
+        log.config.min_compaction_lag_ms = 250;
         assert_eq!(upto(&log, 40, 300), Some(10));
         log.segments[0].max_timestamp = Some(Timestamp::new(i64::MAX));
         assert_eq!(upto(&log, 40, 300), Some(10), "a future timestamp blocks nothing");
@@ -204,7 +205,7 @@ mod tests {
     fn below_the_dirty_ratio_a_horizon_or_the_maximum_lag_causes_a_pass() {
         let mut log = planner(20);
         log.progress.next_horizon = Some(Timestamp::new(500));
-        log.config.max_lag_ms = 400;
+        log.config.max_compaction_lag_ms = 400;
         assert_eq!([499, 500, 600].map(|now| upto(&log, 40, now)), [None, Some(20), Some(30)]);
     }
 
@@ -215,7 +216,7 @@ mod tests {
         assert!(!rolls(&planner(0), i64::MAX, 59_999) && rolls(&planner(0), i64::MAX, 60_000));
         let mut clean = planner(30);
         assert!(!rolls(&clean, i64::MAX, 60_000) && rolls(&clean, 50, 50));
-        clean.config.max_lag_ms = 7;
+        clean.config.max_compaction_lag_ms = 7;
         assert!(rolls(&clean, i64::MAX, 7));
     }
 
@@ -223,7 +224,7 @@ mod tests {
     fn merging_does_not_keep_records_from_expiring() {
         let segments = planner(0).segments;
         let merges = |next: usize, expires| {
-            let config = LogConfig { retention_ms: Some(150), expires, ..LogConfig::default() };
+            let config = TopicConfig { retention_ms: Some(150), cleanup_policy: crate::CleanupPolicy { compact: false, delete: expires }, ..TopicConfig::default() };
             may_merge(&segments[0], &segments[next], Offset::new(30), &config)
         };
         assert!(merges(1, true) && !merges(2, true) && merges(2, false));

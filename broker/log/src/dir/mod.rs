@@ -36,7 +36,7 @@ use crate::folders;
 use crate::open_files::{OpenFiles, RunBlocking};
 use crate::recovery::{Found, Recovered, Recovery};
 use crate::segment::is_damage;
-use crate::{Log, LogConfig, LogError, LogId, Recorded, replay_fence};
+use crate::{Log, TopicConfig, LogError, LogId, Recorded, replay_fence};
 pub use probing::DiskSigns;
 pub use suspicion::ScrubPosition;
 
@@ -267,7 +267,7 @@ impl LogDir {
     pub fn create(
         &self,
         wanted: &[(TopicId, TopicName, PartitionId)],
-        config: &LogConfig,
+        config: &TopicConfig,
     ) -> Result<Vec<Arc<Log>>, LogError> {
         self.inner.create(wanted, config)
     }
@@ -370,7 +370,7 @@ impl Inner {
     fn create(
         &self,
         wanted: &[(TopicId, TopicName, PartitionId)],
-        config: &LogConfig,
+        config: &TopicConfig,
     ) -> Result<Vec<Arc<Log>>, LogError> {
         let _structure = self.structure.lock();
         let now = (self.clock)().raw().unsigned_abs();
@@ -492,13 +492,13 @@ mod tests {
         let disk = SimDisk::new(0, Faults::default());
         let dir = open(&disk);
         let wanted = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
-        let log = dir.create(&wanted, &LogConfig::default()).expect("made").remove(0);
+        let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
         (disk, dir, log)
     }
 
     fn create(dir: &LogDir, id: u8, name: &str) -> Result<Arc<Log>, LogError> {
         let wanted = [(TopicId::from_bytes([id; 16]), TopicName::new(name), PartitionId::new(0))];
-        dir.create(&wanted, &LogConfig::default()).map(|mut made| made.remove(0))
+        dir.create(&wanted, &TopicConfig::default()).map(|mut made| made.remove(0))
     }
 
     #[test]

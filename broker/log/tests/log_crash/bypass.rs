@@ -60,7 +60,7 @@ impl World {
 
 fn create_log(dir: &LogDir, topic: u8) -> Arc<Log> {
     let wanted = [(topic_id(topic), TopicName::new("t"), PartitionId::new(0))];
-    dir.create(&wanted, &LogConfig::default()).expect("made").remove(0)
+    dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0)
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn a_batch_larger_than_a_journal_file_is_whole_or_absent_after_any_crash() {
 #[test]
 fn a_killed_process_keeps_the_records_behind_the_new_start_of_a_log_that_never_flushes() {
     let world = World::new();
-    world.log.set_config(LogConfig { flush_messages: u64::MAX, ..LogConfig::default() });
+    world.log.set_config(TopicConfig { flush_messages: u64::MAX, ..TopicConfig::default() });
     (0..3).for_each(|batch| drop(world.append(batch * 10, 10)));
     world.log.delete_records_before(Offset::new(15)).expect("deleted");
     // The page cache outlives a process.
@@ -203,7 +203,7 @@ fn a_segment_that_was_truncated_and_then_expired_is_not_missed() {
     world.produce(0, 1);
     world.produce(1, LARGE);
     world.log.truncate_to(Offset::new(1)).expect("cut");
-    world.log.set_config(LogConfig { segment_bytes: 100, ..LogConfig::default() });
+    world.log.set_config(TopicConfig { segment_bytes: 100, ..TopicConfig::default() });
     world.produce(100, 2);
     world.log.delete_records_before(Offset::new(1)).expect("deleted");
     world.disk.sync_dir(Path::new(DIR)).expect("synced");

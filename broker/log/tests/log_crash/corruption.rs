@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use loggos_log::{Log, LogConfig, LogDir, LogError, Scrubbed, Uncertain};
+use loggos_log::{Log, TopicConfig, LogDir, LogError, Scrubbed, Uncertain};
 use loggos_protocol::batch::{Batch, split};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicName};
 use loggos_storage::disk::{Disk, OpenMode, read_past_damage};
@@ -21,8 +21,8 @@ const FOLDER: &str = "/data/t-0";
 const BATCHES: i64 = 40;
 const SEEDS: u64 = 100;
 
-fn config() -> LogConfig {
-    LogConfig { segment_bytes: 4000, index_interval_bytes: 1000, ..LogConfig::default() }
+fn config() -> TopicConfig {
+    TopicConfig { segment_bytes: 4000, index_interval_bytes: 1000, ..TopicConfig::default() }
 }
 
 fn log_of(dir: &LogDir) -> Arc<Log> {

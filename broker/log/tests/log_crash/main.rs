@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_log::{Log, LogConfig, LogDir, LogDirOptions, LogError, Scrubbed};
+use loggos_log::{Log, TopicConfig, LogDir, LogDirOptions, LogError, Scrubbed};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, RecordView, records, split};
 use loggos_protocol::ids::{
     LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId, TopicName,
@@ -290,13 +290,13 @@ fn batch_start(log: &Log, offset: i64) -> Option<i64> {
 }
 
 /// A log that never flushes has no second copy of what a full disk loses.
-fn draw_config(may_be_full: bool, rng: &mut SmallRng) -> LogConfig {
+fn draw_config(may_be_full: bool, rng: &mut SmallRng) -> TopicConfig {
     let never = if may_be_full { 10 } else { u64::MAX };
-    LogConfig {
+    TopicConfig {
         segment_bytes: [3000, 30_000][rng.random_range(0..2)],
         index_interval_bytes: 200,
         flush_messages: [1, 1, 1, 10, never][rng.random_range(0..5)],
-        ..LogConfig::default()
+        ..TopicConfig::default()
     }
 }
 
@@ -327,7 +327,7 @@ fn create(dir: &LogDir, model: &mut Model) -> Result<(), String> {
     if in_use {
         return Ok(());
     }
-    let made = dir.create(&[(topic_id(topic), name, PartitionId::new(0))], &LogConfig::default());
+    let made = dir.create(&[(topic_id(topic), name, PartitionId::new(0))], &TopicConfig::default());
     let done = made.is_ok();
     model.logs.push(Expected { topic, optional: !done, ..Expected::default() });
     Ok(())
@@ -378,7 +378,7 @@ fn a_repeated_batch_is_known_after_a_restart() {
     let disk = SimDisk::new(0, Faults::default());
     let dir = open(&disk).expect("opens");
     let wanted = [(topic_id(0), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.create(&wanted, &LogConfig::default()).expect("made").remove(0);
+    let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
     let first = log.append_as_leader(batch(0..3, 0), LeaderEpoch::new(0), NOW).expect("appended");
     drop((log, dir));
     let survivor = disk.after_crash(1, Faults::default());
@@ -393,7 +393,7 @@ fn a_full_disk_refuses_and_takes_up_again_when_there_is_space() {
     let disk = SimDisk::new(0, Faults::default());
     let dir = open(&disk).expect("opens");
     let wanted = [(topic_id(0), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.create(&wanted, &LogConfig::default()).expect("made").remove(0);
+    let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
     let epoch = LeaderEpoch::new(0);
     log.append_as_leader(batch(0..3, 0), epoch, NOW).expect("appended");
     disk.set_faults(Faults { capacity: Some(0), ..Faults::default() });
@@ -413,11 +413,11 @@ fn a_checkpoint_that_the_full_disk_cut_short_forgets_no_log() {
     let dir = LogDir::open(Arc::new(disk.clone()), Path::new(DIR), roomy, || NOW).expect("opens");
     let wanted =
         [0, 1, 2].map(|topic| (topic_id(topic), TopicName::new(format!("t{topic}")), PartitionId::new(0)));
-    let logs = dir.create(&wanted, &LogConfig::default()).expect("made");
+    let logs = dir.create(&wanted, &TopicConfig::default()).expect("made");
     dir.checkpoint().expect("room");
     for log in &logs {
         // The checkpoint stores the index, for which there must be room.
-        log.set_config(LogConfig { index_interval_bytes: 1, ..LogConfig::default() });
+        log.set_config(TopicConfig { index_interval_bytes: 1, ..TopicConfig::default() });
         for n in 0..3 {
             let batch = batch(n * 100..n * 100 + 100, n as i32 * 100);
             log.append_as_leader(batch, LeaderEpoch::new(0), NOW).expect("appended");
@@ -443,7 +443,7 @@ fn what_a_follower_took_before_the_disk_was_full_is_flushed() {
     let disk = SimDisk::new(0, Faults::default());
     let dir = open(&disk).expect("opens");
     let wanted = [(topic_id(0), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.create(&wanted, &LogConfig::default()).expect("made").remove(0);
+    let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
     let of_leader = |values: std::ops::Range<u64>| {
         let mut batch = batch(values.clone(), values.start as i32);
         batch.header.base_offset = Offset::new(values.start as i64);
@@ -470,7 +470,7 @@ fn rot_in_the_middle_is_told_with_file_and_position_and_the_rest_is_served() {
     let disk = SimDisk::new(0, Faults::default());
     let dir = open(&disk).expect("opens");
     let wanted = [(topic_id(0), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.create(&wanted, &LogConfig::default()).expect("made").remove(0);
+    let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
     for n in 0..10 {
         log.append_as_leader(batch(n * 7..n * 7 + 1, n as i32), LeaderEpoch::new(0), NOW).expect("appended");
     }
@@ -496,8 +496,8 @@ fn a_damaged_index_is_made_anew_from_its_segment() {
     let disk = SimDisk::new(0, Faults::default());
     let dir = open(&disk).expect("opens");
     let wanted = [(topic_id(0), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.create(&wanted, &LogConfig::default()).expect("made").remove(0);
-    log.set_config(LogConfig { segment_bytes: 2000, index_interval_bytes: 1, ..LogConfig::default() });
+    let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
+    log.set_config(TopicConfig { segment_bytes: 2000, index_interval_bytes: 1, ..TopicConfig::default() });
     for n in 0..60 {
         log.append_as_leader(batch(n..n + 1, n as i32), LeaderEpoch::new(0), NOW).expect("appended");
     }
@@ -526,7 +526,7 @@ fn a_damaged_index_is_made_anew_from_its_segment() {
 /// A log on a disk where this goes wrong from now on, ten batches of a record each, and the bytes of each of them.
 fn ten_batches(dir: &LogDir) -> (Arc<Log>, u64) {
     let wanted = [(topic_id(0), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.create(&wanted, &LogConfig::default()).expect("made").remove(0);
+    let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
     for n in 0..10 {
         log.append_as_leader(batch(n * 7..n * 7 + 1, n as i32), LeaderEpoch::new(0), NOW).expect("appended");
     }
@@ -539,7 +539,7 @@ fn a_sector_that_can_not_be_read_is_damage_of_its_batch() {
     let disk = SimDisk::new(0, Faults::default());
     let dir = open(&disk).expect("opens");
     let wanted = [(topic_id(0), TopicName::new("t"), PartitionId::new(0))];
-    let log = dir.create(&wanted, &LogConfig::default()).expect("made").remove(0);
+    let log = dir.create(&wanted, &TopicConfig::default()).expect("made").remove(0);
     for n in 0..40 {
         // More than half a KiB each.
         let batch = batch(n * 7 + 6..n * 7 + 7, n as i32);

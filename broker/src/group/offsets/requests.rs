@@ -137,7 +137,7 @@ impl Groups {
             return Ok(());
         }
         let limit =
-            usize::try_from((self.configs)().number("loggos.group.offsets.max")).unwrap_or(usize::MAX);
+            (self.configs)().loggos_group_offsets_max;
         let share = limit / self.metadata.view().brokers.len().max(1);
         let held = self.held.load(Ordering::Relaxed);
         if held + added <= share {
@@ -310,7 +310,7 @@ impl Groups {
     /// Offsets that nobody has needed for `offsets.retention.minutes`: those of an empty group, and in a stable one those of
     /// topics that no member subscribes to.
     pub(crate) fn expired(&self, group: &Entered, now: Timestamp) -> BTreeSet<Place> {
-        let minutes = (self.configs)().number("offsets.retention.minutes");
+        let minutes = (self.configs)().offsets_retention_minutes;
         let oldest = now.raw().saturating_sub(minutes.saturating_mul(60_000));
         let is_due = if group.machine.is_empty() {
             group.head.empty_since.is_some_and(|since| since.raw() <= oldest)

@@ -21,7 +21,7 @@ use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 
 use super::liveness::{LeaseInForce, Liveness};
 use super::runner::runner;
-use crate::config::BrokerConfigs;
+use crate::config::BrokerConfig;
 use crate::group::activity::Activity;
 use crate::group::assignor::Topics;
 use crate::group::event::{Action, Event, Reply, Waiting};
@@ -38,7 +38,7 @@ use crate::metadata::Metadata;
 const MAX_WAIT: Duration = Duration::from_secs(30 * 60);
 
 /// Gives the configs in force.
-pub type ConfigsInForce = Box<dyn Fn() -> Arc<BrokerConfigs> + Send + Sync>;
+pub type ConfigsInForce = Box<dyn Fn() -> Arc<BrokerConfig> + Send + Sync>;
 
 /// One group in this broker's care.
 pub(crate) struct Group {

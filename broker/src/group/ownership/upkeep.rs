@@ -179,7 +179,7 @@ impl Groups {
     /// Removes expired offsets and unused groups.
     async fn expire(&self) {
         loop {
-            tokio::time::sleep((self.configs)().duration("offsets.retention.check.interval.ms")).await;
+            tokio::time::sleep((self.configs)().offsets_retention_check_interval).await;
             for (id, _) in self.all() {
                 let Ok(group) = self.enter(&id).await else { continue };
                 let doomed = self.expired(&group, clock::now());

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::authorizer::{Action, Authorizer};
 use super::identity::{Identity, Principal};
+use crate::config::AuditLevel;
 use chain::Link;
 pub use chain::{Chain, Verifier};
 use event::ITEM_LENGTH_MAX;
@@ -75,12 +76,12 @@ pub(super) enum Level {
 
 impl Level {
     /// From the config `loggos.audit`.
-    pub(super) fn new(config: &str, has_authorizer: bool) -> Self {
+    pub(super) fn new(config: AuditLevel, has_authorizer: bool) -> Self {
         match config {
-            "off" => Self::Off,
-            "all" => Self::All,
-            "auto" if !has_authorizer => Self::IfRequired,
-            _ => Self::On,
+            AuditLevel::Off => Self::Off,
+            AuditLevel::All => Self::All,
+            AuditLevel::Auto if !has_authorizer => Self::IfRequired,
+            AuditLevel::Auto | AuditLevel::On => Self::On,
         }
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use loggos_log::{
-    Cleaned, CleanerResources, CleaningBounds, CompactionConfig, Log, LogConfig, LogDir, LogError,
+    Cleaned, CleanerResources, CleaningBounds, CleanupPolicy, Log, TopicConfig, LogDir, LogError,
 };
 use loggos_protocol::ids::{PartitionId, Timestamp, TopicName};
 use loggos_storage::disk::{DirEntry, Disk, DiskFile, OpenMode};
@@ -47,17 +47,12 @@ impl Replica {
         };
         let dir = LogDir::open(seen, Path::new(DIR), options(), || NOW)?;
         let delete_retention_ms = if bug == Some(Bug::HorizonIgnored) { 0 } else { DELETE_RETENTION_MS };
-        let config = LogConfig {
+        let config = TopicConfig {
             segment_bytes: 900,
             segment_ms: 50,
             index_interval_bytes: 200,
-            expires: false,
-            compaction: Some(CompactionConfig {
-                min_dirty_ppm: 0,
-                delete_retention_ms,
-                ..Default::default()
-            }),
-            ..LogConfig::default()
+            cleanup_policy: CleanupPolicy { compact: true, delete: false }, min_cleanable_dirty_ratio: 0.0, delete_retention_ms,
+            ..TopicConfig::default()
         };
         if dir.logs().is_empty() {
             dir.create(&[(topic_id(0), TopicName::new("t"), PartitionId::new(0))], &config)?;

@@ -1,10 +1,13 @@
-//! The tables of docs/reference/configuration.md say what the code says; `LOGGOS_CONFIGURATION_PAGE=write` writes them anew.
+//! Checks the tables of docs/reference/configuration.md. `LOGGOS_CONFIGURATION_PAGE=write` regenerates them.
 
 use std::path::Path;
 
-use super::{BROKER_KEYS, FORGOTTEN, KEPT_KEYS, Key, LISTENER_KEYS, PLACE_KEYS, Set, TOPIC_KEYS};
+use crate::keys::{
+    BROKER_KEYS, IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS, REMOVED_TOPIC_CONFIGS, TOPIC_KEYS, 
+};
+use crate::{Key, UpdateMode};
 
-const PAGE: &str = "../docs/reference/configuration.md";
+const PAGE: &str = "../../docs/reference/configuration.md";
 
 fn default(key: &Key) -> &str {
     match key.default {
@@ -20,7 +23,7 @@ fn listed(names: impl Iterator<Item = &'static str>) -> String {
 
 fn topics() -> String {
     let row = |key: &Key| {
-        let broker = listed(key.broker.iter().map(|(name, _)| *name));
+        let broker = listed(key.synonyms.iter().map(|synonym| synonym.name));
         format!("| `{}` | {} | {broker} | {} |", key.name, default(key), key.doc)
     };
     let head = ["| config | default | broker-wide names | meaning |", "|---|---|---|---|"].map(str::to_owned);
@@ -29,7 +32,7 @@ fn topics() -> String {
 
 fn brokers() -> String {
     let row = |key: &Key| {
-        let when = if key.set == Set::AtStart { " Read at startup." } else { "" };
+        let when = if key.update_mode == UpdateMode::ReadOnly { " Read at startup." } else { "" };
         format!("| `{}` | {} | {}{when} |", key.name, default(key), key.doc)
     };
     let head = ["| config | default | meaning |", "|---|---|---|"].map(str::to_owned);
@@ -42,25 +45,25 @@ fn listeners() -> String {
     head.into_iter().chain(LISTENER_KEYS.iter().map(row)).collect::<Vec<_>>().join("\n")
 }
 
-fn kept() -> String {
-    let mut reasons: Vec<&str> = KEPT_KEYS.iter().map(|key| key.doc).collect();
+fn ignored() -> String {
+    let mut reasons: Vec<&str> = IGNORED_KEYS.iter().map(|key| key.doc).collect();
     reasons.sort_unstable();
     reasons.dedup();
     let row = |reason: &&str| {
-        let names = listed(KEPT_KEYS.iter().filter(|key| key.doc == *reason).map(|key| key.name));
+        let names = listed(IGNORED_KEYS.iter().filter(|key| key.doc == *reason).map(|key| key.name));
         format!("| {names} | {reason} |")
     };
     let head = ["| configs | why |", "|---|---|"].map(str::to_owned);
     head.into_iter().chain(reasons.iter().map(row)).collect::<Vec<_>>().join("\n")
 }
 
-fn places() -> String {
-    let row = |key: &Key| match key.set {
-        Set::ByOption(option) => format!("| `{}` | `{option}` | {} |", key.name, key.doc),
-        _ => unreachable!("all of them are said by options"),
+fn options() -> String {
+    let row = |key: &Key| match key.update_mode {
+        UpdateMode::ByOption(option) => format!("| `{}` | `{option}` | {} |", key.name, key.doc),
+        _ => unreachable!("all of them are set by options"),
     };
     let head = ["| config | set by | meaning |", "|---|---|---|"].map(str::to_owned);
-    head.into_iter().chain(PLACE_KEYS.iter().map(row)).collect::<Vec<_>>().join("\n")
+    head.into_iter().chain(OPTION_KEYS.iter().map(row)).collect::<Vec<_>>().join("\n")
 }
 
 /// The page with `table` in place of the one that has the same head.
@@ -72,18 +75,18 @@ fn with_table(page: &str, table: &str) -> String {
 }
 
 #[test]
-fn the_page_says_what_the_code_says() {
+fn the_page_matches_the_declarations() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE);
     let page = std::fs::read_to_string(&path).expect("the page");
-    let tables = [topics(), brokers(), listeners(), kept(), places()];
-    let right = tables.iter().fold(page.clone(), |page, table| with_table(&page, table));
-    if std::env::var("LOGGOS_CONFIGURATION_PAGE").is_ok_and(|wish| wish == "write") {
-        std::fs::write(&path, &right).expect("a page");
+    let tables = [topics(), brokers(), listeners(), ignored(), options()];
+    let expected = tables.iter().fold(page.clone(), |page, table| with_table(&page, table));
+    if std::env::var("LOGGOS_CONFIGURATION_PAGE").is_ok_and(|mode| mode == "write") {
+        std::fs::write(&path, &expected).expect("a page");
         return;
     }
-    for (right, found) in right.lines().zip(page.lines()) {
-        assert_eq!(right, found, "{PAGE} (LOGGOS_CONFIGURATION_PAGE=write mends it)");
+    for (expected, found) in expected.lines().zip(page.lines()) {
+        assert_eq!(expected, found, "{PAGE} (LOGGOS_CONFIGURATION_PAGE=write fixes it)");
     }
-    assert_eq!(right.len(), page.len());
-    assert!(FORGOTTEN.iter().all(|name| page.contains(name)));
+    assert_eq!(expected.len(), page.len());
+    assert!(REMOVED_TOPIC_CONFIGS.iter().all(|name| page.contains(name)));
 }

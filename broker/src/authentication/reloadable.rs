@@ -6,20 +6,21 @@ use std::path::PathBuf;
 
 use loggos_trust::keystore::{Problem, StoreError, read_text};
 
-use super::Configs;
+use crate::config::keys::listener;
+use crate::config::{Configs, Key};
 
 /// The configs that hold a store's password or content. The JAAS config has those of the OAuth issuer's truststore.
-const FOLLOWED: [&str; 7] = [
-    "ssl.keystore.password",
-    "ssl.key.password",
-    "ssl.truststore.password",
-    "ssl.keystore.key",
-    "ssl.keystore.certificate.chain",
-    "ssl.truststore.certificates",
-    "sasl.jaas.config",
+const FOLLOWED: [&Key; 7] = [
+    listener::ssl_keystore_password,
+    listener::ssl_key_password,
+    listener::ssl_truststore_password,
+    listener::ssl_keystore_key,
+    listener::ssl_keystore_certificate_chain,
+    listener::ssl_truststore_certificates,
+    listener::sasl_jaas_config,
 ];
 
-pub struct Reloadable {
+pub(crate) struct Reloadable {
     /// The values at the start.
     pub start: Configs,
     files: BTreeMap<String, PathBuf>,
@@ -28,7 +29,7 @@ pub struct Reloadable {
 impl Reloadable {
     pub fn new(start: &Configs, files: &BTreeMap<String, PathBuf>) -> Self {
         let followed = files.iter().map(|(name, path)| (name.to_ascii_lowercase(), path.clone()));
-        let files = followed.filter(|(name, _)| FOLLOWED.iter().any(|config| name.ends_with(config)));
+        let files = followed.filter(|(name, _)| FOLLOWED.iter().any(|key| name.ends_with(key.name)));
         Self { start: start.clone(), files: files.collect() }
     }
 

@@ -1,0 +1,82 @@
+//! The definition of one config.
+
+use crate::value::{InvalidValue, Kind, list_items};
+
+/// A config's name, valid values, default and description.
+#[derive(Clone, Copy, Debug)]
+pub struct Key {
+    /// Its name.
+    pub name: &'static str,
+    /// The values that it takes.
+    pub kind: Kind,
+    /// Its default; `None` if it has none, or another config supplies it.
+    pub default: Option<&'static str>,
+    /// The broker configs that a topic config falls back to, in order of precedence.
+    pub synonyms: &'static [Key],
+    /// The factor from a synonym's unit to that of its topic config.
+    pub(crate) unit: i64,
+    /// When a broker config can be set.
+    pub update_mode: UpdateMode,
+    /// Whether the mirror copies this topic config to the topics that it creates.
+    pub is_mirrored: bool,
+    /// Its description.
+    pub doc: &'static str,
+}
+
+/// When a config can be set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UpdateMode {
+    /// At any time.
+    Dynamic,
+    /// At startup.
+    ReadOnly,
+    /// Only by this command-line option.
+    ByOption(&'static str),
+}
+
+impl Key {
+    /// A dynamic config without a default.
+    pub const fn new(name: &'static str, kind: Kind, doc: &'static str) -> Self {
+        let update_mode = UpdateMode::Dynamic;
+        Self { name, kind, default: None, synonyms: &[], unit: 1, update_mode, is_mirrored: false, doc }
+    }
+
+    /// Sets the default.
+    pub const fn with_default(self, default: &'static str) -> Self {
+        Self { default: Some(default), ..self }
+    }
+
+    pub(crate) const fn with_synonyms(self, synonyms: &'static [Self]) -> Self {
+        Self { synonyms, ..self }
+    }
+
+    pub(crate) const fn in_units_of(self, unit: i64) -> Self {
+        Self { unit, ..self }
+    }
+
+    pub(crate) const fn read_only(self) -> Self {
+        Self { update_mode: UpdateMode::ReadOnly, ..self }
+    }
+
+    pub(crate) const fn mirrored(self) -> Self {
+        Self { is_mirrored: true, ..self }
+    }
+
+    /// The canonical form of a value, in which it is stored and reported.
+    ///
+    /// # Errors
+    /// This config does not take the value.
+    pub fn validate(&self, value: &str) -> Result<String, InvalidValue> {
+        self.kind.validate(self.name, value)
+    }
+
+    /// The canonical form of a stored value. Other programs write to the registry too, so a list may have empty
+    /// items, and an invalid value counts as unset.
+    pub(crate) fn read_stored(&self, value: &str) -> Option<String> {
+        self.validate(value).ok().or_else(|| {
+            let items: Vec<&str> = list_items(value).into_iter().filter(|item| !item.is_empty()).collect();
+            (self.kind.is_list() && !items.is_empty()).then(|| self.validate(&items.join(",")).ok())?
+        })
+    }
+}
+

@@ -1,0 +1,166 @@
+//! Declares each config once: its name, type, default and description.
+//!
+//! | module | configs |
+//! |---|---|
+//! | [`topic`] | of topics, and the broker configs that give their defaults |
+//! | [`broker`] | of brokers |
+//! | [`listener`] | of listeners, TLS and SASL |
+//! | `ignored` | of brokers, accepted for compatibility and without effect |
+//! | `option` | a broker's id and addresses, which command-line options set |
+
+pub mod broker;
+mod ignored;
+pub mod listener;
+mod option;
+pub mod topic;
+
+use std::sync::LazyLock;
+
+use crate::key::Key;
+pub use ignored::IGNORED_KEYS;
+pub use listener::{LISTENER_KEYS, is_sensitive};
+pub use option::{LISTENER, OPTION_KEYS};
+pub use topic::TOPIC_KEYS;
+
+/// Declares configs, sorted by name. A row is
+/// `field: Type = ("name", kind, "default") broker("synonym").modifier();` where all that follows the kind is
+/// optional and a modifier is a method of [`Key`]. Its doc comment is what DescribeConfigs returns.
+///
+/// Each row yields a field of the struct, an entry of the table, and a constant with the field's name that holds
+/// its key. `broker` also declares the broker config that gives a topic config its default. `with` adds fields
+/// that are not configs.
+macro_rules! configs {
+    (
+        $(#[$attribute:meta])*
+        pub struct $config:ident in $table:ident {$(
+            $(#[doc = $doc:literal])+
+            $field:ident: $type:ty = ($name:literal, $kind:expr $(, $default:literal)?)
+                $(broker($synonym:literal))? $(.$modifier:ident($($argument:expr)?))*;
+        )+}
+        with {$(
+            $(#[$extra_doc:meta])*
+            $visibility:vis $extra:ident: $extra_type:ty = $initial:expr;
+        )*}
+    ) => {
+        $(
+            $(#[doc = $doc])+
+            #[allow(non_upper_case_globals)]
+            pub const $field: &$crate::Key = {
+                use $crate::Key;
+                const BASE: Key =
+                    Key::new($name, $kind, concat!($($doc),+).trim_ascii())$(.with_default($default))?;
+                const KEY: Key = Key {
+                    synonyms: &[$(Key { name: $synonym, doc: concat!("Default ", $name, " of topics."), ..BASE })?],
+                    ..BASE
+                }$(.$modifier($($argument)?))*;
+                &KEY
+            };
+        )+
+
+        /// The keys of this module, sorted by name.
+        pub const $table: &[$crate::Key] = &[$(*$field),+];
+
+        $(#[$attribute])*
+        pub struct $config {
+            $($(#[doc = $doc])+ pub $field: $type,)+
+            $($(#[$extra_doc])* $visibility $extra: $extra_type,)*
+        }
+
+        impl Default for $config {
+            fn default() -> Self {
+                Self { $($field: $crate::typed::default_of($field),)+ $($extra: $initial,)* }
+            }
+        }
+
+        impl $config {
+            /// Replaces each config for which `lookup` has a validated value.
+            pub(crate) fn overridden(mut self, lookup: &dyn Fn(&'static $crate::Key) -> Option<String>) -> Self {
+                $(if let Some(text) = lookup($field) {
+                    self.$field = $crate::typed::parse($field, &text);
+                })+
+                self
+            }
+        }
+    };
+}
+use configs;
+
+/// The general broker configs and the synonyms of topic configs, sorted by name.
+pub static BROKER_KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
+    let synonyms = TOPIC_KEYS.iter().flat_map(|key| key.synonyms);
+    let mut keys: Vec<Key> = broker::KEYS.iter().chain(synonyms).copied().collect();
+    keys.sort_unstable_by_key(|key| key.name);
+    keys
+});
+
+/// Topic configs that Kafka 4 removed and old tools still send. They are accepted and dropped.
+pub const REMOVED_TOPIC_CONFIGS: &[&str] =
+    &["message.format.version", "message.downconversion.enable", "message.timestamp.difference.max.ms"];
+
+/// The topic config of that name.
+pub fn topic_key(name: &str) -> Option<&'static Key> {
+    find(TOPIC_KEYS, name)
+}
+
+/// The broker config of that name.
+pub fn broker_key(name: &str) -> Option<&'static Key> {
+    [BROKER_KEYS.as_slice(), IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS]
+        .into_iter()
+        .find_map(|keys| find(keys, name))
+}
+
+fn find(sorted: &'static [Key], name: &str) -> Option<&'static Key> {
+    sorted.get(sorted.binary_search_by(|key| key.name.cmp(name)).ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_in_order_and_every_default_is_allowed() {
+        for keys in [TOPIC_KEYS, BROKER_KEYS.as_slice(), IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS] {
+            assert!(keys.is_sorted_by(|a, b| a.name < b.name));
+            for key in keys {
+                let default = key.default.unwrap_or_default();
+                assert!(
+                    key.default.is_none() || key.validate(default).as_deref() == Ok(default),
+                    "{}",
+                    key.name
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn every_default_fits_the_type_of_its_field() {
+        // `typed::parse` asserts it.
+        let _ = (broker::BrokerConfig::default(), listener::ListenerConfig::default());
+    }
+
+    #[test]
+    fn empty_items_of_a_stored_list_are_skipped() {
+        let policy = topic_key("cleanup.policy").expect("known");
+        for (stored, read) in [
+            ("compact,compact", Some("compact")),
+            (",delete", Some("delete")),
+            ("", Some("")),
+            ("shred", None),
+        ] {
+            assert_eq!(policy.read_stored(stored).as_deref(), read, "{stored}");
+        }
+        assert_eq!(topic_key("retention.ms").expect("known").read_stored("soon"), None);
+    }
+
+    #[test]
+    fn a_synonym_has_the_kind_and_default_of_its_topic_config() {
+        for key in TOPIC_KEYS {
+            for Key { name, unit, .. } in key.synonyms {
+                let broker = broker_key(name).unwrap_or_else(|| panic!("{name} is a broker config"));
+                if *unit == 1 && broker.default.is_some() {
+                    assert_eq!((broker.kind, broker.default), (key.kind, key.default), "{name}");
+                }
+            }
+        }
+    }
+}

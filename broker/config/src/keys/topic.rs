@@ -1,0 +1,212 @@
+//! The topic configs, with the broker configs that give their defaults.
+
+use super::{Key, broker, configs};
+use crate::throttled::ThrottledReplicas;
+use crate::typed::{self, ConfigValue, choice};
+use crate::value::Kind::{Boolean, Int, List, Long, OneOf, Ratio, Replicas};
+use crate::value::{ANY, at_least, between, list_items};
+
+configs! {
+    /// A topic's effective configs.
+    #[derive(Clone, Debug, PartialEq)]
+    pub struct TopicConfig in TOPIC_KEYS {
+        /// Whether old segments are deleted, compacted to the latest record of each key, or both.
+        cleanup_policy: CleanupPolicy = ("cleanup.policy", List(&["compact", "delete"]), "delete")
+            broker("log.cleanup.policy").mirrored();
+        /// Stored only; batches stay as they were produced.
+        compression_gzip_level: i64 = ("compression.gzip.level", Int(between(1, 9).or(-1)), "-1")
+            broker("compression.gzip.level");
+        /// Stored only; batches stay as they were produced.
+        compression_lz4_level: i64 = ("compression.lz4.level", Int(between(1, 17)), "9")
+            broker("compression.lz4.level");
+        /// Stored only; batches stay as they were produced.
+        compression_type: String = ("compression.type", OneOf(COMPRESSION_TYPES), "producer")
+            broker("compression.type");
+        /// Stored only; batches stay as they were produced.
+        compression_zstd_level: i64 = ("compression.zstd.level", Int(between(-131_072, 22)), "3")
+            broker("compression.zstd.level");
+        /// How long a compacted topic keeps tombstones.
+        delete_retention_ms: i64 = ("delete.retention.ms", Long(at_least(0)), "86400000")
+            broker("log.cleaner.delete.retention.ms").mirrored();
+        /// Stored only; files are deleted at once, and reads in progress continue.
+        file_delete_delay_ms: i64 = ("file.delete.delay.ms", Long(at_least(0)), "60000")
+            broker("log.segment.delete.delay.ms");
+        /// Number of records that triggers a flush, which exposes them; 1 flushes at once, by group commit.
+        flush_messages: u64 = ("flush.messages", Long(at_least(1)), "1")
+            broker("log.flush.interval.messages");
+        /// How long a record may wait for others before it is flushed, and so exposed.
+        flush_ms: i64 = ("flush.ms", Long(at_least(0)), "9223372036854775807").with_synonyms(FLUSH_MS);
+        /// Followers that are throttled while they catch up: PARTITION:BROKER,… or *.
+        follower_replication_throttled_replicas: ThrottledReplicas =
+            ("follower.replication.throttled.replicas", Replicas, "");
+        /// Bytes of log per index entry.
+        index_interval_bytes: u64 = ("index.interval.bytes", Int(at_least(0)), "4096")
+            broker("log.index.interval.bytes");
+        /// Leaders that throttle followers that are catching up: PARTITION:BROKER,… or *.
+        leader_replication_throttled_replicas: ThrottledReplicas =
+            ("leader.replication.throttled.replicas", Replicas, "");
+        /// Stored only; there is no tiered storage.
+        local_retention_bytes: i64 = ("local.retention.bytes", Long(at_least(-2)), "-2")
+            broker("log.local.retention.bytes");
+        /// Stored only; there is no tiered storage.
+        local_retention_ms: i64 = ("local.retention.ms", Long(at_least(-2)), "-2")
+            broker("log.local.retention.ms");
+        /// Whether the broker assigns offsets, or accepts only a batch that carries the next offset (given).
+        loggos_append_offsets: AppendOffsets =
+            ("loggos.append.offsets", OneOf(AppendOffsets::NAMES), "assigned");
+        /// What consumers see and producers wait for: flushed records, or appended ones as in Kafka.
+        loggos_expose: Expose = ("loggos.expose", OneOf(Expose::NAMES), "flushed") broker("loggos.expose");
+        /// Set on a topic created while brokers were absent. It gets three replicas when three brokers are
+        /// live.
+        loggos_replicas_grow: bool = ("loggos.replicas.grow", Boolean, "false");
+        /// The age at which a record is compacted whatever the dirty ratio.
+        max_compaction_lag_ms: i64 = ("max.compaction.lag.ms", Long(at_least(1)), "9223372036854775807")
+            broker("log.cleaner.max.compaction.lag.ms").mirrored();
+        /// The largest batch, in bytes.
+        max_message_bytes: usize = ("max.message.bytes", Int(at_least(0)), "1048588")
+            broker("message.max.bytes").mirrored();
+        /// How far in the future a record's time may lie.
+        message_timestamp_after_max_ms: i64 =
+            ("message.timestamp.after.max.ms", Long(at_least(0)), "3600000")
+            broker("log.message.timestamp.after.max.ms").mirrored();
+        /// How far in the past a record's time may lie.
+        message_timestamp_before_max_ms: i64 =
+            ("message.timestamp.before.max.ms", Long(at_least(0)), "9223372036854775807")
+            broker("log.message.timestamp.before.max.ms");
+        /// Whether the producer or the broker sets timestamps.
+        message_timestamp_type: TimestampType =
+            ("message.timestamp.type", OneOf(TimestampType::NAMES), "CreateTime")
+            broker("log.message.timestamp.type");
+        /// The uncompacted share of a log at which it is compacted.
+        min_cleanable_dirty_ratio: f64 = ("min.cleanable.dirty.ratio", Ratio, "0.5")
+            broker("log.cleaner.min.cleanable.ratio").mirrored();
+        /// The age below which a record is not compacted.
+        min_compaction_lag_ms: i64 = ("min.compaction.lag.ms", Long(at_least(0)), "0")
+            broker("log.cleaner.min.compaction.lag.ms").mirrored();
+        /// Replicas that must be in sync for acks=all to be accepted.
+        min_insync_replicas: usize = ("min.insync.replicas", Int(at_least(1)), "1")
+            .with_synonyms(MIN_INSYNC_REPLICAS);
+        /// Stored only; space is reserved as segments grow.
+        preallocate: bool = ("preallocate", Boolean, "false") broker("log.preallocate");
+        /// Stored only; there is no tiered storage.
+        remote_log_copy_disable: bool = ("remote.log.copy.disable", Boolean, "false");
+        /// Stored only; there is no tiered storage.
+        remote_log_delete_on_disable: bool = ("remote.log.delete.on.disable", Boolean, "false");
+        /// There is no tiered storage: true is refused.
+        remote_storage_enable: bool = ("remote.storage.enable", Boolean, "false");
+        /// Bytes per partition beyond which old segments are deleted; -1 is unlimited.
+        retention_bytes: Option<u64> = ("retention.bytes", Long(ANY), "-1") broker("log.retention.bytes")
+            .mirrored();
+        /// How long records are kept; -1 is unlimited.
+        retention_ms: Option<i64> = ("retention.ms", Long(at_least(-1)), "604800000")
+            .with_synonyms(RETENTION_MS).mirrored();
+        /// The largest segment file.
+        segment_bytes: u64 = ("segment.bytes", Int(at_least(14)), "1073741824") broker("log.segment.bytes");
+        /// Stored only; an index is as large as its segment needs.
+        segment_index_bytes: i64 = ("segment.index.bytes", Int(at_least(4)), "10485760")
+            broker("log.index.size.max.bytes");
+        /// Stored only.
+        segment_jitter_ms: i64 = ("segment.jitter.ms", Long(at_least(0)), "0")
+            .with_synonyms(SEGMENT_JITTER_MS);
+        /// How old a segment's first record may get before a new segment begins.
+        segment_ms: i64 = ("segment.ms", Long(at_least(1)), "604800000").with_synonyms(SEGMENT_MS);
+        /// Whether a replica that isn't in sync may lead when no other is left, which may lose records.
+        unclean_leader_election_enable: bool = ("unclean.leader.election.enable", Boolean, "false")
+            broker("unclean.leader.election.enable");
+    }
+    with {
+        /// The broker's `producer.id.expiration.ms`, which each log applies.
+        pub producer_id_expiration_ms: i64 = typed::default_of(broker::producer_id_expiration_ms);
+    }
+}
+
+const MINUTE: i64 = 60_000;
+const HOUR: i64 = 3_600_000;
+const COMPRESSION_TYPES: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
+
+// Broker synonyms that differ from their topic config in type, default or description.
+const FLUSH_MS: &[Key] =
+    &[Key::new("log.flush.interval.ms", Long(at_least(0)), "Default flush.ms of topics.")];
+const MIN_INSYNC_REPLICAS: &[Key] = &[Key::new(
+    "min.insync.replicas",
+    Int(at_least(1)),
+    "Default min.insync.replicas of topics. If not set, new topics with three or more replicas get 2.",
+)
+.with_default("1")];
+const RETENTION_MS: &[Key] = &[
+    Key::new("log.retention.ms", Long(ANY), "Default retention.ms; overrides minutes and hours."),
+    Key::new("log.retention.minutes", Int(ANY), "Default retention.ms in minutes; overrides hours.")
+        .in_units_of(MINUTE),
+    Key::new("log.retention.hours", Int(ANY), "Default retention.ms of topics, in hours.")
+        .with_default("168")
+        .in_units_of(HOUR),
+];
+const SEGMENT_JITTER_MS: &[Key] = &[
+    Key::new("log.roll.jitter.ms", Long(at_least(0)), "Overrides the matching config in hours."),
+    Key::new("log.roll.jitter.hours", Int(at_least(0)), "Default segment.jitter.ms of topics, in hours.")
+        .with_default("0")
+        .in_units_of(HOUR),
+];
+const SEGMENT_MS: &[Key] = &[
+    Key::new("log.roll.ms", Long(at_least(1)), "Overrides the matching config in hours."),
+    Key::new("log.roll.hours", Int(at_least(1)), "Default segment.ms of topics, in hours.")
+        .with_default("168")
+        .in_units_of(HOUR),
+];
+
+/// The value of `cleanup.policy`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CleanupPolicy {
+    /// Whether the log is compacted.
+    pub compact: bool,
+    /// Whether retention deletes old segments.
+    pub delete: bool,
+}
+
+impl ConfigValue for CleanupPolicy {
+    fn parse(text: &str) -> Option<Self> {
+        let policies = list_items(text);
+        Some(Self { compact: policies.contains(&"compact"), delete: policies.contains(&"delete") })
+    }
+}
+
+choice! {
+    /// Who chooses the offset of a produced batch.
+    pub enum AppendOffsets {
+        /// The broker.
+        Assigned = "assigned",
+        /// The producer.
+        Given = "given",
+    }
+    /// When a record is acknowledged and visible to consumers.
+    pub enum Expose {
+        /// Once it is on disk.
+        Flushed = "flushed",
+        /// Once it is in the page cache.
+        Appended = "appended",
+    }
+    /// Who sets a record's timestamp.
+    pub enum TimestampType {
+        /// The producer.
+        CreateTime = "CreateTime",
+        /// The broker.
+        LogAppendTime = "LogAppendTime",
+    }
+}
+
+impl TopicConfig {
+    /// Whether the page cache counts as flushed.
+    pub const fn exposes_appended(&self) -> bool {
+        matches!(self.loggos_expose, Expose::Appended)
+    }
+
+    /// Whether a produced batch carries its own offset.
+    pub const fn offsets_given(&self) -> bool {
+        matches!(self.loggos_append_offsets, AppendOffsets::Given)
+    }
+
+    /// Whether the broker sets timestamps.
+    pub const fn uses_append_time(&self) -> bool {
+        matches!(self.message_timestamp_type, TimestampType::LogAppendTime)
+    }
+}

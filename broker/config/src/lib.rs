@@ -1,0 +1,44 @@
+//! Kafka's topic, broker and listener configs, each declared once and read as a typed field. Pure.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`keys`] | the declarations, which yield [`TopicConfig`], [`BrokerConfig`] and [`ListenerConfig`] |
+//! | `key` | one config's definition |
+//! | [`value`] | validates text, with Kafka's rules and messages |
+//! | `typed`, `throttled` | convert valid text to a field's type |
+//! | `sources` | precedence: topic, broker, cluster default, startup, built-in default |
+//! | `resolve` | builds the typed configs from the sources |
+//! | [`scope`] | overrides for one listener |
+//! | [`change`] | set, delete, append and subtract |
+
+pub mod change;
+mod key;
+pub mod keys;
+#[cfg(test)]
+mod page;
+mod resolve;
+pub mod scope;
+mod sources;
+mod throttled;
+mod typed;
+pub mod value;
+
+use std::collections::BTreeMap;
+
+pub use change::ChangeError;
+pub use key::{Key, UpdateMode};
+pub use keys::broker::{AuditLevel, BrokerConfig, Journal, MigrationPolicy, STANDARD_AUTHORIZER};
+pub use keys::listener::{ClientAuth, ListenerConfig};
+pub use keys::topic::{AppendOffsets, CleanupPolicy, Expose, TimestampType, TopicConfig};
+pub use keys::{
+    BROKER_KEYS, IGNORED_KEYS, LISTENER, LISTENER_KEYS, OPTION_KEYS, TOPIC_KEYS, broker_key,
+    is_sensitive, topic_key,
+};
+pub use resolve::StartupConfigError;
+pub use sources::{ConfigSources, Source, Synonym};
+pub use throttled::ThrottledReplicas;
+pub use typed::ConfigValue;
+pub use value::Kind;
+
+/// Config values by name, as text.
+pub type Configs = BTreeMap<String, String>;

@@ -1,0 +1,112 @@
+//! The sources of a config's value, and their precedence.
+
+use crate::{Configs, Key};
+
+/// Where a value comes from. The numbers are Kafka's `ConfigSource`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// A topic's override.
+    Topic = 1,
+    /// The dynamic configs of this broker.
+    Broker = 2,
+    /// The dynamic configs of all brokers.
+    ClusterDefault = 3,
+    /// The static configs of this process.
+    Startup = 4,
+    /// The built-in default.
+    Default = 5,
+    /// A client metrics subscription.
+    Subscription = 7,
+}
+
+impl Source {
+    /// The number in DescribeConfigs.
+    pub const fn wire(self) -> i8 {
+        self as i8
+    }
+}
+
+/// The value that one source gives a config (KIP-226).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Synonym {
+    /// Its source.
+    pub source: Source,
+    /// Its name in that source; `None` for a topic default that no broker config has.
+    pub name: Option<&'static str>,
+    /// The value, in the unit of that name.
+    pub value: String,
+    /// The factor to the unit of the requested config.
+    unit: i64,
+}
+
+impl Synonym {
+    /// The value in the unit of the requested config.
+    pub fn converted(&self) -> String {
+        match (self.unit, self.value.parse::<i64>()) {
+            (1, _) | (_, Err(_)) => self.value.clone(),
+            (_, Ok(number)) if number < 0 => "-1".to_owned(),
+            (unit, Ok(number)) => number.saturating_mul(unit).to_string(),
+        }
+    }
+}
+
+/// A broker's static and dynamic configs, as text.
+#[derive(Clone, Debug, Default)]
+pub struct ConfigSources {
+    /// From `--set` and the config file.
+    pub startup: Configs,
+    /// From the registry, for this broker.
+    pub broker: Configs,
+    /// From the registry, for all brokers.
+    pub cluster_default: Configs,
+}
+
+impl ConfigSources {
+    /// The values of a broker config, the effective one first.
+    pub fn broker_synonyms(&self, key: &'static Key) -> Vec<Synonym> {
+        // Requested by its own name, a config keeps its own unit.
+        self.synonyms(std::slice::from_ref(key)).map(|synonym| Synonym { unit: 1, ..synonym }).collect()
+    }
+
+    /// The values of a topic config, the effective one first.
+    pub fn topic_synonyms(&self, overrides: &Configs, key: &'static Key) -> Vec<Synonym> {
+        let mut all: Vec<_> = stored(Source::Topic, overrides, key).into_iter().collect();
+        all.extend(self.synonyms(key.synonyms));
+        if key.synonyms.iter().all(|synonym| synonym.default.is_none()) {
+            let value = key.default.unwrap_or_default().to_owned();
+            all.push(Synonym { source: Source::Default, name: None, value, unit: 1 });
+        }
+        all
+    }
+
+    /// Whether anything but the built-in default gives a broker config its value.
+    pub fn is_set(&self, key: &'static Key) -> bool {
+        self.first_set(std::slice::from_ref(key)).is_some()
+    }
+
+    pub(crate) fn first_set(&self, keys: &'static [Key]) -> Option<Synonym> {
+        self.synonyms(keys).next().filter(|synonym| synonym.source != Source::Default)
+    }
+
+    /// The values of these broker configs, the most specific source first.
+    fn synonyms(&self, keys: &'static [Key]) -> impl Iterator<Item = Synonym> {
+        let sources = [
+            (Source::Broker, &self.broker),
+            (Source::ClusterDefault, &self.cluster_default),
+            (Source::Startup, &self.startup),
+        ];
+        let set = sources.into_iter().flat_map(move |(source, configs)| {
+            keys.iter().filter_map(move |key| stored(source, configs, key))
+        });
+        set.chain(keys.iter().filter_map(|key| {
+            let value = key.default?.to_owned();
+            Some(Synonym { source: Source::Default, name: Some(key.name), value, unit: key.unit })
+        }))
+    }
+}
+
+fn stored(source: Source, configs: &Configs, key: &Key) -> Option<Synonym> {
+    let value = key.read_stored(configs.get(key.name)?)?;
+    Some(Synonym { source, name: Some(key.name), value, unit: key.unit })
+}
+
