@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use loggos_benches::table::{Runs, markdown};
-use loggos_broker::log::{TopicConfig, LogDir, LogDirOptions, LogError, LogListener};
+use loggos_broker::log::{LogDir, LogDirOptions, LogError, LogListener, TopicConfig};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_storage::disk::FsDisk;

@@ -213,7 +213,9 @@ fn only_one_file_names_each_foreign_wire() {
             "client/src",
             "client/registry/src",
             "broker/src",
-            "broker/config/src", "broker/log/src",
+            "limits/src",
+            "broker/config/src",
+            "broker/log/src",
             "src",
         ]
         .iter()
@@ -251,7 +253,9 @@ fn files_have_names_that_say_something_and_stay_short() {
         "client/src",
         "client/registry/src",
         "broker/src",
-        "broker/config/src", "broker/log/src",
+        "limits/src",
+        "broker/config/src",
+        "broker/log/src",
         "src",
     ] {
         for file in sources(&root().join(under)) {

@@ -17,11 +17,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::api::Context;
+use crate::authentication::Reloadable;
 use crate::authentication::{Authentication, Settings};
 use crate::cleaner;
 use crate::cluster_policy;
 use crate::config::{BrokerConfig, IGNORED_KEYS, Journal};
-use crate::authentication::Reloadable;
 use crate::controller::{Admin, Controller};
 use crate::dialer::{BrokerCredentials, Dialer};
 use crate::disk_health::{self, SteppingAside, Watchdog};
@@ -377,7 +377,10 @@ fn off_the_network_threads(work: &mut dyn FnMut()) {
 
 fn log_options(configs: &BrokerConfig, descriptors: Descriptors) -> LogDirOptions {
     LogDirOptions {
-        journal: match configs.loggos_journal { Journal::Direct => JournalMode::Journal, Journal::None => JournalMode::None },
+        journal: match configs.loggos_journal {
+            Journal::Direct => JournalMode::Journal,
+            Journal::None => JournalMode::None,
+        },
         bypass_bytes: None,
         journal_bytes: configs.loggos_journal_bytes,
         checkpoint_interval: configs.loggos_checkpoint_interval,

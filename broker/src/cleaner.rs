@@ -66,8 +66,7 @@ pub async fn run(metadata: Metadata, table: Arc<Table>) {
             tokio::time::sleep(table.configs().log_cleaner_backoff.max(BACKOFF_MIN)).await;
         }
         let mut partitions = table.all();
-        let erased =
-            partly_deleted.due(&partitions, table.configs().loggos_checkpoint_interval / 2);
+        let erased = partly_deleted.due(&partitions, table.configs().loggos_checkpoint_interval / 2);
         partitions.retain(|partition| partition.config().cleanup_policy.compact);
         if partitions.is_empty() && erased.is_empty() {
             continue;

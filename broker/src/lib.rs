@@ -23,7 +23,8 @@
 //! | [`features`] | what this broker supports and older ones lack |
 //! | `health` | partition health: metrics and messages |
 //! | [`facts`] | traffic, clients and history, for the console and the metrics |
-//! | `refusal_log` | rate-limited logging of refused clients |
+//! | `rejection_log` | rate-limited logging of rejected clients |
+//! | `client_text` | bounds text that clients chose |
 //! | `options` | what a broker is started with |
 //! | [`broker`] | the wiring: [`Broker::start`] |
 
@@ -32,6 +33,7 @@ pub mod authentication;
 pub mod broker;
 mod cleaner;
 pub mod client_metrics;
+mod client_text;
 mod cluster_policy;
 pub mod controller;
 pub mod delegation;
@@ -48,7 +50,7 @@ pub mod metadata;
 mod options;
 mod orphans;
 pub mod partition;
-mod refusal_log;
+mod rejection_log;
 mod repair;
 pub mod security;
 mod server;
@@ -58,6 +60,6 @@ pub use broker::{Broker, BrokerHandle};
 pub use dialer::Dialer;
 pub use error::BrokerError;
 pub use health::troubles;
-pub use loggos_log as log;
 pub use loggos_config as config;
+pub use loggos_log as log;
 pub use options::{Beside, BrokerOptions};

@@ -5,26 +5,21 @@
 //! Each address and kind of reason is logged once, again after a minute, then after two, and so on; the lines
 //! per minute are limited too. A client that connects and leaves without sending anything isn't logged.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::mem::{Discriminant, discriminant};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use loggos_limits::LogLimiter;
 use parking_lot::Mutex;
 
-/// Lines in so long a time,
-const WINDOW: Duration = Duration::from_secs(60);
-/// and how many of them at most.
+/// Lines per minute.
 const LINES_MAX: usize = 20;
-/// The first pause between two lines about one address and one kind of reason; each is twice as long as the
-/// last.
-const PAUSE: Duration = Duration::from_secs(60);
-/// The longest of these pauses, after which an address is new again.
+/// The longest pause between two lines about one address and one kind of reason.
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Addresses and kinds that are remembered.
-const REMEMBERED: usize = 4096;
+const KEYS_MAX: usize = 4096;
 
 /// The reason, and what helps.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -207,13 +202,26 @@ impl fmt::Display for Reason {
 }
 
 /// Tells reasons. Clones are the same.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ClientLog(Arc<Mutex<RateLimit>>);
+#[derive(Clone, Debug)]
+pub(crate) struct ClientLog(Arc<Mutex<LogLimiter<Key>>>);
+
+type Key = (IpAddr, Discriminant<Reason>);
+
+impl Default for ClientLog {
+    fn default() -> Self {
+        Self(Arc::new(Mutex::new(LogLimiter::new(LINES_MAX, KEYS_MAX, PAUSE_MAX))))
+    }
+}
 
 impl ClientLog {
+    /// How many lines were suppressed since the last one, if this one is to be written.
+    fn admit(&self, address: IpAddr, why: &Reason, now: Instant) -> Option<u64> {
+        Some(self.0.lock().admit((address, discriminant(why)), now)?.total)
+    }
+
     /// A client's connection ends for this.
     pub fn report(&self, peer: SocketAddr, why: &Reason) {
-        let Some(untold) = self.0.lock().admit(peer.ip().to_canonical(), why, Instant::now()) else { return };
+        let Some(untold) = self.admit(peer.ip().to_canonical(), why, Instant::now()) else { return };
         // Only where there is anything to say of it.
         let untold = (untold > 0).then_some(untold);
         let what = match why {
@@ -230,49 +238,6 @@ impl ClientLog {
     }
 }
 
-/// The times of recent log lines.
-#[derive(Debug, Default)]
-struct RateLimit {
-    /// When the lines were told that count now.
-    lines: Vec<Instant>,
-    /// Since the last line.
-    untold: u64,
-    quiet: HashMap<(IpAddr, Discriminant<Reason>), Quiet>,
-}
-
-/// An address isn't told of again for the same reason.
-#[derive(Clone, Copy, Debug)]
-struct Quiet {
-    until: Instant,
-    pause: Duration,
-}
-
-impl RateLimit {
-    /// Whether there is to be a line now; gives how many there weren't since the last one.
-    fn admit(&mut self, address: IpAddr, why: &Reason, now: Instant) -> Option<u64> {
-        self.lines.retain(|at| now.saturating_duration_since(*at) < WINDOW);
-        let key = (address, discriminant(why));
-        let before = self.quiet.get(&key).copied();
-        if before.is_some_and(|quiet| now < quiet.until) || self.lines.len() >= LINES_MAX {
-            self.untold += 1;
-            return None;
-        }
-        if self.quiet.len() >= REMEMBERED {
-            self.quiet.retain(|_, quiet| now < quiet.until);
-        }
-        if self.quiet.len() < REMEMBERED || before.is_some() {
-            // After a long silence, an address starts again with the shortest pause.
-            let pause = match before {
-                Some(quiet) if now < quiet.until + quiet.pause => (quiet.pause * 2).min(PAUSE_MAX),
-                _ => PAUSE,
-            };
-            self.quiet.insert(key, Quiet { until: now + pause, pause });
-        }
-        self.lines.push(now);
-        Some(std::mem::take(&mut self.untold))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
@@ -285,7 +250,7 @@ mod tests {
 
     #[test]
     fn a_health_check_that_speaks_http_is_told_of_a_few_times_a_day() {
-        let (mut told, begin) = (RateLimit::default(), Instant::now());
+        let (told, begin) = (ClientLog::default(), Instant::now());
         let day = 24 * 3600;
         let lines = (0..day)
             .filter_map(|second| told.admit(address(1), &Reason::Http, begin + Duration::from_secs(second)));
@@ -300,11 +265,14 @@ mod tests {
 
     #[test]
     fn a_crowd_gets_a_few_lines() {
-        let (mut told, begin) = (RateLimit::default(), Instant::now());
+        let (told, begin) = (ClientLog::default(), Instant::now());
         let why = Reason::SessionGone { session: 1 };
         let lines = (0..=255).filter(|last| told.admit(address(*last), &why, begin).is_some()).count();
         assert_eq!(lines, LINES_MAX);
-        assert_eq!(told.admit(address(255), &why, begin + WINDOW), Some(256 - LINES_MAX as u64));
+        assert_eq!(
+            told.admit(address(255), &why, begin + Duration::from_secs(60)),
+            Some(256 - LINES_MAX as u64)
+        );
     }
 
     #[test]

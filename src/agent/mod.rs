@@ -17,7 +17,6 @@
 //! | `listener` | binds sockets |
 //! | `brokers`, `faults` | whether brokers and topics are there; what keeps the agent from shipping |
 //! | `timestamps` (P) | what replaces a timestamp that brokers refuse |
-//! | `rate_limit` (P) | the user's limit |
 //! | `spool`, `position`, `checkpoints` | what is kept on disk |
 //! | `status`, `unread` | the metrics; the files that aren't read |
 //!
@@ -42,7 +41,6 @@ mod lines;
 mod listener;
 mod pattern;
 mod position;
-mod rate_limit;
 mod sender;
 mod sockets;
 mod spool;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_client::{Message, Producer};
+use loggos_limits::TokenBucket;
 use loggos_protocol::ids::Timestamp;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -21,7 +22,6 @@ use super::config::Config;
 use super::in_flight::{InFlight, is_hopeless};
 use super::item::{Item, ItemBatch, wall_clock, weight};
 use super::position::Positions;
-use super::rate_limit::RateLimit;
 use super::spool::Spool;
 use super::spooler::{Spooler, is_exhaustion};
 use super::status::{Status, add, set};
@@ -63,8 +63,7 @@ pub struct Sender {
     spooler: Spooler,
     /// Taken from files and not sent.
     waiting: VecDeque<Item>,
-    rate_limit: RateLimit,
-    started: Instant,
+    rate_limit: Option<TokenBucket>,
     not_before: Instant,
     next_commit: Instant,
 }
@@ -89,8 +88,8 @@ impl Sender {
             spooler: Spooler::new(spool, Arc::clone(&status)),
             status,
             waiting: VecDeque::new(),
-            rate_limit: RateLimit::new(config.rate_limit),
-            started: now,
+            rate_limit: (config.rate_limit > 0)
+                .then(|| TokenBucket::paced(config.rate_limit as f64, now.into_std())),
             not_before: now,
             next_commit: now + Duration::from_millis(config.commit_ms),
             config,
@@ -255,10 +254,12 @@ impl Sender {
     }
 
     fn may_send(&mut self) -> bool {
-        match self.rate_limit.take(self.started.elapsed()) {
+        let Some(rate_limit) = &mut self.rate_limit else { return true };
+        let now = Instant::now();
+        match rate_limit.try_take(now.into_std()) {
             Ok(()) => true,
-            Err(at) => {
-                self.not_before = self.started + at;
+            Err(wait) => {
+                self.not_before = now + wait;
                 // Waiting for the user's own limit is not waiting for brokers.
                 self.in_flight.reset_silence();
                 false
@@ -328,7 +329,7 @@ impl Sender {
         if self.spooler.unsaved() > 0 {
             while self.send_some().await.map_err(|error| disk("the spool", &error))? {}
         }
-        self.rate_limit = RateLimit::new(0);
+        self.rate_limit = None;
         loop {
             self.settle();
             while !self.in_flight.is_recovering()

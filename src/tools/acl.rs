@@ -149,7 +149,11 @@ impl Settings {
         };
         let allow_if_no_acl = value("allow.everyone.if.no.acl.found") == "true";
         let policy = Policy::new(value("super.users"), allow_if_no_acl).map_err(Failure::Failed)?;
-        Ok(Self { is_enforced: !value(keys::broker::authorizer_class_name.name).is_empty(), allow_if_no_acl, policy })
+        Ok(Self {
+            is_enforced: !value(keys::broker::authorizer_class_name.name).is_empty(),
+            allow_if_no_acl,
+            policy,
+        })
     }
 }
 

@@ -31,8 +31,8 @@ pub use keys::broker::{AuditLevel, BrokerConfig, Journal, MigrationPolicy, STAND
 pub use keys::listener::{ClientAuth, ListenerConfig};
 pub use keys::topic::{AppendOffsets, CleanupPolicy, Expose, TimestampType, TopicConfig};
 pub use keys::{
-    BROKER_KEYS, IGNORED_KEYS, LISTENER, LISTENER_KEYS, OPTION_KEYS, TOPIC_KEYS, broker_key,
-    is_sensitive, topic_key,
+    BROKER_KEYS, IGNORED_KEYS, LISTENER, LISTENER_KEYS, OPTION_KEYS, TOPIC_KEYS, broker_key, is_sensitive,
+    topic_key,
 };
 pub use resolve::StartupConfigError;
 pub use sources::{ConfigSources, Source, Synonym};

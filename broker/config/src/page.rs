@@ -2,9 +2,7 @@
 
 use std::path::Path;
 
-use crate::keys::{
-    BROKER_KEYS, IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS, REMOVED_TOPIC_CONFIGS, TOPIC_KEYS, 
-};
+use crate::keys::{BROKER_KEYS, IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS, REMOVED_TOPIC_CONFIGS, TOPIC_KEYS};
 use crate::{Key, UpdateMode};
 
 const PAGE: &str = "../../docs/reference/configuration.md";

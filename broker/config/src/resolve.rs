@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use crate::keys::topic::{flush_messages, flush_ms};
 use crate::value::InvalidValue;
-use crate::{BrokerConfig, ConfigSources, Configs, Key, LISTENER, TopicConfig, UpdateMode, is_sensitive, scope};
+use crate::{
+    BrokerConfig, ConfigSources, Configs, Key, LISTENER, TopicConfig, UpdateMode, is_sensitive, scope,
+};
 
 /// An invalid static broker config.
 #[derive(Debug, thiserror::Error)]

@@ -109,4 +109,3 @@ fn stored(source: Source, configs: &Configs, key: &Key) -> Option<Synonym> {
     let value = key.read_stored(configs.get(key.name)?)?;
     Some(Synonym { source, name: Some(key.name), value, unit: key.unit })
 }
-

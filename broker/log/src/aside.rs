@@ -110,7 +110,7 @@ mod tests {
     use loggos_storage::disk_sim::{Faults, SimDisk};
 
     use super::*;
-    use crate::{TopicConfig, LogDir, LogDirOptions};
+    use crate::{LogDir, LogDirOptions, TopicConfig};
 
     const NOW: Timestamp = Timestamp::new(1);
     const BATCHES: i64 = 12;

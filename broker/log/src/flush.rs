@@ -21,7 +21,7 @@ use loggos_storage::journal::Lsn;
 use crate::entry::Written;
 use crate::policy::FlushPolicy;
 use crate::segment::Segment;
-use crate::{Log, TopicConfig, LogError, Recorded, Writer};
+use crate::{Log, LogError, Recorded, TopicConfig, Writer};
 
 /// A log that holds back more than this flushes, whatever its policy says.
 const HELD_BYTES_MAX: usize = 4 << 20;

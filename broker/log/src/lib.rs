@@ -75,8 +75,8 @@ pub use dir::{DiskSigns, LogDir, LogDirOptions, ScrubPosition};
 pub use epochs::Epochs;
 pub use error::LogError;
 pub use integrity::Uncertain;
-pub use open_files::RunBlocking;
 pub use loggos_config::{CleanupPolicy, TopicConfig};
+pub use open_files::RunBlocking;
 pub use producers::precedes;
 pub use producers::{
     AbortedTransaction, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction, ProducerState, Producers,

@@ -93,7 +93,12 @@ pub(super) struct BatchFacts {
 
 /// How many of the oldest segments have expired. The active one, the last, goes only when it holds something;
 /// its place is then taken by an empty one.
-pub(super) fn expired(segments: &[SegmentFacts], upto: Offset, config: &TopicConfig, now: Timestamp) -> usize {
+pub(super) fn expired(
+    segments: &[SegmentFacts],
+    upto: Offset,
+    config: &TopicConfig,
+    now: Timestamp,
+) -> usize {
     if !config.cleanup_policy.delete {
         return 0;
     }
@@ -156,7 +161,10 @@ mod tests {
         let config = TopicConfig { retention_ms: None, retention_bytes: Some(12), ..TopicConfig::default() };
         let by_size = segments(&[(5, 0), (5, 0), (5, 0), (5, 0)]);
         assert_eq!(expired(&by_size, ALL, &config, Timestamp::new(0)), 1);
-        let compacted = TopicConfig { cleanup_policy: crate::CleanupPolicy { compact: false, delete: false }, ..config.clone() };
+        let compacted = TopicConfig {
+            cleanup_policy: crate::CleanupPolicy { compact: false, delete: false },
+            ..config.clone()
+        };
         assert_eq!(expired(&by_size, ALL, &compacted, Timestamp::new(0)), 0);
         let nothing = TopicConfig { retention_bytes: Some(0), ..config.clone() };
         assert_eq!(expired(&by_size, ALL, &nothing, Timestamp::new(0)), 4, "the active one is excess too");

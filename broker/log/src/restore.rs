@@ -23,7 +23,7 @@ use crate::open_files::OpenFiles;
 use crate::producer_files::{self, ProducerFiles};
 use crate::producers::{FileId, Producers};
 use crate::segment::{Hole, LOG_SUFFIX, Scanner, Segment, file_name, is_damage};
-use crate::{Log, TopicConfig, LogError, LogId, aside, swap};
+use crate::{Log, LogError, LogId, TopicConfig, aside, swap};
 
 const UNLIMITED: Offset = Offset::new(i64::MAX);
 

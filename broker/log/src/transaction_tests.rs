@@ -12,7 +12,7 @@ use loggos_storage::disk_sim::{Faults, SimDisk};
 use rand::prelude::*;
 
 use crate::checkpoint::Checkpoint;
-use crate::{AbortedTransaction, Log, TopicConfig, LogDir, LogDirOptions, LogError, MarkerSource};
+use crate::{AbortedTransaction, Log, LogDir, LogDirOptions, LogError, MarkerSource, TopicConfig};
 
 const NOW: Timestamp = Timestamp::new(1);
 const LEADER: LeaderEpoch = LeaderEpoch::new(0);

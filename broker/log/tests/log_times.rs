@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use loggos_log::{Log, TopicConfig, LogDir, LogDirOptions};
+use loggos_log::{Log, LogDir, LogDirOptions, TopicConfig};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, Compression, RecordView};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_storage::disk::{Disk, OpenMode};

@@ -13,8 +13,8 @@ use loggos_protocol::kafka::messages::{DescribeConfigsRequest, DescribeConfigsRe
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::{RequestContext, names, no_topic};
 use crate::config::{
-    BROKER_KEYS, BrokerConfig, ConfigSources, Configs, STANDARD_AUTHORIZER, keys, Synonym, IGNORED_KEYS, Key, LISTENER_KEYS, OPTION_KEYS, UpdateMode, Source,
-    TOPIC_KEYS, TopicConfig, is_sensitive, scope,
+    BROKER_KEYS, BrokerConfig, ConfigSources, Configs, IGNORED_KEYS, Key, LISTENER_KEYS, OPTION_KEYS,
+    STANDARD_AUTHORIZER, Source, Synonym, TOPIC_KEYS, TopicConfig, UpdateMode, is_sensitive, keys, scope,
 };
 use crate::controller::AdminError;
 use crate::listeners::ListenerSpec;
@@ -105,7 +105,11 @@ fn describe(
         }
         BROKER if name.is_empty() => {
             let said = |key| {
-                let said = brokers.sources().broker_synonyms(key).into_iter().filter(|said| said.source == Source::ClusterDefault);
+                let said = brokers
+                    .sources()
+                    .broker_synonyms(key)
+                    .into_iter()
+                    .filter(|said| said.source == Source::ClusterDefault);
                 ConfigEntry::of_broker(key, said.collect())
             };
             let told = BROKER_KEYS.iter().chain(IGNORED_KEYS).map(said);
@@ -120,18 +124,22 @@ fn describe(
             sources.startup.extend(place(context));
             if context.security.is_enforcing() && brokers.authorizer_class_name.is_empty() {
                 // Tools read this to learn whether ACLs are enforced.
-                sources.startup.insert(keys::broker::authorizer_class_name.name.to_owned(), STANDARD_AUTHORIZER.to_owned());
+                sources.startup.insert(
+                    keys::broker::authorizer_class_name.name.to_owned(),
+                    STANDARD_AUTHORIZER.to_owned(),
+                );
             }
             let told = |key| ConfigEntry::of_broker(key, sources.broker_synonyms(key));
-            let known = OPTION_KEYS.iter().chain(IGNORED_KEYS).map(told).filter(|told| !told.synonyms.is_empty());
+            let known =
+                OPTION_KEYS.iter().chain(IGNORED_KEYS).map(told).filter(|told| !told.synonyms.is_empty());
             Ok(BROKER_KEYS.iter().map(told).chain(known).chain(of_listeners(&sources.startup)).collect())
         }
         GROUP if name.is_empty() => refused("Group name must not be empty".to_owned()),
         GROUP => {
-            let told = GROUP_CONFIGS.iter().map(|&(name, key)| { ConfigEntry {
-                    name: name.to_owned(),
-                    read_only: true,
-                    ..ConfigEntry::of_broker(key, brokers.sources().broker_synonyms(key)) }
+            let told = GROUP_CONFIGS.iter().map(|&(name, key)| ConfigEntry {
+                name: name.to_owned(),
+                read_only: true,
+                ..ConfigEntry::of_broker(key, brokers.sources().broker_synonyms(key))
             });
             Ok(told.collect())
         }
@@ -228,7 +236,13 @@ fn place(context: &RequestContext) -> Configs {
 impl ConfigEntry {
     fn of_broker(key: &'static Key, synonyms: Vec<Synonym>) -> Self {
         let value = synonyms.first().map(Synonym::converted);
-        Self { name: key.name.to_owned(), key, value, read_only: key.update_mode != UpdateMode::Dynamic, synonyms }
+        Self {
+            name: key.name.to_owned(),
+            key,
+            value,
+            read_only: key.update_mode != UpdateMode::Dynamic,
+            synonyms,
+        }
     }
 
     fn result(self, request: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use loggos_protocol::kafka::ErrorCode;
 
 use super::RequestContext;
-use crate::refusal_log::{self, Kind, Reason};
+use crate::rejection_log::{self, Kind, Reason};
 
 /// The most characters of a description that are logged, because clients choose the names in it.
 const DESCRIPTION_MAX: usize = 600;
@@ -22,10 +22,10 @@ impl RequestContext {
     pub(super) fn log_error_with(&self, code: ErrorCode, what: impl Display, remedy: impl Display) {
         let what = what.to_string().replace(char::is_control, " ");
         let what = format_args!("{code} for {what:.DESCRIPTION_MAX$}");
-        refusal_log::tell(
+        rejection_log::report(
             self.connection.peer,
             self.header.client_id.as_deref(),
-            &Reason::new(Kind::Answer(code.raw()), what, remedy),
+            &Reason::new(Kind::ErrorCode(code.raw()), what, remedy),
         );
     }
 }

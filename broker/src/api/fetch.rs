@@ -26,7 +26,7 @@ use super::{
 };
 use crate::log::LogSlice;
 use crate::partition::{self, Asker, Partition};
-use crate::refusal_log::{self, Kind, Reason};
+use crate::rejection_log::{self, Kind, Reason};
 use crate::security::Principal;
 use crate::security::{Access, Throttle};
 
@@ -278,8 +278,8 @@ fn check_replica(context: &RequestContext, body: &FetchRequest) -> Result<(), Er
     let (code, remedy) =
         (ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "only live brokers may; a consumer's replica id is -1");
     let reason =
-        Reason::new(Kind::Answer(code.raw()), format_args!("{code} for a fetch as replica {id}"), remedy);
-    refusal_log::tell(context.connection.peer, context.header.client_id.as_deref(), &reason);
+        Reason::new(Kind::ErrorCode(code.raw()), format_args!("{code} for a fetch as replica {id}"), remedy);
+    rejection_log::report(context.connection.peer, context.header.client_id.as_deref(), &reason);
     Err(code)
 }
 

@@ -203,8 +203,10 @@ fn append(
         }
     };
     let config = partition.config();
-    let (oldest, newest) =
-        (now.raw().saturating_sub(config.message_timestamp_before_max_ms), now.raw().saturating_add(config.message_timestamp_after_max_ms));
+    let (oldest, newest) = (
+        now.raw().saturating_sub(config.message_timestamp_before_max_ms),
+        now.raw().saturating_add(config.message_timestamp_after_max_ms),
+    );
     let mut limits = Limits::produced(config.max_message_bytes).with_offsets_given(config.offsets_given());
     if !config.uses_append_time() {
         limits = limits.with_timestamps(Timestamp::new(oldest), Timestamp::new(newest));

@@ -24,7 +24,7 @@ use super::settings::Settings;
 use super::tls::Tls;
 use super::users::Users;
 use crate::listeners::Protocol;
-use crate::refusal_log::{self, Kind, Reason};
+use crate::rejection_log::{self, Kind, Reason};
 use crate::security::{Principal, Security};
 
 /// The shortest session, which a token gets that is valid only by the allowed clock skew.
@@ -51,7 +51,7 @@ impl Authenticator {
     /// Performs the TLS handshake of a client that has begun one, and checks its certificate. A failure is logged.
     pub async fn accept_tls(&self, tcp: TcpStream, peer: SocketAddr) -> Option<(Stream, Option<Grant>)> {
         let (stream, is_internal) =
-            self.handshake(tcp).await.inspect_err(|reason| refusal_log::tell(peer, None, reason)).ok()?;
+            self.handshake(tcp).await.inspect_err(|reason| rejection_log::report(peer, None, reason)).ok()?;
         match self.check_certificate(stream.peer_certificates(), is_internal).await {
             // On SASL_SSL a certificate only admits to the login.
             Ok(grant) => Some((
@@ -206,7 +206,7 @@ impl Authenticator {
         let Failure { what, remedy, user, code } = failure;
         let whom = user.as_ref().map(|user| format!(" for user '{user}'")).unwrap_or_default();
         let kind = if *code == ErrorCode::SASL_AUTHENTICATION_FAILED { Kind::Login } else { Kind::Sasl };
-        refusal_log::tell(peer, client_id, &Reason::new(kind, format_args!("{what}{whom}"), remedy));
+        rejection_log::report(peer, client_id, &Reason::new(kind, format_args!("{what}{whom}"), remedy));
         self.shared.security.audit.login_failed(peer, &self.settings.name, mechanism, user.as_deref());
         let delay = self.shared.backoff.lock().failed(peer.ip(), self.settings.failure_delay, Instant::now());
         tokio::time::sleep(delay).await;
@@ -292,5 +292,5 @@ fn handshake_failure(error: &std::io::Error) -> Reason {
 
 /// Logs a TLS handshake that failed where there is no [`Authenticator`].
 pub fn log_failed_handshake(peer: SocketAddr, error: &std::io::Error) {
-    refusal_log::tell(peer, None, &handshake_failure(error));
+    rejection_log::report(peer, None, &handshake_failure(error));
 }

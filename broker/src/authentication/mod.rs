@@ -29,8 +29,8 @@ use authenticator::Shared;
 pub use authenticator::{Authenticator, log_failed_handshake};
 pub(crate) use outcome::Basis;
 pub use outcome::{Failure, Grant};
-pub(crate) use revocations::revoke_certificates;
 pub(crate) use reloadable::Reloadable;
+pub(crate) use revocations::revoke_certificates;
 pub(crate) use settings::Settings;
 pub(crate) use users::{NAME_BYTES_MAX, credential_in};
 

@@ -4,11 +4,11 @@ use std::fmt::Display;
 use std::time::Instant;
 
 use loggos_protocol::kafka::ErrorCode;
-use loggos_protocol::printable;
 use loggos_trust::sasl::scram::{Credential, Hash};
 use loggos_trust::sasl::{Mechanism, SaslError};
 use rustls::pki_types::CertificateDer;
 
+use crate::client_text::printable;
 use crate::security::Principal;
 
 /// An accepted client.
@@ -72,7 +72,7 @@ pub struct Failure {
 impl Failure {
     pub(crate) fn new(what: impl Display, remedy: &'static str) -> Self {
         Self {
-            what: bounded(&what.to_string()),
+            what: printable(&what.to_string()),
             remedy,
             user: None,
             code: ErrorCode::SASL_AUTHENTICATION_FAILED,
@@ -85,7 +85,7 @@ impl Failure {
     }
 
     pub(crate) fn of(self, user: &str) -> Self {
-        Self { user: Some(bounded(user)), ..self }
+        Self { user: Some(printable(user)), ..self }
     }
 
     pub(crate) fn with_code(self, code: ErrorCode) -> Self {
@@ -97,10 +97,4 @@ impl From<SaslError> for Failure {
     fn from(error: SaslError) -> Self {
         Self::new(error, "check the client's user name, password and sasl.mechanism")
     }
-}
-
-/// Text that a client has influenced, made fit for one line of the log.
-fn bounded(text: &str) -> String {
-    const CHARACTERS_MAX: usize = 400;
-    text.chars().take(CHARACTERS_MAX).map(|c| if printable::is_control(c) { ' ' } else { c }).collect()
 }

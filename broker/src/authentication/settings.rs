@@ -13,8 +13,8 @@ use loggos_trust::principal::{MappingRules, RuleError};
 use loggos_trust::sasl::Mechanism;
 use rustls::pki_types::CertificateDer;
 
-use super::tls::{Tls, TlsError};
 use super::Reloadable;
+use super::tls::{Tls, TlsError};
 use crate::config::ClientAuth;
 use crate::config::keys::{broker, listener as key};
 use crate::config::scope::{self, Scope};
@@ -132,7 +132,9 @@ impl Settings {
             _ if config.sasl_enabled_mechanisms.is_empty() => default_mechanisms(
                 has_issuer || has_audience || oauth.is_set(key::sasl_oauthbearer_jwks_endpoint_url),
             ),
-            _ => config.sasl_enabled_mechanisms.iter().map(|name| mechanism(name)).collect::<Result<_, _>>()?,
+            _ => {
+                config.sasl_enabled_mechanisms.iter().map(|name| mechanism(name)).collect::<Result<_, _>>()?
+            }
         };
         let issuer = enabled.contains(&Mechanism::OAuthBearer).then(|| issuer(spec, configs));
         let lifetime =
@@ -146,8 +148,8 @@ impl Settings {
                 .map(|one| (one, Some(lifetime(one)).filter(|time| !time.is_zero())))
                 .collect(),
             frame_limit: config.sasl_server_max_receive_size,
-max_connections: scope.listener_override(broker::max_connections),
-max_connection_creation_rate: scope.listener_override(broker::max_connection_creation_rate),
+            max_connections: scope.listener_override(broker::max_connections),
+            max_connection_creation_rate: scope.listener_override(broker::max_connection_creation_rate),
             failure_delay: config.connection_failed_authentication_delay,
             tls: tls.transpose()?,
             mapping: config.ssl_principal_mapping_rules.parse()?,
@@ -214,9 +216,13 @@ fn issuer_roots(configs: &Reloadable, listener: &str) -> Result<Vec<CertificateD
 }
 
 fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, SettingsError> {
-    let (listener, scope) = (&spec.name, Scope::new(&configs.start, &spec.name).for_mechanism(Mechanism::OAuthBearer.name()));
+    let (listener, scope) =
+        (&spec.name, Scope::new(&configs.start, &spec.name).for_mechanism(Mechanism::OAuthBearer.name()));
     let config = scope.config();
-    let issuer = config.sasl_oauthbearer_expected_issuer.filter(|issuer| !issuer.is_empty()).ok_or(SettingsError::NoIssuer)?;
+    let issuer = config
+        .sasl_oauthbearer_expected_issuer
+        .filter(|issuer| !issuer.is_empty())
+        .ok_or(SettingsError::NoIssuer)?;
     if config.sasl_oauthbearer_expected_audience.is_empty() {
         tracing::warn!(
             listener,
@@ -231,8 +237,7 @@ fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, Sett
         }
         _ => return Err(SettingsError::KeysUrl(url.to_owned())),
     }
-    let asks_by_default = spec.protocol.is_none()
-        && !scope.is_set(key::ssl_client_auth);
+    let asks_by_default = spec.protocol.is_none() && !scope.is_set(key::ssl_client_auth);
     if url.starts_with("https:")
         && asks_by_default
         && issuer_truststore(scope)?.is_none()

@@ -16,9 +16,9 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ConfigBuilder, ServerConfig, WantsVerifier};
 use tokio::sync::watch;
 
-use crate::config::{ClientAuth, Configs, ListenerConfig};
 use super::Reloadable;
 use crate::config::scope::Scope;
+use crate::config::{ClientAuth, Configs, ListenerConfig};
 
 loggos_metrics::declare! {
     CERTIFICATE_EXPIRES_SECONDS: Gauge(Seconds) = "loggos_certificate_expires_seconds",
@@ -70,7 +70,11 @@ struct Reloads {
 }
 
 impl Tls {
-    pub fn load(listener: &str, configs: &Arc<Reloadable>, client_auth: ClientAuth) -> Result<Self, TlsError> {
+    pub fn load(
+        listener: &str,
+        configs: &Arc<Reloadable>,
+        client_auth: ClientAuth,
+    ) -> Result<Self, TlsError> {
         let (keystore, truststore) = stores(&configs.start, listener)?;
         let files =
             keystore.iter().flat_map(KeyStore::files).chain(truststore.iter().flat_map(TrustStore::files));

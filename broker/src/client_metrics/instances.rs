@@ -88,7 +88,7 @@ impl Instances {
         instance.report =
             (!instance.terminated && self.values + metrics.len() <= VALUES_MAX).then(|| ClientReport {
                 name: ClientName {
-                    client_id: client.client_id.chars().take(CLIENT_ID_MAX).collect(),
+                    client_id: crate::client_text::truncate(&client.client_id, CLIENT_ID_MAX),
                     host: client.address.ip().to_string(),
                 },
                 metrics,

@@ -14,14 +14,14 @@ use crate::config::value::{InvalidValue, between};
 use crate::config::{Configs, Key, Kind};
 use crate::controller::AdminError;
 
-const INTERVAL: Key = Key::new(
-    "interval.ms",
-    Kind::Int(between(100, 3_600_000)),
-    "How often clients push their metrics.",
-).with_default("300000");
+const INTERVAL: Key =
+    Key::new("interval.ms", Kind::Int(between(100, 3_600_000)), "How often clients push their metrics.")
+        .with_default("300000");
 const MATCH: Key =
-    Key::new("match", Kind::List(&[]), "Which clients are asked, as NAME=PATTERN; empty is all.").with_default("");
-const METRICS: Key = Key::new("metrics", Kind::List(&[]), "Prefixes of the requested metrics; * is all.").with_default("");
+    Key::new("match", Kind::List(&[]), "Which clients are asked, as NAME=PATTERN; empty is all.")
+        .with_default("");
+const METRICS: Key =
+    Key::new("metrics", Kind::List(&[]), "Prefixes of the requested metrics; * is all.").with_default("");
 /// A subscription's configs.
 pub(crate) const KEYS: &[Key] = &[INTERVAL, MATCH, METRICS];
 
@@ -158,7 +158,8 @@ fn condition(text: &str) -> Option<(Attribute, Regex)> {
 fn parse(configs: &Configs) -> Result<Subscription, SubscriptionError> {
     let value = |key: &Key| configs.get(key.name).map(String::as_str).or(key.default).unwrap_or_default();
     let interval = INTERVAL.validate(value(&INTERVAL))?;
-    let conditions = items(value(&MATCH)).map(|text| condition(text).ok_or_else(|| SubscriptionError::Pattern(text.to_owned())));
+    let conditions = items(value(&MATCH))
+        .map(|text| condition(text).ok_or_else(|| SubscriptionError::Pattern(text.to_owned())));
     let terms = Terms {
         metrics: items(value(&METRICS)).map(str::to_owned).collect(),
         interval: interval.parse().map_or(UNMATCHED_INTERVAL, Duration::from_millis),
@@ -175,7 +176,10 @@ pub(super) fn parse_all(stored: &BTreeMap<String, Configs>) -> Vec<Subscription>
 }
 
 /// A subscription's configs after `changes`, if they are valid.
-pub(crate) fn alter(mut configs: Configs, changes: &[(&str, Change<'_>)]) -> Result<Configs, SubscriptionError> {
+pub(crate) fn alter(
+    mut configs: Configs,
+    changes: &[(&str, Change<'_>)],
+) -> Result<Configs, SubscriptionError> {
     for &(name, change) in changes {
         if !KEYS.iter().any(|key| key.name == name) {
             return Err(SubscriptionError::UnknownConfig(name.to_owned()));

@@ -88,8 +88,7 @@ impl Controller {
             }
             let configs = self.configs(&view);
             let mut done = self.look_after(&view, &configs, fence).await;
-            let interval =
-                configs.leader_imbalance_check_interval_seconds;
+            let interval = configs.leader_imbalance_check_interval_seconds;
             if done.is_ok() && balanced.elapsed() >= Duration::from_secs(interval) {
                 balanced = Instant::now();
                 done = self.balance(&view, &configs, fence).await;
@@ -114,7 +113,11 @@ impl Controller {
 
     fn configs(&self, view: &View) -> BrokerConfig {
         let of = |who| view.broker_configs.get(&who).cloned().unwrap_or_default();
-        BrokerConfig::new(ConfigSources { broker: of(Some(self.me)), cluster_default: of(None), startup: self.start.clone() })
+        BrokerConfig::new(ConfigSources {
+            broker: of(Some(self.me)),
+            cluster_default: of(None),
+            startup: self.start.clone(),
+        })
     }
 
     async fn look_after(

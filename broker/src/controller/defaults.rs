@@ -57,7 +57,11 @@ impl Admin {
 
     fn broker_configs(&self, view: &View) -> BrokerConfig {
         let of = |broker| view.broker_configs.get(&broker).cloned().unwrap_or_default();
-        BrokerConfig::new(ConfigSources { broker: of(Some(self.me)), cluster_default: of(None), startup: Configs::clone(&self.start) })
+        BrokerConfig::new(ConfigSources {
+            broker: of(Some(self.me)),
+            cluster_default: of(None),
+            startup: Configs::clone(&self.start),
+        })
     }
 
     /// Whether a broker config gives `min.insync.replicas`, which a topic config would override.

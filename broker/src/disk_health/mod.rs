@@ -29,7 +29,6 @@ pub(crate) use stepping_aside::SteppingAside;
 pub use watchdog::DISK_FAULT;
 pub(crate) use watchdog::Watchdog;
 
-
 /// The new states of the partitions that broker `me` leaves while its disk has the `fault` of [`Diagnosis::fault`].
 ///
 /// A failed or full replica leaves wherever another live one is in sync. A hung one may still be of use, so it leaves

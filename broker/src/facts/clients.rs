@@ -29,7 +29,7 @@ struct State {
 }
 
 fn bounded(name: &str) -> String {
-    name.chars().take(NAME_MAX).collect()
+    crate::client_text::truncate(name, NAME_MAX)
 }
 
 impl Client {

@@ -9,7 +9,6 @@
 //! | `replication` | what consumers may see (pure) |
 //! | `fencing` | whether a leader may act, with or without a lease (pure) |
 //! | `divergence` | where two replicas' logs part, and what is done about it (pure) |
-//! | `throttle` | how fast replicas catch up (pure) |
 //! | `waiters` | parked producers and fetches |
 //! | `refusals` | what was refused and is on its way again (pure) |
 //! | `transactions`, `admission` | transactional batches and markers; when a batch may open a transaction (pure) |
@@ -38,7 +37,6 @@ mod repair;
 pub mod replication;
 mod retention;
 pub mod table;
-pub mod throttle;
 pub mod traffic;
 mod transactions;
 pub mod waiters;

@@ -102,7 +102,8 @@ impl Partition {
         }
         let mut sources: Vec<_> = role.replicas.iter().copied().filter(|replica| *replica != me).collect();
         sources.sort_by_key(|replica| *replica != role.leader);
-        let accepts_loss = role.leader == me && role.isr.len() == 1 && self.config().unclean_leader_election_enable;
+        let accepts_loss =
+            role.leader == me && role.isr.len() == 1 && self.config().unclean_leader_election_enable;
         let mut unconfirmed = None;
         has_changed |= self.log.repair(dir, clock::now(), &mut |missing| {
             let mut is_lost = true;

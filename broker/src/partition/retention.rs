@@ -13,7 +13,7 @@ impl Partition {
     pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
         self.check_leader(LeaderEpoch::NONE)?;
         let policy = self.config().cleanup_policy;
-if policy.compact && !policy.delete {
+        if policy.compact && !policy.delete {
             return Err(ErrorCode::POLICY_VIOLATION);
         }
         let high_watermark = self.high_watermark();

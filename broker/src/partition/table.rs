@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use loggos_limits::TokenBucket;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_registry::NewState;
@@ -20,7 +21,6 @@ use super::Partition;
 use super::changes::{ChangedTopic, Subscribers, Subscription, changed_topics};
 use super::fencing::Fencing;
 use super::replication::Role;
-use super::throttle::Bucket;
 use crate::config::{BrokerConfig, ConfigSources, TopicConfig};
 use crate::log::{Log, LogDir, LogError};
 use crate::metadata::{PartitionView, View};
@@ -46,8 +46,10 @@ pub struct Table {
     /// Which life of this broker it is.
     epoch: Mutex<BrokerEpoch>,
     fencing: Arc<Fencing>,
-    given: Bucket,
-    copied: Bucket,
+    /// The replication throttles (KIP-73). Only replicas that are not in sync count, so that a reassignment
+    /// shrinks no ISR.
+    given: Mutex<TokenBucket>,
+    copied: Mutex<TokenBucket>,
     applying: Mutex<Arc<View>>,
     /// Topics of which some log could not be made yet.
     unmade: Mutex<BTreeSet<TopicId>>,
@@ -73,8 +75,8 @@ impl Table {
             configs: RwLock::new(Arc::new(configs)),
             epoch: Mutex::new(epoch),
             fencing: Arc::default(),
-            given: Bucket::default(),
-            copied: Bucket::default(),
+            given: Mutex::new(TokenBucket::paced(0.0, Instant::now())),
+            copied: Mutex::new(TokenBucket::paced(0.0, Instant::now())),
             applying: Mutex::new(Arc::new(View::default())),
             unmade: Mutex::default(),
             strays: Mutex::default(),
@@ -218,22 +220,24 @@ impl Table {
 
     /// Whether more may be given to throttled followers now (`leader.replication.throttled.rate`).
     pub fn may_give(&self) -> bool {
-        self.given.flows(self.configs().leader_replication_throttled_rate, clock::moment())
+        self.given.lock().has_token(self.configs().leader_replication_throttled_rate as f64, Instant::now())
     }
 
     /// So much was given to them.
     pub fn gave(&self, bytes: usize) {
-        self.given.spend(bytes);
+        self.given.lock().take(bytes as f64, Instant::now());
     }
 
     /// Whether more may be copied to throttled replicas here (`follower.replication.throttled.rate`).
     pub fn may_copy(&self) -> bool {
-        self.copied.flows(self.configs().follower_replication_throttled_rate, clock::moment())
+        self.copied
+            .lock()
+            .has_token(self.configs().follower_replication_throttled_rate as f64, Instant::now())
     }
 
     /// So much was copied to them.
     pub fn copied(&self, bytes: usize) {
-        self.copied.spend(bytes);
+        self.copied.lock().take(bytes as f64, Instant::now());
     }
 
     /// The brokers that lead something of which this one keeps a replica.
@@ -341,7 +345,7 @@ impl Table {
             return false;
         }
         let startup = configs.sources().startup.clone();
-*configs = Arc::new(BrokerConfig::new(ConfigSources { startup, broker, cluster_default }));
+        *configs = Arc::new(BrokerConfig::new(ConfigSources { startup, broker, cluster_default }));
         true
     }
 

@@ -10,10 +10,11 @@ use loggos_protocol::registry::access::Refusal;
 use loggos_trust::Mode;
 
 use super::Security;
-use super::audit::{self, Event, EventKind, printable};
+use super::audit::{self, Event, EventKind};
 use super::authorizer::{Action, Authorizer, Decision, allow_command};
 use super::identity::{Identity, Principal};
-use crate::refusal_log::{self, Kind, Reason};
+use crate::client_text::printable;
+use crate::rejection_log::{self, Kind, Reason};
 
 loggos_metrics::declare! {
     AUTHORIZATION_DENIALS_TOTAL: Counter(Count) = "loggos_authorization_denials_total",
@@ -225,10 +226,10 @@ impl Access {
                 AUTHORIZATION_DENIALS_TOTAL.increment(1);
                 let what =
                     format!("{} may not {action} ({reason})", printable(&self.principal().to_string()));
-                refusal_log::tell(
+                rejection_log::report(
                     self.peer,
                     self.client_id.as_deref(),
-                    &Reason::new(Kind::Answer(code.raw()), what, remedy),
+                    &Reason::new(Kind::ErrorCode(code.raw()), what, remedy),
                 );
                 self.security.audit.record(event(EventKind::Denied));
             }

@@ -26,8 +26,7 @@ impl SecurityConfig {
         listeners: &[ListenerSpec],
         trust: &Trust,
     ) -> Result<Self, String> {
-        let policy =
-            Policy::new(&configs.super_users, configs.allow_everyone_if_no_acl_found)?;
+        let policy = Policy::new(&configs.super_users, configs.allow_everyone_if_no_acl_found)?;
         if trust.mode() != Mode::Local && policy.is_super_user(Principal::Guest.name()) {
             let message = "super.users has User:ANONYMOUS, which gives everything to every client without a login: \
                            remove it, brokers don't need it";

@@ -7,7 +7,7 @@
 //! | [`authorizer`] | decisions by ACLs |
 //! | `store` | the watched copy of ACLs, users and quotas |
 //! | `access` | one client's rights in the cluster's mode, and the reporting of denials |
-//! | `quotas`, `token_bucket` | client quotas |
+//! | `quotas` | client quotas |
 //! | `certificates` | which of the cluster's certificates are Kafka users', and the record of those in use |
 //! | `registry_users` | the audit of the coordinator's users |
 //! | `report` | who would be refused if security were required |
@@ -23,7 +23,6 @@ mod quotas;
 mod registry_users;
 mod report;
 mod store;
-mod token_bucket;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -43,7 +42,6 @@ use quotas::Quotas;
 pub(crate) use quotas::Throttle;
 use report::Refusals;
 pub use store::{AclChange, ConfigChange, State, Store};
-pub use token_bucket::TokenBucket;
 
 /// A broker's authorizer, quotas and audit log.
 pub struct Security {

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use loggos_limits::TokenBucket;
 use loggos_protocol::quota::{ClientEntity, EntityName, QuotaType, Throttled};
 use loggos_registry::clock;
 use parking_lot::Mutex;
 
-use super::audit::printable;
 use super::identity::Principal;
 use super::store::Store;
-use super::token_bucket::TokenBucket;
+use crate::client_text::printable;
 
 loggos_metrics::declare! {
     QUOTA_THROTTLES_TOTAL: Counter(Count) = "loggos_quota_throttles_total",

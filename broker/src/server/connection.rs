@@ -20,7 +20,7 @@ use super::open_connections::OpenConnections;
 use super::pipeline::{self, End};
 use crate::api::{Connection, Context, Reached};
 use crate::authentication::{Authenticator, Grant};
-use crate::refusal_log::{self, Kind, Reason};
+use crate::rejection_log::{self, Kind, Reason};
 use crate::security::Principal;
 
 /// The idle time after which the kernel probes the peer.
@@ -101,7 +101,7 @@ impl Port {
             }
             let Ok(_turn) = timeout(LOGIN_DEADLINE, slot.turn()).await else {
                 let remedy = "let clients keep their connections, or set max.connection.creation.rate";
-                refusal_log::tell(
+                rejection_log::report(
                     address,
                     None,
                     &Reason::new(Kind::Limit, "too many TLS handshakes are waiting", remedy),
@@ -113,7 +113,7 @@ impl Port {
         tokio::select! {
             opened = opening => opened,
             () = sleep(PROBATION_DEADLINE), if slot.excess.is_some() => {
-                refusal_log::tell(address, None, slot.excess.as_ref()?);
+                rejection_log::report(address, None, slot.excess.as_ref()?);
                 None
             }
             () = self.stopped() => None,

@@ -6,7 +6,7 @@ use loggos_protocol::frame::{FrameError, PREFIX_LEN, put_frame};
 use loggos_protocol::kafka::{ApiKey, ErrorCode, RequestHeader, api};
 use loggos_trust::sasl::Mechanism;
 
-use crate::refusal_log::{Kind, Reason};
+use crate::rejection_log::{Kind, Reason};
 
 /// The first bytes of HTTP requests.
 const METHODS: [&[u8]; 9] = [b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI "];

@@ -22,7 +22,7 @@ use crate::api::{Connection, Context};
 use crate::authentication::{Authenticator, Basis, Failure, Grant};
 use crate::dialer::{CLIENT_ID_PREFIX, TOKEN_USER};
 use crate::listeners::Protocol;
-use crate::refusal_log::{self, Kind, Reason};
+use crate::rejection_log::{self, Kind, Reason};
 use crate::security::{Identity, Principal};
 
 loggos_metrics::declare! {
@@ -321,7 +321,7 @@ impl<'a> Gate<'a> {
     }
 
     pub fn log(&self, reason: &Reason) {
-        refusal_log::tell(self.client.address, self.client_id.as_deref(), reason);
+        rejection_log::report(self.client.address, self.client_id.as_deref(), reason);
     }
 }
 

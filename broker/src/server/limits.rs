@@ -8,11 +8,11 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use loggos_limits::TokenBucket;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::refusal_log::{Kind, Reason};
-use crate::security::TokenBucket;
+use crate::rejection_log::{Kind, Reason};
 
 /// Connections on probation, in total and per address.
 const PROBATION: Bound = Bound { total: 256, per_address: 16 };

@@ -22,7 +22,7 @@ use crate::authentication::Authentication;
 use crate::config::BrokerConfig;
 use crate::error::BrokerError;
 use crate::listeners::ListenerSpec;
-use crate::refusal_log;
+use crate::rejection_log;
 
 loggos_metrics::declare! {
     CONNECTIONS: Gauge(Count) = "loggos_connections", "Connected Kafka clients";
@@ -88,7 +88,7 @@ impl Listeners {
         Ok(tokio::spawn(async {
             tokio::select! {
                 _ = join_all(accepting) => {}
-                () = refusal_log::keep_count() => {}
+                () = rejection_log::report_suppressed() => {}
             }
         }))
     }
@@ -176,17 +176,16 @@ impl Acceptor {
         let (configs, host) = (self.port.context.table.configs(), peer.ip().to_canonical());
         self.wait_for_rate(&configs).await;
         let allowed = Allowance {
-            of_address: self
-                .override_for(host, &configs)
-                .await
-                .unwrap_or(configs.max_connections_per_ip),
+            of_address: self.override_for(host, &configs).await.unwrap_or(configs.max_connections_per_ip),
             total: configs.max_connections,
             descriptors: self.descriptors.connections(),
             of_listener: self.port.authenticator.settings.max_connections.unwrap_or(usize::MAX),
             address_rate: self.port.context.security.store.connection_creation_rate(host),
         };
         let slot = self.limits.admit(self.port.index, host, &allowed, Instant::now());
-        let Ok(slot) = slot.inspect_err(|reason| refusal_log::tell(peer, None, reason)) else { return false };
+        let Ok(slot) = slot.inspect_err(|reason| rejection_log::report(peer, None, reason)) else {
+            return false;
+        };
         self.connections.spawn(Arc::clone(&self.port).serve(tcp, peer, slot));
         true
     }
@@ -194,9 +193,16 @@ impl Acceptor {
     /// Meanwhile, later clients wait in the backlog.
     async fn wait_for_rate(&mut self, configs: &BrokerConfig) {
         let now = Instant::now();
-        let shared =
-            self.broker_rate.as_ref().map(|rate| rate.lock().take(1.0, configs.max_connection_creation_rate.into(), now));
-        let own = self.port.authenticator.settings.max_connection_creation_rate.map(|limit| self.own_rate.take(1.0, limit.into(), now));
+        let shared = self
+            .broker_rate
+            .as_ref()
+            .map(|rate| rate.lock().take(1.0, configs.max_connection_creation_rate.into(), now));
+        let own = self
+            .port
+            .authenticator
+            .settings
+            .max_connection_creation_rate
+            .map(|limit| self.own_rate.take(1.0, limit.into(), now));
         if let Some(delay) = shared.max(own).filter(|delay| !delay.is_zero()) {
             tokio::time::sleep(delay).await;
         }

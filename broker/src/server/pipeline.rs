@@ -23,7 +23,7 @@ use super::send::send;
 use super::{diagnosis, request_metrics};
 use crate::api::{self, Answer, Connection, Context, Outcome};
 use crate::log::LogSlice;
-use crate::refusal_log::{Kind, Reason};
+use crate::rejection_log::{Kind, Reason};
 
 /// The most in-flight requests per connection.
 const UNDER_WAY: usize = 64;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use loggos_limits::LineBudget;
 use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::transaction::Outcome;
@@ -18,7 +19,6 @@ use super::delivery::LocalMarkers;
 use super::machine::{Action, Coordinator, Event, Now, Reply, Report, Ticket, WriteResult};
 use super::routing;
 use super::service::{Command, QUEUE, Transactions, unavailable};
-use crate::refusal_log::LineBudget;
 
 loggos_metrics::declare! {
     TRANSACTIONS_COMMITTED_TOTAL: Counter(Count) = "loggos_transactions_committed_total",

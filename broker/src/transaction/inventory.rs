@@ -80,7 +80,8 @@ impl Transactions {
         loop {
             let brokers = broker_epochs(&self.metadata.view());
             if self.ids.load(Ordering::Relaxed) > self.share_of_ids() {
-                interval = interval.min(EVICT_EVERY).min((self.groups.configs)().loggos_transaction_ids_min_idle);
+                interval =
+                    interval.min(EVICT_EVERY).min((self.groups.configs)().loggos_transaction_ids_min_idle);
             }
             let has_changed = brokers != scanned_for;
             if (has_changed || scanned_at.elapsed() >= interval)
@@ -107,7 +108,7 @@ impl Transactions {
     /// Counts this broker's ids, hands the unfinished transactions to the driver, and evicts the ids that have been idle longest.
     async fn take_inventory(&self) -> Result<(), ErrorCode> {
         let min_idle = (self.groups.configs)().loggos_transaction_ids_min_idle;
- let idle_before = clock::now().raw().saturating_sub(min_idle.as_millis() as i64);
+        let idle_before = clock::now().raw().saturating_sub(min_idle.as_millis() as i64);
         let (mut count, mut unfinished, mut idle) = (0_usize, Vec::new(), Vec::new());
         let before = self.ids.load(Ordering::Relaxed);
         let mut visit = |id, StoredTransaction { record, version }| {

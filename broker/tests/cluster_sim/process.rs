@@ -90,12 +90,7 @@ impl World {
         let process = Process {
             address,
             corrupt: Distrusted::at_start(&dir),
-            table: Arc::new(Table::new(
-                broker,
-                Arc::new(dir),
-                BrokerConfig::default(),
-                BrokerEpoch::new(-1),
-            )),
+            table: Arc::new(Table::new(broker, Arc::new(dir), BrokerConfig::default(), BrokerEpoch::new(-1))),
             session: 0,
             view: None,
             paused_until: 0,
@@ -283,7 +278,7 @@ impl World {
         let mut configs = BrokerConfig::default();
         if self.bug == Some(Bug::ElectsUncleanly) {
             let startup = [("unclean.leader.election.enable".to_owned(), "true".to_owned())];
-configs = BrokerConfig::from_startup(startup.into()).expect("valid configs");
+            configs = BrokerConfig::from_startup(startup.into()).expect("valid configs");
         }
         for due in states::due_elections(view, topic(view), &configs, 0) {
             self.request(broker, Some(Write::State(due, None)));

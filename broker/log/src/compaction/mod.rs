@@ -142,7 +142,9 @@ impl Compaction {
 impl Log {
     fn planner(&self) -> Option<Planner> {
         let config = TopicConfig::clone(&self.config());
-if !config.cleanup_policy.compact { return None; }
+        if !config.cleanup_policy.compact {
+            return None;
+        }
         let segments = self.segments.read().iter().map(|segment| segment.facts()).collect();
         Some(Planner { segments, progress: self.compaction.progress(), config })
     }

@@ -102,7 +102,8 @@ impl Planner {
         let (cleanable, rest) = dirty.split_at(dirty.windows(2).take_while(is_cleanable).count());
         let (upto, ratio) = (rest.first()?.base, dirty_ratio(clean, cleanable));
         let is_overdue = cleanable.iter().any(|segment| self.is_overdue(segment, now));
-        let is_due = is_overdue || self.progress.has_backlog || ratio >= self.config.min_cleanable_dirty_ratio;
+        let is_due =
+            is_overdue || self.progress.has_backlog || ratio >= self.config.min_cleanable_dirty_ratio;
         if is_due && !cleanable.is_empty() {
             return Some(Plan { upto, urgency: ratio + f64::from(u8::from(is_overdue)) });
         }
@@ -128,7 +129,12 @@ impl Planner {
 }
 
 /// Whether `next`, which ends at `end`, may be cleaned into the segment that so far holds `merged`.
-pub(super) fn may_merge(merged: &SegmentFacts, next: &SegmentFacts, end: Offset, config: &TopicConfig) -> bool {
+pub(super) fn may_merge(
+    merged: &SegmentFacts,
+    next: &SegmentFacts,
+    end: Offset,
+    config: &TopicConfig,
+) -> bool {
     // Retention deletes whole segments, so old records would never expire if they kept joining new ones.
     let span = merged.first_timestamp.map_or(0, |first| age(first, newest(next)));
     let delays_retention = config.cleanup_policy.delete
@@ -224,7 +230,11 @@ mod tests {
     fn merging_does_not_keep_records_from_expiring() {
         let segments = planner(0).segments;
         let merges = |next: usize, expires| {
-            let config = TopicConfig { retention_ms: Some(150), cleanup_policy: crate::CleanupPolicy { compact: false, delete: expires }, ..TopicConfig::default() };
+            let config = TopicConfig {
+                retention_ms: Some(150),
+                cleanup_policy: crate::CleanupPolicy { compact: false, delete: expires },
+                ..TopicConfig::default()
+            };
             may_merge(&segments[0], &segments[next], Offset::new(30), &config)
         };
         assert!(merges(1, true) && !merges(2, true) && merges(2, false));

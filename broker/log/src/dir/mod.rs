@@ -36,7 +36,7 @@ use crate::folders;
 use crate::open_files::{OpenFiles, RunBlocking};
 use crate::recovery::{Found, Recovered, Recovery};
 use crate::segment::is_damage;
-use crate::{Log, TopicConfig, LogError, LogId, Recorded, replay_fence};
+use crate::{Log, LogError, LogId, Recorded, TopicConfig, replay_fence};
 pub use probing::DiskSigns;
 pub use suspicion::ScrubPosition;
 

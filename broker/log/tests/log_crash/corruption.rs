@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use loggos_log::{Log, TopicConfig, LogDir, LogError, Scrubbed, Uncertain};
+use loggos_log::{Log, LogDir, LogError, Scrubbed, TopicConfig, Uncertain};
 use loggos_protocol::batch::{Batch, split};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicName};
 use loggos_storage::disk::{Disk, OpenMode, read_past_damage};

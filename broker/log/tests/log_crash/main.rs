@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_log::{Log, TopicConfig, LogDir, LogDirOptions, LogError, Scrubbed};
+use loggos_log::{Log, LogDir, LogDirOptions, LogError, Scrubbed, TopicConfig};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, RecordView, records, split};
 use loggos_protocol::ids::{
     LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId, TopicName,

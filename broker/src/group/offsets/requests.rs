@@ -136,8 +136,7 @@ impl Groups {
         if added == 0 {
             return Ok(());
         }
-        let limit =
-            (self.configs)().loggos_group_offsets_max;
+        let limit = (self.configs)().loggos_group_offsets_max;
         let share = limit / self.metadata.view().brokers.len().max(1);
         let held = self.held.load(Ordering::Relaxed);
         if held + added <= share {

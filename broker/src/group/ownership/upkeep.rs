@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use loggos_limits::LineBudget;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, GroupId, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
@@ -18,7 +19,6 @@ use crate::group::event::Event;
 use crate::group::offsets::committed::Committed;
 use crate::group::offsets::requests::{is_current, strange};
 use crate::metadata::View;
-use crate::refusal_log::LineBudget;
 
 loggos_metrics::declare! {
     GROUP_OFFSETS: Gauge(Count) = "loggos_group_offsets",

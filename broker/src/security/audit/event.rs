@@ -4,21 +4,11 @@ use std::net::SocketAddr;
 
 use serde::Serialize;
 
+use crate::client_text::{one_line, printable};
 use crate::security::identity::{Identity, Principal};
 
-/// Characters of a name that are kept.
-const NAME_MAX: usize = 400;
 /// Characters of an action, a reason, an error or a changed value.
 pub(super) const ITEM_LENGTH_MAX: usize = 2000;
-
-/// A text that a client chose, bounded and on one line.
-pub(crate) fn printable(text: &str) -> String {
-    one_line(text, NAME_MAX)
-}
-
-pub(super) fn one_line(text: &str, length: usize) -> String {
-    text.chars().take(length).map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
-}
 
 /// What happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -20,11 +20,12 @@ use tokio::time::Instant;
 
 use super::authorizer::{Action, Authorizer};
 use super::identity::{Identity, Principal};
+use crate::client_text::{one_line, printable};
 use crate::config::AuditLevel;
 use chain::Link;
 pub use chain::{Chain, Verifier};
 use event::ITEM_LENGTH_MAX;
-pub(crate) use event::{Event, EventKind, Transition, printable};
+pub(crate) use event::{Event, EventKind, Transition};
 pub(crate) use topic::TopicWriter;
 pub use transition::Transitions;
 
@@ -202,9 +203,9 @@ impl Audit {
         let mut changes = std::mem::take(&mut event.changes).into_iter();
         while changes.len() > 0 || lists.iter().any(|list| !list.as_slice().is_empty()) {
             event.changes = changes.by_ref().take(CHANGES_MAX).collect();
-            [event.actions, event.reasons, event.errors] = lists.each_mut().map(|list| {
-                list.take(ITEMS_MAX).map(|item| event::one_line(&item, ITEM_LENGTH_MAX)).collect()
-            });
+            [event.actions, event.reasons, event.errors] = lists
+                .each_mut()
+                .map(|list| list.take(ITEMS_MAX).map(|item| one_line(&item, ITEM_LENGTH_MAX)).collect());
             self.append(&event, 1);
         }
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use loggos_log::{
-    Cleaned, CleanerResources, CleaningBounds, CleanupPolicy, Log, TopicConfig, LogDir, LogError,
+    Cleaned, CleanerResources, CleaningBounds, CleanupPolicy, Log, LogDir, LogError, TopicConfig,
 };
 use loggos_protocol::ids::{PartitionId, Timestamp, TopicName};
 use loggos_storage::disk::{DirEntry, Disk, DiskFile, OpenMode};
@@ -51,7 +51,9 @@ impl Replica {
             segment_bytes: 900,
             segment_ms: 50,
             index_interval_bytes: 200,
-            cleanup_policy: CleanupPolicy { compact: true, delete: false }, min_cleanable_dirty_ratio: 0.0, delete_retention_ms,
+            cleanup_policy: CleanupPolicy { compact: true, delete: false },
+            min_cleanable_dirty_ratio: 0.0,
+            delete_retention_ms,
             ..TopicConfig::default()
         };
         if dir.logs().is_empty() {

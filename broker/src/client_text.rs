@@ -1,0 +1,21 @@
+//! Bounds text that a client chose before the broker keeps or logs it. Pure.
+
+use loggos_protocol::printable::is_control;
+
+/// The characters of a name that are logged.
+const NAME_MAX: usize = 400;
+
+/// The first `length` characters.
+pub fn truncate(text: &str, length: usize) -> String {
+    text.chars().take(length).collect()
+}
+
+/// The first `length` characters, with blanks for control characters.
+pub fn one_line(text: &str, length: usize) -> String {
+    text.chars().take(length).map(|character| if is_control(character) { ' ' } else { character }).collect()
+}
+
+/// A name as one bounded line.
+pub fn printable(text: &str) -> String {
+    one_line(text, NAME_MAX)
+}

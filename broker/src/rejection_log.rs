@@ -1,0 +1,123 @@
+//! Logs rejected clients at the default level: one line with the client, the reason and the remedy. Repeats are
+//! logged once a minute, with the number of suppressed lines.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+use loggos_limits::LogLimiter;
+use loggos_protocol::kafka::ErrorCode;
+use parking_lot::Mutex;
+
+use crate::client_text;
+
+loggos_metrics::declare! {
+    REQUESTS_REFUSED_TOTAL: Counter(Count) = "loggos_requests_refused_total",
+        "Requests that a limit or a setting refused, by error code; the log names the clients";
+    CONNECTIONS_REFUSED_TOTAL: Counter(Count) = "loggos_connections_refused_total",
+        "Kafka clients that were refused, by reason; the log names them";
+}
+
+/// The pause between two lines about one kind and address.
+const PAUSE: Duration = Duration::from_secs(60);
+/// Lines per minute, of all kinds and addresses.
+const LINES_MAX: usize = 60;
+/// Addresses that are remembered, each with its kind.
+const ADDRESSES_MAX: usize = 1024;
+/// Characters of a client id that are logged.
+const CLIENT_ID_MAX: usize = 100;
+
+/// Why a client is rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Kind {
+    /// Its TLS handshake failed, or the listener has no TLS.
+    Tls,
+    /// It speaks without TLS where that is required.
+    Plaintext,
+    /// It and the listener disagree on SASL or its mechanism.
+    Sasl,
+    /// Its password, token or certificate is not accepted.
+    Login,
+    /// Its credential is no longer valid.
+    Revoked,
+    /// It speaks another protocol.
+    Protocol,
+    /// Its request is too large.
+    Size,
+    /// Its request has an unsupported version.
+    Version,
+    /// Its request can't be decoded, or isn't served.
+    Request,
+    /// The connection limit is reached.
+    Limit,
+    /// Its request failed with this error code; the connection stays open.
+    ErrorCode(i16),
+}
+
+impl Kind {
+    /// The metrics' label.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Tls => "tls",
+            Self::Plaintext => "plaintext",
+            Self::Sasl => "sasl",
+            Self::Login => "login",
+            Self::Revoked => "revoked",
+            Self::Protocol => "protocol",
+            Self::Size => "size",
+            Self::Version => "version",
+            Self::Request => "request",
+            Self::Limit => "limit",
+            Self::ErrorCode(code) => ErrorCode::new(code).name().unwrap_or("unknown"),
+        }
+    }
+}
+
+/// Why a client is rejected, and the remedy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reason {
+    /// The kind of rejection.
+    pub kind: Kind,
+    /// The cause and the remedy.
+    pub text: String,
+}
+
+impl Reason {
+    /// Joins the cause and the remedy.
+    pub fn new(kind: Kind, what: impl std::fmt::Display, remedy: impl std::fmt::Display) -> Self {
+        Self { kind, text: format!("{what}: {remedy}") }
+    }
+}
+
+static LIMITER: LazyLock<Mutex<LogLimiter<(Kind, IpAddr)>>> =
+    LazyLock::new(|| Mutex::new(LogLimiter::new(LINES_MAX, ADDRESSES_MAX, PAUSE)));
+
+/// Counts a rejection, and logs it unless the same one was logged in the last minute.
+pub fn report(client: SocketAddr, client_id: Option<&str>, reason: &Reason) {
+    let family = match reason.kind {
+        Kind::ErrorCode(_) => &REQUESTS_REFUSED_TOTAL,
+        _ => &CONNECTIONS_REFUSED_TOTAL,
+    };
+    family.with([("reason", reason.kind.name())]).increment(1);
+    let Some(suppressed) = LIMITER.lock().admit((reason.kind, client.ip()), Instant::now()) else { return };
+    let client_id = client_id.map(|id| client_text::truncate(id, CLIENT_ID_MAX));
+    let client_id = client_id.as_ref().map(tracing::field::debug);
+    let left_out = (suppressed.same_key > 0).then_some(suppressed.same_key);
+    tracing::warn!(%client, client_id, left_out, "refused a client: {}", reason.text);
+}
+
+/// Logs once a minute how many lines were suppressed. Never returns.
+pub async fn report_suppressed() {
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        let due = LIMITER.lock().sweep(Instant::now());
+        for (key, left_out) in due {
+            match key {
+                Some((kind, client)) => {
+                    tracing::warn!(%client, left_out, "refused a client again and again: {}", kind.name());
+                }
+                None => tracing::warn!(left_out, "refused more clients; their log lines were suppressed"),
+            }
+        }
+    }
+}
