@@ -13,7 +13,6 @@
 //! | [`listeners`], [`authentication`] | where clients connect; who they are |
 //! | [`delegation`] | requests that a broker sends for a user of its console |
 //! | `dialer` | connections to other brokers |
-//! | [`config`] | Kafka's configs, as far as they are known |
 //! | `cleaner` | schedules log compaction |
 //! | [`client_metrics`] | the metrics that clients push |
 //! | `repair` | finds and repairs corrupt batches |

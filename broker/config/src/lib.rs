@@ -14,8 +14,6 @@
 pub mod change;
 mod key;
 pub mod keys;
-#[cfg(test)]
-mod page;
 mod resolve;
 pub mod scope;
 mod sources;

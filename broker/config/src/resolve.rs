@@ -126,6 +126,7 @@ mod tests {
         let sources = ConfigSources::default();
         let reported = |key| Some(sources.topic_synonyms(&Configs::new(), key).first()?.converted());
         assert_eq!(TopicConfig::default().overridden(&reported), TopicConfig::default());
+        assert_eq!(BrokerConfig::new(sources).topic_defaults, TopicConfig::default());
     }
 
     #[test]

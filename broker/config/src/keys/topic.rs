@@ -1,8 +1,8 @@
 //! The topic configs, with the broker configs that give their defaults.
 
-use super::{Key, broker, configs};
+use super::{Key, configs};
 use crate::throttled::ThrottledReplicas;
-use crate::typed::{self, ConfigValue, choice};
+use crate::typed::{ConfigValue, choice};
 use crate::value::Kind::{Boolean, Int, List, Long, OneOf, Ratio, Replicas};
 use crate::value::{ANY, at_least, between, list_items};
 
@@ -116,7 +116,7 @@ configs! {
     }
     with {
         /// The broker's `producer.id.expiration.ms`, which each log applies.
-        pub producer_id_expiration_ms: i64 = typed::default_of(broker::producer_id_expiration_ms);
+        pub producer_id_expiration_ms: i64 = 24 * HOUR;
     }
 }
 

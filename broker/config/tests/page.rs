@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
-use crate::keys::{BROKER_KEYS, IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS, REMOVED_TOPIC_CONFIGS, TOPIC_KEYS};
-use crate::{Key, UpdateMode};
+use loggos_config::keys::{
+    BROKER_KEYS, IGNORED_KEYS, LISTENER_KEYS, OPTION_KEYS, REMOVED_TOPIC_CONFIGS, TOPIC_KEYS,
+};
+use loggos_config::{Key, UpdateMode};
 
 const PAGE: &str = "../../docs/reference/configuration.md";
 
