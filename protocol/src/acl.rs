@@ -332,20 +332,20 @@ impl AclFilter {
     /// Whether it selects ACLs of this pattern.
     pub fn matches_pattern(&self, pattern: &ResourcePattern) -> bool {
         let name = self.name.as_deref();
-        self.resource_type.is_none_or(|wanted| wanted == pattern.resource_type)
+        self.resource_type.is_none_or(|filter| filter == pattern.resource_type)
             && match self.pattern_type {
                 Some(PatternFilter::Match) => name.is_none_or(|name| pattern.matches(name)),
-                Some(wanted) if wanted.code() != pattern.pattern_type.code() => false,
+                Some(filter) if filter.code() != pattern.pattern_type.code() => false,
                 _ => name.is_none_or(|name| name == pattern.name),
             }
     }
 
     /// Whether it selects this entry.
     pub fn matches_entry(&self, entry: &AclEntry) -> bool {
-        self.principal.as_ref().is_none_or(|wanted| *wanted == entry.principal)
-            && self.host.as_ref().is_none_or(|wanted| *wanted == entry.host)
-            && self.operation.is_none_or(|wanted| wanted == entry.operation)
-            && self.permission.is_none_or(|wanted| wanted == entry.permission)
+        self.principal.as_ref().is_none_or(|filter| *filter == entry.principal)
+            && self.host.as_ref().is_none_or(|filter| *filter == entry.host)
+            && self.operation.is_none_or(|filter| filter == entry.operation)
+            && self.permission.is_none_or(|filter| filter == entry.permission)
     }
 }
 

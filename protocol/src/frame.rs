@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_negative_or_oversize_length_is_refused_before_its_bytes_come() {
+    fn a_negative_or_oversize_length_is_rejected_before_its_bytes_come() {
         let decoder = FrameDecoder::new(10);
         let mut negative = BytesMut::from(&(-1i32).to_be_bytes()[..]);
         assert_eq!(decoder.decode(&mut negative), Err(FrameError::Negative { length: -1 }));
@@ -129,18 +129,18 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn frames_come_out_whole_however_the_stream_is_cut(
+        fn frames_come_out_whole_however_the_stream_is_split(
             payloads in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..60), 0..12),
-            cuts in proptest::collection::vec(1usize..30, 1..20),
+            chunk_sizes in proptest::collection::vec(1usize..30, 1..20),
         ) {
             let mut stream = BytesMut::new();
             for payload in &payloads {
                 put_frame(&mut stream, payload);
             }
             let decoder = FrameDecoder::new(60);
-            let (mut buffer, mut found, mut cuts) = (BytesMut::new(), Vec::new(), cuts.iter().cycle());
+            let (mut buffer, mut found, mut chunk_sizes) = (BytesMut::new(), Vec::new(), chunk_sizes.iter().cycle());
             while !stream.is_empty() {
-                let take = (*cuts.next().expect("a cycle never ends")).min(stream.len());
+                let take = (*chunk_sizes.next().expect("a cycle never ends")).min(stream.len());
                 buffer.extend_from_slice(&stream.split_to(take));
                 while let Some(frame) = decoder.decode(&mut buffer).expect("an honest stream") {
                     found.push(frame.to_vec());

@@ -10,9 +10,9 @@ use loggos_protocol::zookeeper::{ConnectRequest, ConnectResponse, Request};
 use proptest::prelude::*;
 
 fn seeds() -> Vec<Vec<u8>> {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
-    let mut paths: Vec<_> = std::fs::read_dir(folder)
-        .expect("a folder")
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
+    let mut paths: Vec<_> = std::fs::read_dir(dir)
+        .expect("a directory")
         .map(|entry| entry.expect("an entry").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "bin"))
         .collect();
@@ -46,8 +46,8 @@ fn all_decoders(bytes: &Bytes) {
         },
         Err(error) => drop(refuse(bytes, &error)),
     }
-    if let Ok((_, answer)) = decode_response::<FetchRequest>(bytes.clone(), 11) {
-        let partitions = answer.responses.into_iter().flat_map(|topic| topic.partitions);
+    if let Ok((_, response)) = decode_response::<FetchRequest>(bytes.clone(), 11) {
+        let partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
         partitions.filter_map(|partition| partition.records).for_each(|records| batches(&records));
     }
     let _ = decode_response::<MetadataRequest>(bytes.clone(), 13);

@@ -14,18 +14,18 @@ use loggos_protocol::zookeeper::{
     ConnectRequest, ConnectResponse, ErrorCode, EventType, Reply, Request, Stat, WatchEvent,
 };
 
-fn folder() -> PathBuf {
+fn dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
 fn golden(name: &str) -> Bytes {
-    std::fs::read(folder().join(format!("{name}.bin"))).expect("a golden file").into()
+    std::fs::read(dir().join(format!("{name}.bin"))).expect("a golden file").into()
 }
 
 /// The names of all golden files that begin with `prefix`.
 fn names(prefix: &str) -> Vec<String> {
-    let mut names: Vec<String> = std::fs::read_dir(folder())
-        .expect("a folder")
+    let mut names: Vec<String> = std::fs::read_dir(dir())
+        .expect("a directory")
         .filter_map(|entry| entry.expect("an entry").file_name().into_string().ok())
         .filter_map(|name| name.strip_suffix(".bin").map(str::to_owned))
         .filter(|name| name.starts_with(prefix))
@@ -90,8 +90,9 @@ fn kafka_s_frames_are_read_and_written_as_they_were() {
 
 #[test]
 fn the_batches_of_each_codec_that_kafka_kept_are_whole_and_hold_what_was_produced() {
-    let (_, answer) = decode_response::<FetchRequest>(golden("kafka-01-v11-response"), 11).expect("a fetch");
-    let kept = answer.responses[0].partitions[0].records.clone().expect("records");
+    let (_, response) =
+        decode_response::<FetchRequest>(golden("kafka-01-v11-response"), 11).expect("a fetch");
+    let kept = response.responses[0].partitions[0].records.clone().expect("records");
     let (mut codecs, mut next) = (Vec::new(), 0);
     for batch in split(kept) {
         let batch = batch.expect("a batch");

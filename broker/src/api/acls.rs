@@ -20,7 +20,7 @@ use loggos_protocol::kafka::messages::{
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Verdict};
-use super::{Context, RequestContext, invalid_request, names, told};
+use super::{Context, RequestContext, code_and_message, invalid_request, names};
 use crate::controller::AdminError;
 use crate::security::AclChange;
 use crate::security::authorizer::why_ineffective;
@@ -62,7 +62,7 @@ pub(super) async fn describe(context: &RequestContext, request: DescribeAclsRequ
     let selected = select(context, &filter);
     let patterns = selected.as_deref().unwrap_or_default().chunk_by(|a, b| a.pattern == b.pattern);
     let resources = patterns.map(described).collect();
-    let (code, message) = told(selected.map(drop));
+    let (code, message) = code_and_message(selected.map(drop));
     DescribeAclsResponse::default()
         .with_error_code(code.raw())
         .with_error_message(names::optional(message))
@@ -126,7 +126,7 @@ pub(super) async fn create(context: &RequestContext, request: CreateAclsRequest)
     let failures = context.security.store.alter_acls(AclChange::Create, valid, &context.transitions()).await;
     let results = acls.into_iter().map(|acl| {
         let stored = |acl: Acl| failures.get(&acl.pattern).cloned().map_or(Ok(()), Err);
-        let (code, message) = told(acl.map_err(invalid_request).and_then(stored));
+        let (code, message) = code_and_message(acl.map_err(invalid_request).and_then(stored));
         AclCreationResult::default().with_error_code(code.raw()).with_error_message(names::optional(message))
     });
     CreateAclsResponse::default().with_results(results.collect())
@@ -165,7 +165,7 @@ impl Audited for DeleteAclsRequest {
 
 pub(super) async fn delete(context: &RequestContext, request: DeleteAclsRequest) -> DeleteAclsResponse {
     let is_current = context.security.store.catch_up().await;
-    let mut doomed = BTreeSet::new();
+    let mut to_delete = BTreeSet::new();
     let mut selections = Vec::new();
     for filter in &request.filters {
         let timed_out =
@@ -173,7 +173,7 @@ pub(super) async fn delete(context: &RequestContext, request: DeleteAclsRequest)
         let mut selected = if is_current { select(context, filter) } else { timed_out() };
         if let Ok(acls) = &mut selected {
             // An ACL is reported for the first filter that selects it.
-            acls.retain(|acl| doomed.insert(acl.clone()));
+            acls.retain(|acl| to_delete.insert(acl.clone()));
         }
         selections.push(selected);
         tokio::task::consume_budget().await;
@@ -181,13 +181,13 @@ pub(super) async fn delete(context: &RequestContext, request: DeleteAclsRequest)
     let failures = context
         .security
         .store
-        .alter_acls(AclChange::Delete, doomed.into_iter().collect(), &context.transitions())
+        .alter_acls(AclChange::Delete, to_delete.into_iter().collect(), &context.transitions())
         .await;
     let results = selections.into_iter().map(|selected| {
         let acls = || selected.iter().flatten();
         let matching = acls().filter(|acl| !failures.contains_key(&acl.pattern)).map(deleted).collect();
         let failure = selected.as_ref().err().or_else(|| acls().find_map(|acl| failures.get(&acl.pattern)));
-        let (code, message) = told(failure.cloned().map_or(Ok(()), Err));
+        let (code, message) = code_and_message(failure.cloned().map_or(Ok(()), Err));
         DeleteAclsFilterResult::default()
             .with_error_code(code.raw())
             .with_error_message(names::optional(message))

@@ -19,7 +19,7 @@ pub(super) fn guard(
     check: &mut Check<'_>,
 ) -> Verdict<AddOffsetsToTxnResponse> {
     match deny_offsets(check, &request.transactional_id, &request.group_id) {
-        Some(denial) => Verdict::Refuse(AddOffsetsToTxnResponse::default().with_error_code(denial.code)),
+        Some(denial) => Verdict::Deny(AddOffsetsToTxnResponse::default().with_error_code(denial.code)),
         None => Verdict::Pass,
     }
 }

@@ -54,7 +54,7 @@ pub(super) fn guard(
             .with_name(topic.name.clone())
             .with_results_by_partition(partitions.collect())
     });
-    Verdict::Refuse(response.with_results_by_topic_v3_and_below(results.collect()))
+    Verdict::Deny(response.with_results_by_topic_v3_and_below(results.collect()))
 }
 
 pub(super) async fn handle(
@@ -62,13 +62,14 @@ pub(super) async fn handle(
     request: AddPartitionsToTxnRequest,
 ) -> AddPartitionsToTxnResponse {
     if context.version() >= BROKERS {
-        let results = join_all(request.transactions.iter().map(|asked| for_broker(context, asked))).await;
+        let results =
+            join_all(request.transactions.iter().map(|requested| for_broker(context, requested))).await;
         return AddPartitionsToTxnResponse::default().with_results_by_transaction(results);
     }
     let topics = &request.v3_and_below_topics;
     let added =
         participants(topics, |topic, id| Participant::Partition(TopicName::new(topic), PartitionId::new(id)));
-    let codes = if let Some(codes) = refuse_unknown(context, &added) {
+    let codes = if let Some(codes) = check_exist(context, &added) {
         codes
     } else {
         let producer = Producer::new(request.v3_and_below_producer_id.0, request.v3_and_below_producer_epoch);
@@ -85,25 +86,28 @@ pub(super) async fn handle(
     AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(results(topics, codes))
 }
 
-async fn for_broker(context: &Context, asked: &AddPartitionsToTxnTransaction) -> AddPartitionsToTxnResult {
-    let id = TransactionalId::new(asked.transactional_id.as_str());
-    let producer = Producer::new(asked.producer_id.0, asked.producer_epoch);
+async fn for_broker(
+    context: &Context,
+    requested: &AddPartitionsToTxnTransaction,
+) -> AddPartitionsToTxnResult {
+    let id = TransactionalId::new(requested.transactional_id.as_str());
+    let producer = Producer::new(requested.producer_id.0, requested.producer_epoch);
     let run = |operation| {
         let request = Request { id: id.clone(), operation, connection: None, max_wait: BROKER_WAIT };
         async move { context.transactions.request(request).await.err().unwrap_or_default() }
     };
-    let named = participants(&asked.topics, Participant::from_wire);
+    let named = participants(&requested.topics, Participant::from_wire);
     let count = named.len();
-    let codes = match refuse_unknown(context, &named) {
+    let codes = match check_exist(context, &named) {
         Some(codes) => codes,
-        None if asked.verify_only => {
+        None if requested.verify_only => {
             join_all(named.into_iter().map(|one| run(Operation::Verify(producer, one)))).await
         }
         None => vec![run(Operation::Add(producer, named)).await; count],
     };
     AddPartitionsToTxnResult::default()
-        .with_transactional_id(asked.transactional_id.clone())
-        .with_topic_results(results(&asked.topics, codes))
+        .with_transactional_id(requested.transactional_id.clone())
+        .with_topic_results(results(&requested.topics, codes))
 }
 
 fn participants(topics: &[AddPartitionsToTxnTopic], parse: fn(&str, i32) -> Participant) -> Vec<Participant> {
@@ -111,7 +115,7 @@ fn participants(topics: &[AddPartitionsToTxnTopic], parse: fn(&str, i32) -> Part
 }
 
 /// An error for each participant, if any of them doesn't exist.
-fn refuse_unknown(context: &Context, participants: &[Participant]) -> Option<Vec<ErrorCode>> {
+fn check_exist(context: &Context, participants: &[Participant]) -> Option<Vec<ErrorCode>> {
     let view = context.metadata.view();
     let exists = |participant: &Participant| match participant {
         Participant::Partition(topic, id) => {

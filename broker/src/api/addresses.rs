@@ -13,7 +13,7 @@ use crate::metadata::BrokerView;
 
 /// The broker's end of a client's connection.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Reached {
+pub struct LocalEndpoint {
     /// The local address, if the socket reports one.
     pub address: Option<SocketAddr>,
     /// The index of the listener.
@@ -31,18 +31,23 @@ pub(super) struct Advertised {
 
 impl Context {
     /// This broker's address for this client, if it overrides the registered one.
-    fn told_to(&self, client: Reached) -> Option<(String, u16)> {
+    fn local_address(&self, client: LocalEndpoint) -> Option<(String, u16)> {
         let listener = self.listeners.get(client.listener)?;
-        let reached = client
+        let local = client
             .address
             .filter(|_| listener.advertise.is_none() && listener.listen.ip().is_unspecified())?;
         // An IPv4 client of an IPv6 socket needs an IPv4 address.
-        Some((reached.ip().to_canonical().to_string(), reached.port()))
+        Some((local.ip().to_canonical().to_string(), local.port()))
     }
 
     /// The address of a broker to advertise to this client; `None` if that broker lacks the client's
     /// listener.
-    pub(super) fn tell(&self, client: Reached, id: BrokerId, broker: &BrokerView) -> Option<Advertised> {
+    pub(super) fn advertised(
+        &self,
+        client: LocalEndpoint,
+        id: BrokerId,
+        broker: &BrokerView,
+    ) -> Option<Advertised> {
         let listener = self.listeners.get(client.listener)?;
         // While brokers migrate to named listeners, clients of the default listener fall back to a plaintext
         // one.
@@ -53,7 +58,7 @@ impl Context {
                 .filter(|one| listener.protocol.is_none() && one.protocol == listener.protocol_name())
         };
         let endpoint = broker.endpoints.named(&listener.name).or_else(plain)?;
-        let own = if id == self.me { self.told_to(client) } else { None };
+        let own = if id == self.me { self.local_address(client) } else { None };
         let (host, port) = own.unwrap_or_else(|| (endpoint.host.clone(), endpoint.port));
         Some(Advertised {
             id: names::broker(id),

@@ -9,7 +9,7 @@ use super::audit::{Audited, failure};
 use super::describe_configs::{config_owner, protected_by};
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::incremental_alter_configs::{check_names, check_once, entity};
-use super::{Context, RequestContext, names, told};
+use super::{Context, RequestContext, code_and_message, names};
 use crate::config::Configs;
 use crate::config::change::Change;
 use crate::controller::AdminError;
@@ -58,9 +58,9 @@ pub(super) async fn handle(context: &RequestContext, request: AlterConfigsReques
     for resource in &request.resources {
         let done = match check_once(&all, &(resource.resource_type, &resource.resource_name)) {
             Ok(()) => alter(context, resource, request.validate_only).await,
-            refused => refused,
+            error => error,
         };
-        let (code, message) = told(done);
+        let (code, message) = code_and_message(done);
         responses.push(
             AlterConfigsResourceResponse::default()
                 .with_error_code(code.raw())

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Verdict};
-use super::{RequestContext, names, patience, told};
+use super::{RequestContext, admin_timeout, code_and_message, names};
 use crate::controller::{AdminError, Target};
 use crate::metadata::View;
 
@@ -39,11 +39,13 @@ impl Audited for AlterPartitionReassignmentsRequest {
         let partitions = self
             .topics
             .iter()
-            .flat_map(|topic| topic.partitions.iter().map(|asked| (topic.name.as_str(), asked)));
+            .flat_map(|topic| topic.partitions.iter().map(|requested| (topic.name.as_str(), requested)));
         partitions
-            .map(|(topic, asked)| match &asked.replicas {
-                Some(replicas) => format!("reassign {topic:.249}-{} to {replicas:?}", asked.partition_index),
-                None => format!("cancel the reassignment of {topic:.249}-{}", asked.partition_index),
+            .map(|(topic, requested)| match &requested.replicas {
+                Some(replicas) => {
+                    format!("reassign {topic:.249}-{} to {replicas:?}", requested.partition_index)
+                }
+                None => format!("cancel the reassignment of {topic:.249}-{}", requested.partition_index),
             })
             .collect()
     }
@@ -62,22 +64,22 @@ pub(super) async fn handle(
 ) -> AlterPartitionReassignmentsResponse {
     let may_resize = context.version() == 0 || request.allow_replication_factor_change;
     let mut responses = Vec::with_capacity(request.topics.len());
-    let deadline = Instant::now() + patience(request.timeout_ms);
+    let deadline = Instant::now() + admin_timeout(request.timeout_ms);
     for topic in &request.topics {
         let name = names::topic(&topic.name);
-        let (targets, mut answers) = targets(&context.metadata.view(), topic, &name, may_resize);
+        let (targets, mut results) = targets(&context.metadata.view(), topic, &name, may_resize);
         if !targets.is_empty() {
-            answers.extend(context.admin.reassign(&name, &targets, deadline).await);
+            results.extend(context.admin.reassign(&name, &targets, deadline).await);
         }
-        let done = |id: &PartitionId| answers.get(id).is_some_and(Result::is_ok);
+        let done = |id: &PartitionId| results.get(id).is_some_and(Result::is_ok);
         let moved: Vec<(PartitionId, Target)> = targets.into_iter().filter(|(id, _)| done(id)).collect();
         if !moved.is_empty() {
             // The next request to this broker must see the reassignment.
-            let shows = |view: &View| shows(view, &name, &moved);
-            context.settled(deadline.saturating_duration_since(Instant::now()), shows).await;
+            let is_applied = |view: &View| is_applied(view, &name, &moved);
+            context.wait_for_view(deadline.saturating_duration_since(Instant::now()), is_applied).await;
         }
-        let partitions = answers.into_iter().map(|(id, result)| {
-            let (code, message) = told(result);
+        let partitions = results.into_iter().map(|(id, result)| {
+            let (code, message) = code_and_message(result);
             ReassignablePartitionResponse::default()
                 .with_partition_index(id.raw())
                 .with_error_code(code.raw())
@@ -95,7 +97,7 @@ pub(super) async fn handle(
         .with_responses(responses)
 }
 
-type Answers = BTreeMap<PartitionId, Result<(), AdminError>>;
+type Results = BTreeMap<PartitionId, Result<(), AdminError>>;
 
 /// Splits the request into valid targets and immediate errors.
 fn targets(
@@ -103,8 +105,8 @@ fn targets(
     topic: &ReassignableTopic,
     name: &TopicName,
     may_resize: bool,
-) -> (BTreeMap<PartitionId, Target>, Answers) {
-    let (mut targets, mut refused) = (BTreeMap::new(), BTreeMap::new());
+) -> (BTreeMap<PartitionId, Target>, Results) {
+    let (mut targets, mut errors) = (BTreeMap::new(), BTreeMap::new());
     for partition in &topic.partitions {
         let id = PartitionId::new(partition.partition_index);
         let target: Target = partition
@@ -116,17 +118,17 @@ fn targets(
         match (&target, before) {
             (Some(target), Some(before)) if !may_resize && target.len() != before => {
                 let message = format!("The replication factor is changed from {before} to {}.", target.len());
-                refused.insert(id, Err(AdminError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)));
+                errors.insert(id, Err(AdminError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)));
             }
             _ => {
                 targets.insert(id, target);
             }
         }
     }
-    (targets, refused)
+    (targets, errors)
 }
 
-fn shows(view: &View, name: &TopicName, moved: &[(PartitionId, Target)]) -> bool {
+fn is_applied(view: &View, name: &TopicName, moved: &[(PartitionId, Target)]) -> bool {
     let Some(topic) = view.topics.get(name) else { return true };
     moved.iter().all(|(id, target)| match (topic.partitions.get(id), target) {
         (Some(partition), Some(target)) => partition.target() == *target,

@@ -14,7 +14,7 @@ use loggos_trust::sasl::scram::{Credential, Hash, ITERATIONS};
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Verdict};
-use super::{RequestContext, names, told};
+use super::{RequestContext, code_and_message, names};
 use crate::authentication::{NAME_BYTES_MAX, credential_in, revoke_certificates};
 use crate::config::Configs;
 use crate::controller::AdminError;
@@ -76,7 +76,7 @@ pub(super) async fn handle(
     let (mut results, mut wait) = (Vec::new(), Duration::ZERO);
     for (user, alterations) in users {
         let (code, message) =
-            told(alter(context, user, &alterations).await.map(|until| wait = wait.max(until)));
+            code_and_message(alter(context, user, &alterations).await.map(|until| wait = wait.max(until)));
         let result = AlterUserScramCredentialsResult::default().with_user(names::text(user));
         results.push(result.with_error_code(code.raw()).with_error_message(names::optional(message)));
     }

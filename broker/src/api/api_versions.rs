@@ -23,9 +23,9 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
             .with_min_version(api.advertised_min)
             .with_max_version(api.versions.max)
     });
-    let answer = ApiVersionsResponse::default().with_api_keys(keys.collect());
+    let response = ApiVersionsResponse::default().with_api_keys(keys.collect());
     if context.version() < FEATURES {
-        return answer.with_finalized_features_epoch(-1);
+        return response.with_finalized_features_epoch(-1);
     }
     let transactions = context.transactions.is_enabled();
     let features = [(GROUP_VERSION, 1, true), (TRANSACTION_VERSION, 2, transactions)];
@@ -41,7 +41,7 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
             .with_min_version_level(*level)
             .with_max_version_level(*level)
     });
-    answer
+    response
         .with_supported_features(supported.collect())
         .with_finalized_features(finalized.collect())
         .with_finalized_features_epoch(i64::from(transactions))

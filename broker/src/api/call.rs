@@ -22,14 +22,14 @@ const BEFORE_LOGIN: [ApiKey; 4] =
     [ApiKey::ApiVersions, ApiKey::Metadata, ApiKey::FindCoordinator, ApiKey::InitProducerId];
 
 /// The second phase of a request.
-pub type Later = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+pub type PendingOutcome = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 /// The result of a request's first phase.
-pub enum Answer {
+pub enum Progress {
     /// The request is complete.
-    Now(Outcome),
+    Complete(Outcome),
     /// The request completes with this future.
-    Later(Later),
+    Pending(PendingOutcome),
 }
 
 /// The final outcome of a request.
@@ -38,7 +38,7 @@ pub enum Outcome {
     /// Send a response, which consists of these parts.
     Reply(Vec<Part<LogSlice>>),
     /// Send nothing, as with `acks=0`.
-    Silence,
+    NoResponse,
     /// Close the connection, and log this reason.
     Close(String),
 }
@@ -52,15 +52,15 @@ impl Outcome {
     }
 }
 
-impl Answer {
-    pub(super) fn later(work: impl Future<Output = Outcome> + Send + 'static) -> Self {
-        Self::Later(Box::pin(work))
+impl Progress {
+    pub(super) fn pending(work: impl Future<Output = Outcome> + Send + 'static) -> Self {
+        Self::Pending(Box::pin(work))
     }
 }
 
 /// Runs the first phase of a request. A connection must call this in the order of its requests. It waits only
 /// if the client is throttled, for a leader change, or to refresh the ACLs before a denial.
-pub async fn begin(broker: &Arc<Context>, connection: &Arc<Connection>, request: Request) -> Answer {
+pub async fn begin(broker: &Arc<Context>, connection: &Arc<Connection>, request: Request) -> Progress {
     let (security, header) = (&broker.security, &request.header);
     let (identity, address) =
         delegation::sender(connection.identity(), connection.peer, header.client_id.as_deref());
@@ -68,7 +68,7 @@ pub async fn begin(broker: &Arc<Context>, connection: &Arc<Connection>, request:
     broker.facts.clients.count(&connection.client, connection.peer.ip(), header);
     let mut is_final = access.lacks_login();
     if is_final && !BEFORE_LOGIN.contains(&header.key()) {
-        return Answer::Now(Outcome::Close("the client has not logged in".to_owned()));
+        return Progress::Complete(Outcome::Close("the client has not logged in".to_owned()));
     }
     // Clients that are about to log in send ApiVersions too.
     let mut throttle = Throttle::default();
@@ -88,25 +88,25 @@ pub async fn begin(broker: &Arc<Context>, connection: &Arc<Connection>, request:
     loop {
         let call = Call { context: &context, request: &request, is_final };
         match throttling::timed(&context.throttle, || dispatch(&call)) {
-            Ok(answer) => {
-                let answer = throttling::timed_answer(context.throttle, answer);
-                return connection.order.schedule(header.key(), answer);
+            Ok(progress) => {
+                let progress = throttling::timed_progress(context.throttle, progress);
+                return connection.order.schedule(header.key(), progress);
             }
-            Err(Stopped::With(outcome)) => return Answer::Now(outcome),
-            Err(Stopped::Recheck) => security.store.refresh().await,
-            Err(Stopped::MayLead(partitions)) => Box::pin(leader_change::wait(broker, partitions)).await,
+            Err(EarlyExit::Complete(outcome)) => return Progress::Complete(outcome),
+            Err(EarlyExit::RefreshAcls) => security.store.refresh().await,
+            Err(EarlyExit::MayLead(partitions)) => Box::pin(leader_change::wait(broker, partitions)).await,
         }
         is_final = true;
     }
 }
 
 /// Why a request doesn't reach its handler.
-pub(super) enum Stopped {
+pub(super) enum EarlyExit {
     /// Something was denied, so retry with fresh ACLs.
-    Recheck,
+    RefreshAcls,
     /// This broker may just have been elected for these partitions, so retry once that is known.
     MayLead(Vec<Arc<Partition>>),
-    With(Outcome),
+    Complete(Outcome),
 }
 
 /// A request, whose body a handler gets only through [`Call::admit`].
@@ -121,8 +121,9 @@ impl<'a> Call<'a> {
     /// Decodes the body, and returns the part of it that is authorized.
     ///
     /// This is compiled once per key, so whatever doesn't depend on `T` belongs in another function.
-    pub(super) fn admit<T: Handled>(&self) -> Result<(T, Responder<T>), Stopped> {
-        let mut body: T = self.request.decode().map_err(|error| Stopped::With(Outcome::of(Err(error))))?;
+    pub(super) fn admit<T: Handled>(&self) -> Result<(T, Responder<T>), EarlyExit> {
+        let mut body: T =
+            self.request.decode().map_err(|error| EarlyExit::Complete(Outcome::of(Err(error))))?;
         let mut responder = Responder { amendment: None, change: None };
         let is_audited = T::IS_AUDITED && self.audits_change();
         let mut reasons = Vec::new();
@@ -132,8 +133,8 @@ impl<'a> Call<'a> {
             match verdict {
                 Verdict::Pass => {}
                 Verdict::Amend(amendment) => responder.amendment = Some(amendment),
-                Verdict::Refuse(response) => {
-                    return Err(Stopped::With(responder.reply(self.context, response)));
+                Verdict::Deny(response) => {
+                    return Err(EarlyExit::Complete(responder.reply(self.context, response)));
                 }
             }
         }
@@ -165,9 +166,9 @@ impl<'a> Call<'a> {
     }
 
     /// Reports the decisions, unless the request will be retried. Returns the reasons of the grants.
-    fn report(&self, Check { denials, grants, .. }: Check<'_>) -> Result<Vec<String>, Stopped> {
+    fn report(&self, Check { denials, grants, .. }: Check<'_>) -> Result<Vec<String>, EarlyExit> {
         if !denials.is_empty() && !self.is_final && self.context.access.enforcement() == Enforcement::On {
-            return Err(Stopped::Recheck);
+            return Err(EarlyExit::RefreshAcls);
         }
         for ruling in denials.iter().chain(grants.iter().flatten()) {
             self.context.access.report(self.context.header.api.name, ruling);

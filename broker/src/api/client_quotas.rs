@@ -19,7 +19,7 @@ use loggos_protocol::quota::{
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Verdict};
-use super::{RequestContext, invalid_request, names, told};
+use super::{RequestContext, code_and_message, invalid_request, names};
 use crate::config::Configs;
 use crate::controller::AdminError;
 
@@ -59,7 +59,7 @@ pub(super) async fn describe(
     context: &RequestContext,
     request: DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
-    let (code, message) = told(validate_filter(&request.components));
+    let (code, message) = code_and_message(validate_filter(&request.components));
     let mut response = DescribeClientQuotasResponse::default()
         .with_error_code(code.raw())
         .with_error_message(names::optional(message));
@@ -109,10 +109,10 @@ fn validate_filter(components: &[ComponentData]) -> Result<(), AdminError> {
 
 fn selects(request: &DescribeClientQuotasRequest, entity: &ClientEntity) -> bool {
     let parts = entity.components();
-    let matches = |wanted: &ComponentData| {
-        let part = parts.iter().find(|(entity_type, _)| *entity_type == wanted.entity_type.as_str());
-        part.is_some_and(|(_, name)| match wanted.match_type {
-            EXACT => *name == wanted._match.as_deref(),
+    let matches = |component: &ComponentData| {
+        let part = parts.iter().find(|(entity_type, _)| *entity_type == component.entity_type.as_str());
+        part.is_some_and(|(_, name)| match component.match_type {
+            EXACT => *name == component._match.as_deref(),
             DEFAULT => name.is_none(),
             _ => true,
         })
@@ -162,7 +162,7 @@ pub(super) async fn alter(
 ) -> AlterClientQuotasResponse {
     let mut results = Vec::new();
     for entry in &request.entries {
-        let (code, message) = told(alter_entity(context, entry, request.validate_only).await);
+        let (code, message) = code_and_message(alter_entity(context, entry, request.validate_only).await);
         results
             .push(result_for(entry).with_error_code(code.raw()).with_error_message(names::optional(message)));
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::Reached;
+use super::LocalEndpoint;
 use super::early_batches::EarlyBatches;
 use super::fetch_session::FetchSessions;
 use super::request_order::RequestOrder;
@@ -16,7 +16,7 @@ use crate::security::{Identity, Throttle};
 /// A client's connection, without its socket.
 pub struct Connection {
     pub(super) peer: SocketAddr,
-    pub(super) reached: Reached,
+    pub(super) local: LocalEndpoint,
     /// Whether the client still waits for responses.
     pub(super) presence: Presence,
     identity: Mutex<Arc<Identity>>,
@@ -35,10 +35,10 @@ impl Drop for Connection {
 
 impl Connection {
     /// The state of a newly accepted connection.
-    pub fn new(peer: SocketAddr, reached: Reached) -> Self {
+    pub fn new(peer: SocketAddr, local: LocalEndpoint) -> Self {
         Self {
             peer,
-            reached,
+            local,
             presence: Presence::default(),
             identity: Mutex::default(),
             throttle: Mutex::default(),

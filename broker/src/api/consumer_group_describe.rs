@@ -23,14 +23,14 @@ pub(super) fn guard(
     request: &mut ConsumerGroupDescribeRequest,
     check: &mut Check<'_>,
 ) -> Verdict<ConsumerGroupDescribeResponse> {
-    let answer = |group: &messages::GroupId, Denial { code, message }: Denial| {
+    let denied_group = |group: &messages::GroupId, Denial { code, message }: Denial| {
         DescribedGroup::default()
             .with_group_id(group.clone())
             .with_error_code(code)
             .with_error_message(message)
     };
     let denied = take_denied(&mut request.group_ids, |group| {
-        Some(answer(group, check.deny(Describe, Resource::group(group))?))
+        Some(denied_group(group, check.deny(Describe, Resource::group(group))?))
     });
     Verdict::amend(move |response: &mut ConsumerGroupDescribeResponse, access| {
         for group in &mut response.groups {
@@ -42,7 +42,7 @@ pub(super) fn guard(
                 .any(|topic| !access.allows(Describe, Resource::topic(&topic.topic_name)))
             {
                 let message = Some(names::text("The group reads a topic that the client may not describe."));
-                *group = answer(&group.group_id, Denial { code: TOPIC_DENIED, message });
+                *group = denied_group(&group.group_id, Denial { code: TOPIC_DENIED, message });
             }
         }
         response.groups.extend(denied);
@@ -53,31 +53,31 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
-    let authorized = operations::if_asked(request.include_authorized_operations, operations::GROUP);
+    let authorized = operations::if_requested(request.include_authorized_operations, operations::GROUP);
     let mut groups = Vec::with_capacity(request.group_ids.len());
     for id in request.group_ids {
-        let answer = DescribedGroup::default().with_authorized_operations(authorized);
+        let group = DescribedGroup::default().with_authorized_operations(authorized);
         let found = context.groups.describe(&GroupId::new(id.0.as_str())).await;
         let described = match found {
             Ok(found) => match found.machine {
-                Machine::Consumer(state) => describe(answer, &state, context.version()),
+                Machine::Consumer(state) => describe(group, &state, context.version()),
                 Machine::Classic(_) => {
                     let message = format!("Group {} is not a consumer group.", id.0);
-                    answer
+                    group
                         .with_error_code(ErrorCode::GROUP_ID_NOT_FOUND.raw())
                         .with_error_message(Some(names::text(&message)))
                 }
             },
-            Err(code) => answer.with_error_code(code.raw()),
+            Err(code) => group.with_error_code(code.raw()),
         };
         groups.push(described.with_group_id(id));
     }
     ConsumerGroupDescribeResponse::default().with_groups(groups)
 }
 
-fn describe(answer: DescribedGroup, state: &ConsumerState, version: i16) -> DescribedGroup {
+fn describe(group: DescribedGroup, state: &ConsumerState, version: i16) -> DescribedGroup {
     let members = state.members().map(|member| describe_member(state, member, version));
-    answer
+    group
         .with_group_state(names::text(state.phase()))
         .with_group_epoch(state.epoch())
         .with_assignment_epoch(state.epoch())
@@ -86,32 +86,32 @@ fn describe(answer: DescribedGroup, state: &ConsumerState, version: i16) -> Desc
 }
 
 fn describe_member(state: &ConsumerState, member: &ConsumerMember, version: i16) -> Member {
-    let said = &member.profile;
+    let profile = &member.profile;
     let target = state.target(&member.id).cloned().unwrap_or_default();
-    let told = Member::default()
+    let described = Member::default()
         .with_member_id(names::text(member.id.as_str()))
-        .with_instance_id(names::optional(said.instance.clone()))
-        .with_rack_id(names::optional(said.rack.clone()))
+        .with_instance_id(names::optional(profile.instance.clone()))
+        .with_rack_id(names::optional(profile.rack.clone()))
         .with_member_epoch(member.epoch)
-        .with_client_id(names::text(&said.client_id))
-        .with_client_host(names::text(&said.client_host))
-        .with_subscribed_topic_names(said.names.iter().map(names::wire_topic).collect())
-        .with_subscribed_topic_regex(names::optional(said.regex.clone()))
+        .with_client_id(names::text(&profile.client_id))
+        .with_client_host(names::text(&profile.client_host))
+        .with_subscribed_topic_names(profile.names.iter().map(names::wire_topic).collect())
+        .with_subscribed_topic_regex(names::optional(profile.regex.clone()))
         .with_assignment(assignment(&member.assigned, state.topics()))
         .with_target_assignment(assignment(&target, state.topics()));
     if version < MEMBER_TYPES {
-        return told;
+        return described;
     }
-    told.with_member_type(i8::from(member.classic.is_none()))
+    described.with_member_type(i8::from(member.classic.is_none()))
 }
 
 fn assignment(held: &Held, topics: &Topics) -> Assignment {
-    let mut told: Vec<TopicPartitions> = Vec::new();
+    let mut assigned: Vec<TopicPartitions> = Vec::new();
     for (id, partition) in held {
         let Some(name) = topics.name(*id) else { continue };
-        match told.last_mut() {
+        match assigned.last_mut() {
             Some(last) if last.topic_id == id.raw() => last.partitions.push(partition.raw()),
-            _ => told.push(
+            _ => assigned.push(
                 TopicPartitions::default()
                     .with_topic_id(id.raw())
                     .with_topic_name(names::wire_topic(name))
@@ -119,5 +119,5 @@ fn assignment(held: &Held, topics: &Topics) -> Assignment {
             ),
         }
     }
-    Assignment::default().with_topic_partitions(told)
+    Assignment::default().with_topic_partitions(assigned)
 }

@@ -34,9 +34,7 @@ pub(super) fn guard(
         .deny(Read, Resource::group(&request.group_id))
         .or_else(|| topics.find_map(|topic| check.deny_topic(Describe, topic)));
     let Some(Denial { code, message }) = denial else { return Verdict::Pass };
-    Verdict::Refuse(
-        ConsumerGroupHeartbeatResponse::default().with_error_code(code).with_error_message(message),
-    )
+    Verdict::Deny(ConsumerGroupHeartbeatResponse::default().with_error_code(code).with_error_message(message))
 }
 
 pub(super) async fn handle(
@@ -45,21 +43,21 @@ pub(super) async fn handle(
 ) -> ConsumerGroupHeartbeatResponse {
     let group = GroupId::new(request.group_id.0.as_str());
     if let Err(message) = check(&request, context.version()) {
-        return refused((ErrorCode::INVALID_REQUEST, message.to_owned()));
+        return failure((ErrorCode::INVALID_REQUEST, message.to_owned()));
     }
-    let beat = beat(request, context);
-    match context.groups.ask(&group, |waiting| Event::ConsumerHeartbeat(beat, waiting)).await {
-        Ok(Reply::ConsumerHeartbeat(Ok(reply))) => answer(reply),
+    let heartbeat = heartbeat(request, context);
+    match context.groups.ask(&group, |waiting| Event::ConsumerHeartbeat(heartbeat, waiting)).await {
+        Ok(Reply::ConsumerHeartbeat(Ok(reply))) => success(reply),
         Ok(Reply::ConsumerHeartbeat(Err((code, message)))) => {
             context.log_error(code, format_args!("a member of group {:?} ({message})", group.as_str()));
-            refused((code, message))
+            failure((code, message))
         }
-        Ok(_) => refused((ErrorCode::UNKNOWN_SERVER_ERROR, "The group answered something else.".to_owned())),
-        Err(code) => refused((code, sentence(code))),
+        Ok(_) => failure((ErrorCode::UNKNOWN_SERVER_ERROR, "The group answered something else.".to_owned())),
+        Err(code) => failure((code, error_message(code))),
     }
 }
 
-fn sentence(code: ErrorCode) -> String {
+fn error_message(code: ErrorCode) -> String {
     let text = match code {
         ErrorCode::INCONSISTENT_GROUP_PROTOCOL => "The group's members run it themselves, on the registry.",
         ErrorCode::NOT_COORDINATOR => "Another broker runs this group.",
@@ -85,8 +83,8 @@ fn check(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), &'
     if text_is_empty(&request.server_assignor) {
         return Err("ServerAssignor can't be empty.");
     }
-    let draws_its_id = version >= OWN_IDS || request.member_epoch != JOINING;
-    if draws_its_id && request.member_id.trim().is_empty() {
+    let needs_id = version >= OWN_IDS || request.member_epoch != JOINING;
+    if needs_id && request.member_id.trim().is_empty() {
         return Err("MemberId can't be empty.");
     }
     match request.member_epoch {
@@ -105,7 +103,7 @@ fn check(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), &'
     }
 }
 
-fn beat(request: ConsumerGroupHeartbeatRequest, context: &RequestContext) -> ConsumerHeartbeat {
+fn heartbeat(request: ConsumerGroupHeartbeatRequest, context: &RequestContext) -> ConsumerHeartbeat {
     let (client_id, client_host) = context.client_id_and_host();
     let authorized = (context.access.enforcement() == Enforcement::On).then(|| {
         let access = context.access.clone();
@@ -141,7 +139,7 @@ fn beat(request: ConsumerGroupHeartbeatRequest, context: &RequestContext) -> Con
     }
 }
 
-fn refused((code, message): Refusal) -> ConsumerGroupHeartbeatResponse {
+fn failure((code, message): Refusal) -> ConsumerGroupHeartbeatResponse {
     ConsumerGroupHeartbeatResponse::default()
         .with_error_code(code.raw())
         .with_error_message(Some(names::text(&message)))
@@ -149,7 +147,7 @@ fn refused((code, message): Refusal) -> ConsumerGroupHeartbeatResponse {
         .with_assignment(None)
 }
 
-fn answer(reply: HeartbeatReply) -> ConsumerGroupHeartbeatResponse {
+fn success(reply: HeartbeatReply) -> ConsumerGroupHeartbeatResponse {
     let interval = i32::try_from(reply.interval.as_millis()).unwrap_or(i32::MAX);
     ConsumerGroupHeartbeatResponse::default()
         .with_member_id(Some(names::text(reply.member.as_str())))

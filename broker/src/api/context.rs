@@ -71,7 +71,12 @@ impl Context {
 
     /// The preferred read replica for a consumer in `rack`: an in-sync follower in that rack with all records
     /// before `offset` (KIP-392).
-    pub(super) fn nearest(&self, partition: &Partition, offset: Offset, rack: &str) -> Option<BrokerId> {
+    pub(super) fn preferred_replica(
+        &self,
+        partition: &Partition,
+        offset: Offset,
+        rack: &str,
+    ) -> Option<BrokerId> {
         let view = self.metadata.view();
         let is_near = |broker: &BrokerId| {
             view.brokers
@@ -87,12 +92,12 @@ impl Context {
 
     /// Waits until the view meets `condition` and the local partitions reflect it. Returns false on a
     /// timeout.
-    pub(super) async fn settled(
+    pub(super) async fn wait_for_view(
         &self,
         deadline: Duration,
-        wanted: impl Fn(&crate::metadata::View) -> bool,
+        condition: impl Fn(&crate::metadata::View) -> bool,
     ) -> bool {
-        let Some(view) = self.metadata.wait_for(deadline, wanted).await else { return false };
+        let Some(view) = self.metadata.wait_for(deadline, condition).await else { return false };
         let mut applied = self.table.applied();
         tokio::time::timeout(deadline, applied.wait_for(|version| *version >= view.version)).await.is_ok()
     }
@@ -105,7 +110,7 @@ impl Context {
         validate_only: bool,
     ) -> Result<(), AdminError> {
         if let Some(after) = self.admin.change_configs(entity, change, validate_only).await? {
-            self.settled(CONFIGS_DEADLINE, |view| entity.configs(view) == Some(&after)).await;
+            self.wait_for_view(CONFIGS_DEADLINE, |view| entity.configs(view) == Some(&after)).await;
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use loggos_protocol::kafka::messages::{CreatePartitionsRequest, CreatePartitions
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::{RequestContext, names, patience, told};
+use super::{RequestContext, admin_timeout, code_and_message, names};
 use crate::controller::AdminError;
 
 pub(super) fn guard(
@@ -62,7 +62,7 @@ pub(super) async fn handle(
         } else {
             context.admin.create_partitions(&name, topic.count, assigned, request.validate_only).await
         };
-        let (code, message) = told(done);
+        let (code, message) = code_and_message(done);
         if code.is_none() && !request.validate_only {
             let count = usize::try_from(topic.count).unwrap_or(0);
             context.charge_mutations(count.saturating_sub(before));
@@ -81,7 +81,7 @@ pub(super) async fn handle(
                 view.topics.get(name).is_some_and(|topic| topic.partitions.len() >= *count)
             })
         };
-        context.settled(patience(request.timeout_ms), all).await;
+        context.wait_for_view(admin_timeout(request.timeout_ms), all).await;
     }
     CreatePartitionsResponse::default().with_results(results)
 }

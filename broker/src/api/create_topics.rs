@@ -14,7 +14,7 @@ use loggos_registry::NewTopic;
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Denial, TOPIC_DENIED, Verdict, take_denied};
-use super::{Context, RequestContext, names, patience};
+use super::{Context, RequestContext, admin_timeout, names};
 use crate::config::{Configs, TOPIC_KEYS};
 use crate::controller::{AdminError, Placement, TopicSpec};
 
@@ -59,7 +59,7 @@ impl Audited for CreateTopicsRequest {
 
 pub(super) async fn handle(context: &RequestContext, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let mut results = Vec::with_capacity(request.topics.len());
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     let mut mentions: BTreeMap<&str, usize> = BTreeMap::new();
     request.topics.iter().for_each(|topic| *mentions.entry(topic.name.as_str()).or_default() += 1);
     for topic in &request.topics {
@@ -70,13 +70,13 @@ pub(super) async fn handle(context: &RequestContext, request: CreateTopicsReques
             create(context, topic, request.validate_only).await
         };
         if result.is_ok() && !request.validate_only {
-            made.push(names::topic(&topic.name));
+            created.push(names::topic(&topic.name));
         }
         let described = described(context, topic, result);
         results.push(if context.version() >= CONFIGS { described } else { described.with_configs(None) });
     }
-    let all = |view: &crate::metadata::View| made.iter().all(|name| view.topics.contains_key(name));
-    if !made.is_empty() && !context.settled(patience(request.timeout_ms), all).await {
+    let all = |view: &crate::metadata::View| created.iter().all(|name| view.topics.contains_key(name));
+    if !created.is_empty() && !context.wait_for_view(admin_timeout(request.timeout_ms), all).await {
         for result in results.iter_mut().filter(|result| result.error_code == 0) {
             result.error_code = ErrorCode::REQUEST_TIMED_OUT.raw();
             result.error_message = Some(names::text("The topic is made, but not known to this broker yet."));
@@ -90,15 +90,15 @@ async fn create(
     topic: &CreatableTopic,
     validate_only: bool,
 ) -> Result<NewTopic, AdminError> {
-    let refused = |message: &str| Err(AdminError::new(ErrorCode::INVALID_REQUEST, message));
+    let invalid = |message: &str| Err(AdminError::new(ErrorCode::INVALID_REQUEST, message));
     let placement = if topic.assignments.is_empty() {
         Placement::Automatic { partitions: topic.num_partitions, factor: topic.replication_factor }
     } else if topic.replication_factor != -1 {
-        return refused(
+        return invalid(
             "A manual partition assignment was specified, but replication factor was not set to -1.",
         );
     } else if topic.num_partitions != -1 {
-        return refused("A manual partition assignment was specified, but numPartitions was not set to -1.");
+        return invalid("A manual partition assignment was specified, but numPartitions was not set to -1.");
     } else {
         let assigned = topic.assignments.iter().map(|assigned| {
             let brokers = assigned.broker_ids.iter().map(|id| BrokerId::new(id.0)).collect();
@@ -107,15 +107,15 @@ async fn create(
         Placement::Explicit(assigned.collect())
     };
     let mut configs = Configs::new();
-    let mut lacking = Vec::new();
+    let mut missing = Vec::new();
     for config in &topic.configs {
         match &config.value {
             Some(value) => drop(configs.insert(config.name.to_string(), value.to_string())),
-            None => lacking.push(config.name.as_str()),
+            None => missing.push(config.name.as_str()),
         }
     }
-    if !lacking.is_empty() {
-        let message = format!("Null value not supported for topic configs: {}", lacking.join(","));
+    if !missing.is_empty() {
+        let message = format!("Null value not supported for topic configs: {}", missing.join(","));
         return Err(AdminError::new(ErrorCode::INVALID_CONFIG, message));
     }
     let spec = TopicSpec { name: names::topic(&topic.name), placement, configs, is_internal: false };
@@ -131,14 +131,14 @@ async fn create(
 
 fn described(
     context: &Context,
-    asked: &CreatableTopic,
+    requested: &CreatableTopic,
     result: Result<NewTopic, AdminError>,
 ) -> CreatableTopicResult {
-    let answer = CreatableTopicResult::default().with_name(asked.name.clone());
+    let entry = CreatableTopicResult::default().with_name(requested.name.clone());
     let topic = match result {
         Ok(topic) => topic,
         Err(error) => {
-            return answer
+            return entry
                 .with_error_code(error.code.raw())
                 .with_error_message(Some(names::text(&error.message)))
                 .with_num_partitions(-1)
@@ -156,7 +156,7 @@ fn described(
         )
     });
     let factor = topic.replicas.values().next().map_or(0, Vec::len);
-    answer
+    entry
         .with_topic_id(topic.id.raw())
         .with_num_partitions(i32::try_from(topic.replicas.len()).unwrap_or(i32::MAX))
         .with_replication_factor(i16::try_from(factor).unwrap_or(i16::MAX))

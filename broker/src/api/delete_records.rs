@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::audit::{Audited, failure};
 use super::guard::{Check, Verdict, take_denied};
 use super::replicas::Topic;
-use super::{Context, RequestContext, names, patience};
+use super::{Context, RequestContext, admin_timeout, names};
 use crate::partition::Partition;
 
 /// The interval between checks of the followers' log start offsets.
@@ -33,8 +33,10 @@ pub(super) fn guard(
     let denied = take_denied(&mut request.topics, |topic| {
         let code = check.deny_topic(Delete, &topic.name)?.code;
         let failed = DeleteRecordsPartitionResult::default().with_error_code(code).with_low_watermark(-1);
-        let partitions =
-            topic.partitions.iter().map(|asked| failed.clone().with_partition_index(asked.partition_index));
+        let partitions = topic
+            .partitions
+            .iter()
+            .map(|requested| failed.clone().with_partition_index(requested.partition_index));
         Some(
             DeleteRecordsTopicResult::default()
                 .with_name(topic.name.clone())
@@ -49,10 +51,13 @@ impl Audited for DeleteRecordsRequest {
         let partitions = self
             .topics
             .iter()
-            .flat_map(|topic| topic.partitions.iter().map(|asked| (topic.name.as_str(), asked)));
+            .flat_map(|topic| topic.partitions.iter().map(|requested| (topic.name.as_str(), requested)));
         partitions
-            .map(|(topic, asked)| {
-                format!("delete records of {topic:.249}-{} before {}", asked.partition_index, asked.offset)
+            .map(|(topic, requested)| {
+                format!(
+                    "delete records of {topic:.249}-{} before {}",
+                    requested.partition_index, requested.offset
+                )
             })
             .collect()
     }
@@ -66,13 +71,13 @@ impl Audited for DeleteRecordsRequest {
 }
 
 pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
-    let deadline = Instant::now() + patience(request.timeout_ms);
+    let deadline = Instant::now() + admin_timeout(request.timeout_ms);
     // Each deletion blocks on the disk.
     let context = Arc::clone(&context.broker);
     let work = move || {
         let topics = request.topics.into_iter().map(|topic| {
             let deleted: Vec<_> =
-                topic.partitions.iter().map(|asked| delete(&context, &topic, asked)).collect();
+                topic.partitions.iter().map(|requested| delete(&context, &topic, requested)).collect();
             (topic, deleted)
         });
         topics.collect::<Vec<_>>()
@@ -80,11 +85,11 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsReque
     let mut topics = Vec::new();
     for (topic, deleted) in tokio::task::spawn_blocking(work).await.unwrap_or_default() {
         let mut partitions = Vec::with_capacity(deleted.len());
-        for (asked, deleted) in topic.partitions.iter().zip(deleted) {
+        for (requested, deleted) in topic.partitions.iter().zip(deleted) {
             let low = replicated(deleted, deadline).await;
             partitions.push(
                 DeleteRecordsPartitionResult::default()
-                    .with_partition_index(asked.partition_index)
+                    .with_partition_index(requested.partition_index)
                     .with_low_watermark(low.map_or(-1, Offset::raw))
                     .with_error_code(low.err().unwrap_or(ErrorCode::NONE).raw()),
             );
@@ -94,10 +99,10 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteRecordsReque
     DeleteRecordsResponse::default().with_topics(topics)
 }
 
-fn delete(context: &Context, topic: &DeleteRecordsTopic, asked: &DeleteRecordsPartition) -> Deleted {
+fn delete(context: &Context, topic: &DeleteRecordsTopic, requested: &DeleteRecordsPartition) -> Deleted {
     let name = names::topic(&topic.name);
-    let partition = context.replica(Topic::Name(&name), PartitionId::new(asked.partition_index))?;
-    let start = partition.delete_records(Offset::new(asked.offset))?;
+    let partition = context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index))?;
+    let start = partition.delete_records(Offset::new(requested.offset))?;
     Ok((partition, start))
 }
 

@@ -8,18 +8,18 @@ use loggos_protocol::kafka::messages::{self, DeleteTopicsRequest, DeleteTopicsRe
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::{RequestContext, names, no_topic, patience, told};
+use super::{RequestContext, admin_timeout, code_and_message, names, no_topic};
 use crate::controller::AdminError;
 
 pub(super) fn guard(
     request: &mut DeleteTopicsRequest,
     check: &mut Check<'_>,
 ) -> Verdict<DeleteTopicsResponse> {
-    let answer = |denial: Denial| {
+    let failed = |denial: Denial| {
         DeletableTopicResult::default().with_error_code(denial.code).with_error_message(denial.message)
     };
     let mut denied = take_denied(&mut request.topic_names, |name| {
-        Some(answer(check.deny_topic_and_cluster(Delete, name)?).with_name(Some(name.clone())))
+        Some(failed(check.deny_topic_and_cluster(Delete, name)?).with_name(Some(name.clone())))
     });
     denied.extend(take_denied(&mut request.topics, |topic| {
         let denial = match (&topic.name, check.topic_name(topic.topic_id)) {
@@ -30,7 +30,7 @@ pub(super) fn guard(
             }
             (None, None) => Denial::UNKNOWN_ID,
         };
-        Some(answer(denial).with_name(topic.name.clone()).with_topic_id(topic.topic_id))
+        Some(failed(denial).with_name(topic.name.clone()).with_topic_id(topic.topic_id))
     }));
     Verdict::append(denied, |response| &mut response.responses)
 }
@@ -61,13 +61,13 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsReques
         let found = view.topic_by_id(id).map(|topic| topic.name.clone());
         (topic.name.as_ref().map(names::topic).or(found), Some(id).filter(|id| *id != TopicId::NONE))
     });
-    let asked: Vec<(Option<TopicName>, Option<TopicId>)> = by_name.chain(by_either).collect();
-    let mut results = Vec::with_capacity(asked.len());
-    let mut gone = Vec::new();
-    for (name, id) in asked {
+    let requested: Vec<(Option<TopicName>, Option<TopicId>)> = by_name.chain(by_either).collect();
+    let mut results = Vec::with_capacity(requested.len());
+    let mut deleted = Vec::new();
+    for (name, id) in requested {
         let (code, message) = match &name {
             None => (ErrorCode::UNKNOWN_TOPIC_ID, None),
-            Some(name) => told(delete(context, name, id).await),
+            Some(name) => code_and_message(delete(context, name, id).await),
         };
         let known = id.or_else(|| Some(view.topics.get(name.as_ref()?)?.id)).unwrap_or_default();
         results.push(
@@ -77,11 +77,12 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsReques
                 .with_error_code(code.raw())
                 .with_error_message(names::optional(message)),
         );
-        gone.extend(name.filter(|_| code.is_none()));
+        deleted.extend(name.filter(|_| code.is_none()));
     }
-    if !gone.is_empty() {
-        let all_gone = |view: &crate::metadata::View| !gone.iter().any(|name| view.topics.contains_key(name));
-        context.settled(patience(request.timeout_ms), all_gone).await;
+    if !deleted.is_empty() {
+        let all_deleted =
+            |view: &crate::metadata::View| !deleted.iter().any(|name| view.topics.contains_key(name));
+        context.wait_for_view(admin_timeout(request.timeout_ms), all_deleted).await;
     }
     DeleteTopicsResponse::default().with_responses(results)
 }

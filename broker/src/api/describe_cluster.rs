@@ -39,29 +39,29 @@ pub(super) async fn handle(
 
 fn describe(context: &RequestContext, request: DescribeClusterRequest) -> DescribeClusterResponse {
     let view = context.metadata.view();
-    let answer = DescribeClusterResponse::default()
+    let response = DescribeClusterResponse::default()
         .with_endpoint_type(request.endpoint_type)
         .with_cluster_id(names::text(&view.cluster_id))
         .with_controller_id(names::broker(view.controller.unwrap_or(BrokerId::NONE)))
-        .with_cluster_authorized_operations(operations::if_asked(
+        .with_cluster_authorized_operations(operations::if_requested(
             request.include_cluster_authorized_operations,
             operations::CLUSTER,
         ));
     if request.endpoint_type != BROKERS {
-        return answer
+        return response
             .with_error_code(ErrorCode::UNSUPPORTED_ENDPOINT_TYPE.raw())
             .with_error_message(Some(names::text("There are no endpoints but those of brokers.")));
     }
     let brokers = view
         .brokers
         .iter()
-        .filter_map(|(id, broker)| context.tell(context.connection.reached, *id, broker))
-        .map(|told| {
+        .filter_map(|(id, broker)| context.advertised(context.connection.local, *id, broker))
+        .map(|endpoint| {
             DescribeClusterBroker::default()
-                .with_broker_id(told.id)
-                .with_host(told.host)
-                .with_port(told.port)
-                .with_rack(told.rack)
+                .with_broker_id(endpoint.id)
+                .with_host(endpoint.host)
+                .with_port(endpoint.port)
+                .with_rack(endpoint.rack)
         });
-    answer.with_brokers(brokers.collect())
+    response.with_brokers(brokers.collect())
 }

@@ -10,8 +10,9 @@ use loggos_protocol::kafka::messages::describe_configs_response::{
 };
 use loggos_protocol::kafka::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
+use crate::listeners::address::shown;
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::{RequestContext, names, no_topic};
+use super::{RequestContext, names, no_topic, LocalEndpoint};
 use crate::config::{
     BROKER_KEYS, BrokerConfig, ConfigSources, Configs, IGNORED_KEYS, Key, LISTENER_KEYS, OPTION_KEYS,
     STANDARD_AUTHORIZER, Source, Synonym, TOPIC_KEYS, TopicConfig, UpdateMode, is_sensitive, keys, scope,
@@ -54,7 +55,7 @@ pub(super) async fn handle(
 ) -> DescribeConfigsResponse {
     let mut results = Vec::new();
     for resource in &request.resources {
-        let answer = DescribeConfigsResult::default()
+        let result = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
         let entries = match resource.resource_type {
@@ -65,15 +66,15 @@ pub(super) async fn handle(
         };
         results.push(match entries {
             Ok(told) => {
-                let wanted = |told: &ConfigEntry| match &resource.configuration_keys {
+                let is_requested = |told: &ConfigEntry| match &resource.configuration_keys {
                     Some(names) if !names.is_empty() => names.iter().any(|name| name.as_str() == told.name),
                     _ => true,
                 };
-                let told = told.into_iter().filter(wanted).map(|told| told.result(&request));
-                answer.with_configs(told.collect())
+                let told = told.into_iter().filter(is_requested).map(|told| told.result(&request));
+                result.with_configs(told.collect())
             }
             Err(error) => {
-                answer.with_error_code(error.code.raw()).with_error_message(Some(names::text(&error.message)))
+                result.with_error_code(error.code.raw()).with_error_message(Some(names::text(&error.message)))
             }
         });
     }
@@ -95,7 +96,7 @@ fn describe(
 ) -> Result<Vec<ConfigEntry>, AdminError> {
     let name = resource.resource_name.as_str();
     let brokers = context.table.configs();
-    let refused = |message: String| Err(AdminError::new(ErrorCode::INVALID_REQUEST, message));
+    let invalid = |message: String| Err(AdminError::new(ErrorCode::INVALID_REQUEST, message));
     match resource.resource_type {
         TOPIC => {
             let view = context.metadata.view();
@@ -115,13 +116,13 @@ fn describe(
             let told = BROKER_KEYS.iter().chain(IGNORED_KEYS).map(said);
             Ok(told.filter(|told| !told.synonyms.is_empty()).collect())
         }
-        BROKER | BROKER_LOGGER if name.parse() != Ok(context.me.raw()) => refused(format!(
+        BROKER | BROKER_LOGGER if name.parse() != Ok(context.me.raw()) => invalid(format!(
             "Unexpected broker id, expected {} or empty string, but received {name}",
             context.me
         )),
         BROKER => {
             let mut sources = brokers.sources().clone();
-            sources.startup.extend(place(context));
+            sources.startup.extend(identity(context));
             if context.security.is_enforcing() && brokers.authorizer_class_name.is_empty() {
                 // Tools read this to learn whether ACLs are enforced.
                 sources.startup.insert(
@@ -134,7 +135,7 @@ fn describe(
                 OPTION_KEYS.iter().chain(IGNORED_KEYS).map(told).filter(|told| !told.synonyms.is_empty());
             Ok(BROKER_KEYS.iter().map(told).chain(known).chain(of_listeners(&sources.startup)).collect())
         }
-        GROUP if name.is_empty() => refused("Group name must not be empty".to_owned()),
+        GROUP if name.is_empty() => invalid("Group name must not be empty".to_owned()),
         GROUP => {
             let told = GROUP_CONFIGS.iter().map(|&(name, key)| ConfigEntry {
                 name: name.to_owned(),
@@ -143,7 +144,7 @@ fn describe(
             });
             Ok(told.collect())
         }
-        other => refused(without_configs(other)),
+        other => invalid(without_configs(other)),
     }
 }
 
@@ -205,32 +206,32 @@ fn of_listeners(start: &Configs) -> impl Iterator<Item = ConfigEntry> {
 }
 
 /// The read-only configs with this broker's id and addresses.
-fn place(context: &RequestContext) -> Configs {
+fn identity(context: &RequestContext) -> Configs {
     let view = context.metadata.view();
-    let mut place = Configs::new();
-    let mut say = |name: &str, value: String| place.insert(name.to_owned(), value);
-    say("broker.id", context.me.to_string());
-    say("node.id", context.me.to_string());
-    say("log.dirs", context.log_dir().display().to_string());
+    let mut identity = Configs::new();
+    let mut set = |name: &str, value: String| identity.insert(name.to_owned(), value);
+    set("broker.id", context.me.to_string());
+    set("node.id", context.me.to_string());
+    set("log.dirs", context.log_dir().display().to_string());
     let list = |entry: fn(&ListenerSpec) -> Option<String>| {
         context.listeners.iter().filter_map(entry).collect::<Vec<_>>().join(",")
     };
-    say("listeners", list(|one| Some(format!("{}://{}", one.name, one.listen))));
-    say("inter.broker.listener.name", list(|one| one.is_inter_broker.then(|| one.name.clone())));
-    say("listener.security.protocol.map", list(|one| Some(format!("{}:{}", one.name, one.protocol_name()))));
+    set("listeners", list(|one| Some(format!("{}://{}", one.name, one.listen))));
+    set("inter.broker.listener.name", list(|one| one.is_inter_broker.then(|| one.name.clone())));
+    set("listener.security.protocol.map", list(|one| Some(format!("{}:{}", one.name, one.protocol_name()))));
     if let Some(me) = view.brokers.get(&context.me) {
         let advertised = context.listeners.iter().enumerate().filter_map(|(listener, spec)| {
-            let local = context.connection.reached;
+            let local = context.connection.local;
             let address = local.address.filter(|_| listener == local.listener);
-            let told = context.tell(Reached { address, listener }, context.me, me)?;
-            Some(format!("{}://{}", spec.name, shown(&told.host, told.port.try_into().ok()?)))
+            let endpoint = context.advertised(LocalEndpoint { address, listener }, context.me, me)?;
+            Some(format!("{}://{}", spec.name, shown(&endpoint.host, endpoint.port.try_into().ok()?)))
         });
-        say("advertised.listeners", advertised.collect::<Vec<_>>().join(","));
+        set("advertised.listeners", advertised.collect::<Vec<_>>().join(","));
         if let Some(rack) = &me.rack {
-            say("broker.rack", rack.clone());
+            set("broker.rack", rack.clone());
         }
     }
-    place
+    identity
 }
 
 impl ConfigEntry {

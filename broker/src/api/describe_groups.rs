@@ -14,7 +14,7 @@ use crate::group::classic::state::{Phase, State};
 use crate::group::machine::Machine;
 
 /// The first version with `group_instance_id`.
-const STATIC: i16 = 4;
+const STATIC_MEMBERS: i16 = 4;
 /// The first version that returns `GROUP_ID_NOT_FOUND` (KIP-1043).
 const NOT_FOUND: i16 = 6;
 
@@ -39,51 +39,49 @@ pub(super) async fn handle(
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
     let version = context.version();
-    let authorized = operations::if_asked(request.include_authorized_operations, operations::GROUP);
+    let authorized = operations::if_requested(request.include_authorized_operations, operations::GROUP);
     let mut groups = Vec::with_capacity(request.groups.len());
     for id in request.groups {
-        let answer = DescribedGroup::default().with_authorized_operations(authorized);
+        let group = DescribedGroup::default().with_authorized_operations(authorized);
         let described = match context.groups.describe(&GroupId::new(id.0.as_str())).await {
             Ok(found) => match found.machine {
-                Machine::Classic(state) if found.exists => describe(answer, &state, version),
-                Machine::Classic(_) => absent(answer, version, format!("Group {} not found.", id.0)),
+                Machine::Classic(state) if found.exists => describe(group, &state, version),
+                Machine::Classic(_) => not_found(group, version, format!("Group {} not found.", id.0)),
                 Machine::Consumer(_) => {
-                    absent(answer, version, format!("Group {} is not a classic group.", id.0))
+                    not_found(group, version, format!("Group {} is not a classic group.", id.0))
                 }
             },
-            Err(code) => answer.with_error_code(code.raw()),
+            Err(code) => group.with_error_code(code.raw()),
         };
         groups.push(described.with_group_id(id));
     }
     DescribeGroupsResponse::default().with_groups(groups)
 }
 
-fn absent(answer: DescribedGroup, version: i16, message: String) -> DescribedGroup {
-    let answer = answer.with_group_state(names::text("Dead"));
+fn not_found(group: DescribedGroup, version: i16, message: String) -> DescribedGroup {
+    let group = group.with_group_state(names::text("Dead"));
     if version < NOT_FOUND {
-        return answer;
+        return group;
     }
-    answer
-        .with_error_code(ErrorCode::GROUP_ID_NOT_FOUND.raw())
-        .with_error_message(Some(names::text(&message)))
+    group.with_error_code(ErrorCode::GROUP_ID_NOT_FOUND.raw()).with_error_message(Some(names::text(&message)))
 }
 
-fn describe(answer: DescribedGroup, state: &State, version: i16) -> DescribedGroup {
+fn describe(group: DescribedGroup, state: &State, version: i16) -> DescribedGroup {
     let is_stable = state.phase() == Phase::Stable;
     let protocol = state.protocol().filter(|_| is_stable).unwrap_or_default().to_owned();
     let members = state.members().map(|member| {
-        let mut told = DescribedGroupMember::default()
+        let mut described = DescribedGroupMember::default()
             .with_member_id(names::text(member.id.as_str()))
             .with_client_id(names::text(&member.info.client_id))
             .with_client_host(names::text(&member.info.client_host))
             .with_member_metadata(if is_stable { member.metadata(&protocol) } else { Bytes::new() })
             .with_member_assignment(if is_stable { member.assignment.clone() } else { Bytes::new() });
-        if version >= STATIC {
-            told.group_instance_id = names::optional(member.info.instance.clone());
+        if version >= STATIC_MEMBERS {
+            described.group_instance_id = names::optional(member.info.instance.clone());
         }
-        told
+        described
     });
-    answer
+    group
         .with_group_state(names::text(state.phase().name()))
         .with_protocol_type(names::text(state.protocol_type().unwrap_or_default()))
         .with_protocol_data(names::text(&protocol))

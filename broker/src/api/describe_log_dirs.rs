@@ -25,21 +25,21 @@ pub(super) fn guard(_: &DescribeLogDirsRequest, check: &mut Check<'_>) -> Verdic
 }
 
 pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
-    let wanted = |name: &TopicName, partition: PartitionId| match &request.topics {
+    let is_requested = |name: &TopicName, partition: PartitionId| match &request.topics {
         None => true,
         Some(topics) => topics
             .iter()
             .any(|topic| names::topic(&topic.topic) == *name && topic.partitions.contains(&partition.raw())),
     };
-    let wants_compaction = request.unknown_tagged_fields.contains_key(&STATUS_TAG);
+    let with_compaction = request.unknown_tagged_fields.contains_key(&STATUS_TAG);
     let mut topics: BTreeMap<TopicName, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
-    let wants_none = request.topics.as_ref().is_some_and(Vec::is_empty);
-    for partition in if wants_none { Vec::new() } else { context.table.all() } {
-        if !wanted(partition.topic(), partition.id()) {
+    let selects_none = request.topics.as_ref().is_some_and(Vec::is_empty);
+    for partition in if selects_none { Vec::new() } else { context.table.all() } {
+        if !is_requested(partition.topic(), partition.id()) {
             continue;
         }
         let size = i64::try_from(partition.log().size()).unwrap_or(i64::MAX);
-        let status = wants_compaction.then(|| partition.compaction_status()).flatten();
+        let status = with_compaction.then(|| partition.compaction_status()).flatten();
         let tagged = status.map(|status| (STATUS_TAG, status.to_bytes().into()));
         topics.entry(partition.topic().clone()).or_default().push(
             DescribeLogDirsPartition::default()
@@ -56,8 +56,8 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
     let topics = topics.into_iter().map(|(name, partitions)| {
         DescribeLogDirsTopic::default().with_name(names::wire_topic(&name)).with_partitions(partitions)
     });
-    let wants_health = request.unknown_tagged_fields.contains_key(&HEALTH_TAG);
-    let health = wants_health.then(|| (HEALTH_TAG, context.table.disk_health().borrow().to_bytes().into()));
+    let with_health = request.unknown_tagged_fields.contains_key(&HEALTH_TAG);
+    let health = with_health.then(|| (HEALTH_TAG, context.table.disk_health().borrow().to_bytes().into()));
     let mut result = DescribeLogDirsResult::default()
         .with_error_code(code.raw())
         .with_log_dir(names::text(&context.log_dir().display().to_string()))

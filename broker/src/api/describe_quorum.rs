@@ -34,11 +34,12 @@ pub(super) async fn handle(
         return DescribeQuorumResponse::default().with_error_code(ErrorCode::REQUEST_TIMED_OUT.raw());
     };
     let topics = request.topics.iter().map(|topic| {
-        let partitions =
-            topic.partitions.iter().map(|asked| match (topic.topic_name.as_str(), asked.partition_index) {
+        let partitions = topic.partitions.iter().map(|requested| {
+            match (topic.topic_name.as_str(), requested.partition_index) {
                 (METADATA_TOPIC, 0) => quorum(&ensemble),
                 (_, index) => failed(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).with_partition_index(index),
-            });
+            }
+        });
         TopicData::default().with_topic_name(topic.topic_name.clone()).with_partitions(partitions.collect())
     });
     let nodes = ensemble.servers.iter().filter(|_| context.version() >= NODES).map(|server| {

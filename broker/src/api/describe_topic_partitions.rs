@@ -42,23 +42,23 @@ pub(super) fn handle(
 ) -> DescribeTopicPartitionsResponse {
     let view = context.metadata.view();
     let mut response = DescribeTopicPartitionsResponse::default();
-    let mut wanted: BTreeSet<TopicName> =
+    let mut topic_names: BTreeSet<TopicName> =
         request.topics.iter().map(|topic| names::topic(&topic.name)).collect();
     let cursor = request.cursor.map(|cursor| (names::topic(&cursor.topic_name), cursor.partition_index));
     if cursor
         .as_ref()
-        .is_some_and(|(name, index)| *index < 0 || !(wanted.is_empty() || wanted.contains(name)))
+        .is_some_and(|(name, index)| *index < 0 || !(topic_names.is_empty() || topic_names.contains(name)))
     {
         return response
-            .with_topics(wanted.iter().map(|name| entry(name, ErrorCode::INVALID_REQUEST)).collect());
+            .with_topics(topic_names.iter().map(|name| entry(name, ErrorCode::INVALID_REQUEST)).collect());
     }
     let is_visible = |name: &&TopicName| context.access.allows(Describe, Resource::topic(name.as_str()));
-    if wanted.is_empty() {
-        wanted.extend(view.topics.keys().filter(is_visible).cloned());
+    if topic_names.is_empty() {
+        topic_names.extend(view.topics.keys().filter(is_visible).cloned());
     }
     let (first_topic, first_index) = cursor.unwrap_or((TopicName::new(""), 0));
-    let mut room = request.response_partition_limit.clamp(1, PAGE_MAX) as usize;
-    for name in wanted.iter().skip_while(|name| **name < first_topic) {
+    let mut remaining = request.response_partition_limit.clamp(1, PAGE_MAX) as usize;
+    for name in topic_names.iter().skip_while(|name| **name < first_topic) {
         if !is_visible(&name) {
             response.topics.push(entry(name, ErrorCode::TOPIC_AUTHORIZATION_FAILED));
             continue;
@@ -69,10 +69,10 @@ pub(super) fn handle(
         };
         let mut rest =
             topic.partitions.range(PartitionId::new(if *name == first_topic { first_index } else { 0 })..);
-        if room > 0 {
+        if remaining > 0 {
             let page: Vec<_> =
-                rest.by_ref().take(room).map(|(id, found)| partition(*id, found, &view)).collect();
-            room -= page.len();
+                rest.by_ref().take(remaining).map(|(id, found)| partition(*id, found, &view)).collect();
+            remaining -= page.len();
             response
                 .topics
                 .push(entry(name, ErrorCode::NONE).with_topic_id(topic.id.raw()).with_partitions(page));

@@ -12,7 +12,7 @@ use super::guard::{Check, Verdict, take_denied};
 use super::{Context, RequestContext, names};
 
 /// Ids that are looked up at the same time.
-const AT_ONCE: usize = 256;
+const CONCURRENCY: usize = 256;
 
 pub(super) fn guard(
     request: &mut DescribeTransactionsRequest,
@@ -35,22 +35,23 @@ pub(super) async fn handle(
     request: DescribeTransactionsRequest,
 ) -> DescribeTransactionsResponse {
     let states = futures::stream::iter(request.transactional_ids).map(|id| describe(context, id));
-    DescribeTransactionsResponse::default().with_transaction_states(states.buffered(AT_ONCE).collect().await)
+    DescribeTransactionsResponse::default()
+        .with_transaction_states(states.buffered(CONCURRENCY).collect().await)
 }
 
 async fn describe(context: &Context, id: messages::TransactionalId) -> TransactionState {
     let found = context.transactions.describe(TransactionalId::new(id.as_str())).await;
-    let answer = TransactionState::default().with_transactional_id(id);
+    let state = TransactionState::default().with_transactional_id(id);
     let record = match found {
         Ok(record) => record,
-        Err(code) => return answer.with_error_code(code.raw()),
+        Err(code) => return state.with_error_code(code.raw()),
     };
     let topics = record.participants.partitions().iter().map(|(topic, partitions)| {
         TopicData::default()
             .with_topic(names::wire_topic(topic))
             .with_partitions(partitions.iter().map(|id| id.raw()).collect())
     });
-    answer
+    state
         .with_transaction_state(names::text(record.state.name()))
         .with_transaction_timeout_ms(record.timeout_ms)
         .with_transaction_start_time_ms(record.started.raw())

@@ -35,9 +35,9 @@ pub(super) async fn handle(
 ) -> DescribeUserScramCredentialsResponse {
     let store = &context.security.store;
     store.catch_up().await;
-    let mut asked: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut requested: BTreeMap<&str, usize> = BTreeMap::new();
     for user in request.users.iter().flatten() {
-        *asked.entry(&user.name).or_default() += 1;
+        *requested.entry(&user.name).or_default() += 1;
     }
     let one = |(user, times): (&str, usize)| match times {
         1 => store.user_config(user).and_then(|configs| describe(user, &configs)).unwrap_or_else(|| {
@@ -53,9 +53,9 @@ pub(super) async fn handle(
             "Cannot describe SCRAM credentials for the same user twice",
         ),
     };
-    let results = match asked.is_empty() {
+    let results = match requested.is_empty() {
         true => store.user_configs().iter().filter_map(|(user, configs)| describe(user, configs)).collect(),
-        false => asked.into_iter().map(one).collect(),
+        false => requested.into_iter().map(one).collect(),
     };
     DescribeUserScramCredentialsResponse::default().with_error_message(None).with_results(results)
 }

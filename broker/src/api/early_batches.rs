@@ -33,7 +33,7 @@ fn key(topic: &TopicProduceData, partition: i32, batch: &BatchHeader) -> u64 {
 
 impl EarlyBatches {
     /// Records a batch whose partition was not found.
-    pub fn refused(&mut self, topic: &TopicProduceData, partition: i32, batch: &BatchHeader, now: Moment) {
+    pub fn record(&mut self, topic: &TopicProduceData, partition: i32, batch: &BatchHeader, now: Moment) {
         if self.0.len() == LIMIT {
             self.0.retain(|_, (_, at)| now.since(*at) <= RETRY_WAIT_MS);
         }

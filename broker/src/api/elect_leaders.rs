@@ -11,7 +11,7 @@ use loggos_protocol::kafka::messages::{ElectLeadersRequest, ElectLeadersResponse
 
 use super::audit::{Audited, failure};
 use super::guard::{Check, Verdict};
-use super::{RequestContext, names, told};
+use super::{RequestContext, code_and_message, names};
 use crate::controller::Named;
 
 /// Kafka's election types.
@@ -63,17 +63,17 @@ pub(super) async fn handle(context: &RequestContext, request: ElectLeadersReques
     if !matches!(kind, PREFERRED | UNCLEAN) {
         return ElectLeadersResponse::default().with_error_code(ErrorCode::INVALID_REQUEST.raw());
     }
-    let asked: Option<Vec<Named>> = request.topic_partitions.as_ref().map(|topics| {
+    let requested: Option<Vec<Named>> = request.topic_partitions.as_ref().map(|topics| {
         let named = topics.iter().flat_map(|topic| {
             let name = names::topic(&topic.topic);
             topic.partitions.iter().map(move |partition| (name.clone(), PartitionId::new(*partition)))
         });
         named.collect()
     });
-    let answers = context.admin.elect_leaders(asked.as_deref(), kind == UNCLEAN).await;
+    let outcomes = context.admin.elect_leaders(requested.as_deref(), kind == UNCLEAN).await;
     let mut topics: BTreeMap<_, Vec<PartitionResult>> = BTreeMap::new();
-    for ((name, partition), result) in answers {
-        let (code, message) = told(result);
+    for ((name, partition), result) in outcomes {
+        let (code, message) = code_and_message(result);
         topics.entry(name).or_default().push(
             PartitionResult::default()
                 .with_partition_id(partition.raw())

@@ -12,7 +12,7 @@ use crate::transaction::{Outcome, Producer};
 /// The first version that knows `PRODUCER_FENCED`.
 const FENCED: i16 = 2;
 /// The first version that bumps the epoch (KIP-890).
-const BUMPS: i16 = 5;
+const BUMPS_EPOCH: i16 = 5;
 
 pub(super) fn guard(request: &EndTxnRequest, check: &mut Check<'_>) -> Verdict<EndTxnResponse> {
     check.whole(Write, Resource::transactional_id(&request.transactional_id), |denial| {
@@ -21,15 +21,15 @@ pub(super) fn guard(request: &EndTxnRequest, check: &mut Check<'_>) -> Verdict<E
 }
 
 pub(super) async fn handle(context: &RequestContext, request: EndTxnRequest) -> EndTxnResponse {
-    let protocol = if context.version() >= BUMPS { Protocol::V2 } else { Protocol::V1 };
+    let protocol = if context.version() >= BUMPS_EPOCH { Protocol::V2 } else { Protocol::V1 };
     let producer = Producer::new(request.producer_id.0, request.producer_epoch);
     let end = Operation::End(producer, Outcome::of(request.committed), protocol);
-    let answer = EndTxnResponse::default();
+    let response = EndTxnResponse::default();
     match context.call_transaction_coordinator(&request.transactional_id, end, FENCED).await {
-        Ok(next) if protocol == Protocol::V2 => {
-            answer.with_producer_id(messages::ProducerId(next.id.raw())).with_producer_epoch(next.epoch.raw())
-        }
-        Ok(_) => answer,
-        Err(code) => answer.with_error_code(code.raw()),
+        Ok(next) if protocol == Protocol::V2 => response
+            .with_producer_id(messages::ProducerId(next.id.raw()))
+            .with_producer_epoch(next.epoch.raw()),
+        Ok(_) => response,
+        Err(code) => response.with_error_code(code.raw()),
     }
 }

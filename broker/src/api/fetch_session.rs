@@ -21,24 +21,24 @@ use crate::partition::waiters::FetchWatch;
 const SESSIONS_MAX: usize = 4;
 
 /// How often a follower's last fetch offsets are applied again.
-const REPEAT: Duration = Duration::from_secs(2);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The most partitions per request for which that is done.
-const REPEATED_AT_ONCE: usize = 500;
+const RECHECK_BATCH: usize = 500;
 
 /// A partition and the position to fetch it from.
 #[derive(Clone, Debug)]
-pub(super) struct Wanted {
+pub(super) struct FetchPartition {
     pub topic: TopicName,
     pub topic_id: TopicId,
     pub partition: PartitionId,
     pub offset: Offset,
     pub max_bytes: usize,
-    pub believed: LeaderEpoch,
-    pub last_fetched: LeaderEpoch,
+    pub current_leader_epoch: LeaderEpoch,
+    pub last_fetched_epoch: LeaderEpoch,
     pub log_start: Offset,
 }
 
-impl Wanted {
+impl FetchPartition {
     /// The topic as the client names it.
     pub(super) fn topic(&self) -> Topic<'_> {
         if self.topic_id == TopicId::NONE { Topic::Name(&self.topic) } else { Topic::Id(self.topic_id) }
@@ -46,41 +46,41 @@ impl Wanted {
 }
 
 /// A partition of a session.
-pub(super) struct Member {
-    pub wanted: Wanted,
+pub(super) struct CachedPartition {
+    pub requested: FetchPartition,
     pub partition: Option<Arc<Partition>>,
     /// The high watermark and log start offset that were sent last.
-    pub told: Option<(Offset, Offset)>,
+    pub last_sent: Option<(Offset, Offset)>,
     /// Identifies this entry in the partition's notifications.
     token: u32,
     is_deferred: bool,
 }
 
 /// A partition's key, with the topic by name or by id as the client gave it.
-pub(super) type MemberKey = (TopicName, TopicId, PartitionId);
+pub(super) type PartitionKey = (TopicName, TopicId, PartitionId);
 
 /// One session, or a fetch without one.
 pub(super) struct Session {
     pub id: i32,
     pub epoch: i32,
-    pub members: BTreeMap<MemberKey, Member>,
-    by_token: BTreeMap<u32, MemberKey>,
+    pub partitions: BTreeMap<PartitionKey, CachedPartition>,
+    by_token: BTreeMap<u32, PartitionKey>,
     next_token: u32,
     /// The partitions to read next.
-    pub due: BTreeSet<MemberKey>,
+    pub due: BTreeSet<PartitionKey>,
     /// Partitions that didn't fit into a response, the longest waiting first.
-    deferred: VecDeque<MemberKey>,
+    deferred: VecDeque<PartitionKey>,
     /// Where the next round of reads starts. It wraps around.
-    begins: Bound<MemberKey>,
+    round_start: Bound<PartitionKey>,
     /// Partitions without a local replica.
-    absent: BTreeSet<MemberKey>,
+    absent: BTreeSet<PartitionKey>,
     pub watch: Arc<FetchWatch>,
     /// Whether the session is a follower's.
-    pub follows: bool,
+    pub is_follower: bool,
     /// When the last recheck of all partitions ended.
-    repeated: Instant,
+    rechecked_at: Instant,
     /// Where the current recheck continues.
-    repeats_from: Bound<MemberKey>,
+    recheck_from: Bound<PartitionKey>,
 }
 
 impl Session {
@@ -88,68 +88,71 @@ impl Session {
         Self {
             id,
             epoch: 1,
-            members: BTreeMap::new(),
+            partitions: BTreeMap::new(),
             by_token: BTreeMap::new(),
             next_token: 0,
             due: BTreeSet::new(),
             deferred: VecDeque::new(),
-            begins: Bound::Unbounded,
+            round_start: Bound::Unbounded,
             absent: BTreeSet::new(),
             watch: Arc::default(),
-            follows: false,
-            repeated: Instant::now(),
-            repeats_from: Bound::Unbounded,
+            is_follower: false,
+            rechecked_at: Instant::now(),
+            recheck_from: Bound::Unbounded,
         }
     }
 
     /// Adds or updates a partition, and makes it due.
-    pub(super) fn set(&mut self, wanted: Wanted, partition: Option<Arc<Partition>>) {
-        let key = (wanted.topic.clone(), wanted.topic_id, wanted.partition);
+    pub(super) fn set(&mut self, requested: FetchPartition, partition: Option<Arc<Partition>>) {
+        let key = (requested.topic.clone(), requested.topic_id, requested.partition);
         self.due.insert(key.clone());
         if partition.is_some() {
             self.absent.remove(&key);
         } else {
             self.absent.insert(key.clone());
         }
-        if let Some(member) = self.members.get_mut(&key) {
-            member.wanted = wanted;
-            let same = match (&member.partition, &partition) {
+        if let Some(cached) = self.partitions.get_mut(&key) {
+            cached.requested = requested;
+            let same = match (&cached.partition, &partition) {
                 (Some(a), Some(b)) => Arc::ptr_eq(a, b),
                 (None, None) => true,
                 _ => false,
             };
             if !same {
                 if let Some(partition) = &partition {
-                    partition.watch(&self.watch, member.token, self.follows);
+                    partition.watch(&self.watch, cached.token, self.is_follower);
                 }
-                (member.partition, member.told) = (partition, None);
+                (cached.partition, cached.last_sent) = (partition, None);
             }
             return;
         }
         let token = self.next_token;
         self.next_token += 1;
         if let Some(partition) = &partition {
-            partition.watch(&self.watch, token, self.follows);
+            partition.watch(&self.watch, token, self.is_follower);
         }
         self.by_token.insert(token, key.clone());
-        self.members.insert(key, Member { wanted, partition, told: None, token, is_deferred: false });
+        self.partitions.insert(
+            key,
+            CachedPartition { requested, partition, last_sent: None, token, is_deferred: false },
+        );
     }
 
-    pub(super) fn forget(&mut self, key: &MemberKey) {
+    pub(super) fn remove(&mut self, key: &PartitionKey) {
         self.due.remove(key);
         self.absent.remove(key);
-        if let Some(member) = self.members.remove(key) {
-            self.by_token.remove(&member.token);
-            if let Some(partition) = member.partition {
-                partition.unwatch(&self.watch, member.token);
+        if let Some(cached) = self.partitions.remove(key) {
+            self.by_token.remove(&cached.token);
+            if let Some(partition) = cached.partition {
+                partition.unwatch(&self.watch, cached.token);
             }
         }
     }
 
     /// The requested partitions that had no replica here.
-    pub(super) fn absent(&self) -> Vec<Wanted> {
-        let members = self.absent.iter().filter_map(|key| self.members.get(key));
-        members.map(|member| member.wanted.clone()).collect()
+    pub(super) fn absent(&self) -> Vec<FetchPartition> {
+        let partitions = self.absent.iter().filter_map(|key| self.partitions.get(key));
+        partitions.map(|cached| cached.requested.clone()).collect()
     }
 
     /// Periodically makes the partitions due in which `follower` seems to lag.
@@ -157,50 +160,50 @@ impl Session {
     /// A follower names a partition only when its position changes, yet the leader's record of it can be
     /// stale: a request on a broken connection can arrive after those on the next one. On an idle partition,
     /// nothing else would correct that.
-    pub(super) fn repeat(&mut self, follower: BrokerId, now: Instant) {
-        if now.duration_since(self.repeated) < REPEAT {
+    pub(super) fn recheck(&mut self, follower: BrokerId, now: Instant) {
+        if now.duration_since(self.rechecked_at) < RECHECK_INTERVAL {
             return;
         }
-        let from = std::mem::replace(&mut self.repeats_from, Bound::Unbounded);
-        let mut members = self.members.range((from, Bound::Unbounded));
-        for (key, member) in members.by_ref().take(REPEATED_AT_ONCE) {
-            if member.partition.as_ref().is_none_or(|partition| !partition.is_replicated_to(follower)) {
+        let from = std::mem::replace(&mut self.recheck_from, Bound::Unbounded);
+        let mut partitions = self.partitions.range((from, Bound::Unbounded));
+        for (key, cached) in partitions.by_ref().take(RECHECK_BATCH) {
+            if cached.partition.as_ref().is_none_or(|partition| !partition.is_replicated_to(follower)) {
                 self.due.insert(key.clone());
             }
         }
-        match members.next() {
-            Some((key, _)) => self.repeats_from = Bound::Included(key.clone()),
-            None => self.repeated = now,
+        match partitions.next() {
+            Some((key, _)) => self.recheck_from = Bound::Included(key.clone()),
+            None => self.rechecked_at = now,
         }
     }
 
     /// Starts the next round at the first partition of the request, because some clients rotate their order.
-    pub(super) fn begin_with(&mut self, first: MemberKey) {
-        self.begins = Bound::Included(first);
+    pub(super) fn start_at(&mut self, first: PartitionKey) {
+        self.round_start = Bound::Included(first);
     }
 
     /// Starts the next round after the first partition that had data, so that a busy one can't fill every
     /// response.
-    pub(super) fn served_first(&mut self, first: MemberKey) {
-        self.begins = Bound::Excluded(first);
+    pub(super) fn served_first(&mut self, first: PartitionKey) {
+        self.round_start = Bound::Excluded(first);
     }
 
     /// The fetch offsets of the due partitions, which include all that the last request named.
     pub(super) fn due_positions(&self) -> impl Iterator<Item = ((TopicId, PartitionId), Offset)> {
         self.due.iter().filter_map(|key| {
-            let Member { partition, wanted, .. } = self.members.get(key)?;
-            Some(((partition.as_ref()?.topic_id(), wanted.partition), wanted.offset))
+            let CachedPartition { partition, requested, .. } = self.partitions.get(key)?;
+            Some(((partition.as_ref()?.topic_id(), requested.partition), requested.offset))
         })
     }
 
     /// Takes the due partitions, in the order of this round.
-    pub(super) fn take_due(&mut self) -> impl Iterator<Item = MemberKey> + use<> {
+    pub(super) fn take_due(&mut self) -> impl Iterator<Item = PartitionKey> + use<> {
         let mut due = std::mem::take(&mut self.due);
-        let mut first = match &self.begins {
+        let mut first = match &self.round_start {
             Bound::Unbounded => BTreeSet::new(),
             Bound::Included(at) | Bound::Excluded(at) => due.split_off(at),
         };
-        if let Bound::Excluded(at) = &self.begins
+        if let Bound::Excluded(at) = &self.round_start
             && let Some(last) = first.take(at)
         {
             due.insert(last);
@@ -209,16 +212,20 @@ impl Session {
     }
 
     /// Queues a partition for a later response.
-    pub(super) fn defer(&mut self, key: &MemberKey) {
-        if self.members.get_mut(key).is_some_and(|member| !std::mem::replace(&mut member.is_deferred, true)) {
+    pub(super) fn defer(&mut self, key: &PartitionKey) {
+        if self
+            .partitions
+            .get_mut(key)
+            .is_some_and(|cached| !std::mem::replace(&mut cached.is_deferred, true))
+        {
             self.deferred.push_back(key.clone());
         }
     }
 
-    pub(super) fn next_deferred(&mut self) -> Option<MemberKey> {
+    pub(super) fn next_deferred(&mut self) -> Option<PartitionKey> {
         let key = self.deferred.pop_front()?;
-        if let Some(member) = self.members.get_mut(&key) {
-            member.is_deferred = false;
+        if let Some(cached) = self.partitions.get_mut(&key) {
+            cached.is_deferred = false;
         }
         Some(key)
     }
@@ -240,7 +247,7 @@ pub(super) struct FetchSessions {
 
 impl FetchSessions {
     /// Creates a session, and evicts the oldest if there are too many.
-    pub(super) async fn begin(&self, id: i32) -> Arc<Mutex<Session>> {
+    pub(super) async fn create(&self, id: i32) -> Arc<Mutex<Session>> {
         let session = Arc::new(Mutex::new(Session::new(id)));
         let mut open = self.open.lock().await;
         if open.len() == SESSIONS_MAX {
@@ -284,38 +291,38 @@ impl FetchSessions {
 mod tests {
     use super::*;
 
-    fn key(partition: i32) -> MemberKey {
+    fn key(partition: i32) -> PartitionKey {
         (TopicName::new("t"), TopicId::NONE, PartitionId::new(partition))
     }
 
     #[test]
-    fn what_a_follower_said_is_taken_again_now_and_then() {
-        let wanted = Wanted {
+    fn a_followers_partitions_are_rechecked_periodically() {
+        let requested = FetchPartition {
             topic: TopicName::new("t"),
             topic_id: TopicId::NONE,
             partition: PartitionId::new(0),
             offset: Offset::new(7),
             max_bytes: 1,
-            believed: LeaderEpoch::NONE,
-            last_fetched: LeaderEpoch::NONE,
+            current_leader_epoch: LeaderEpoch::NONE,
+            last_fetched_epoch: LeaderEpoch::NONE,
             log_start: Offset::ZERO,
         };
         let (mut session, began) = (Session::new(1), Instant::now());
-        for partition in (0..=REPEATED_AT_ONCE as i32).map(PartitionId::new) {
-            session.set(Wanted { partition, ..wanted.clone() }, None);
+        for partition in (0..=RECHECK_BATCH as i32).map(PartitionId::new) {
+            session.set(FetchPartition { partition, ..requested.clone() }, None);
         }
-        let mut looked_at = |after| {
+        let mut due_after = |after| {
             session.take_due().for_each(drop);
-            session.repeat(BrokerId::new(2), began + after);
+            session.recheck(BrokerId::new(2), began + after);
             session.take_due().count()
         };
-        assert_eq!(looked_at(REPEAT / 2), 0);
-        assert_eq!([REPEAT * 2; 3].map(&mut looked_at), [REPEATED_AT_ONCE, 1, 0]);
-        assert_eq!(looked_at(REPEAT * 3), REPEATED_AT_ONCE);
+        assert_eq!(due_after(RECHECK_INTERVAL / 2), 0);
+        assert_eq!([RECHECK_INTERVAL * 2; 3].map(&mut due_after), [RECHECK_BATCH, 1, 0]);
+        assert_eq!(due_after(RECHECK_INTERVAL * 3), RECHECK_BATCH);
     }
 
     #[test]
-    fn everybody_is_first_in_turn() {
+    fn each_partition_comes_first_in_turn() {
         let mut session = Session::new(1);
         let order = |session: &mut Session| {
             session.due.extend((0..4).map(key));
@@ -325,7 +332,7 @@ mod tests {
         };
         assert_eq!(order(&mut session), [0, 1, 2, 3]);
         assert_eq!(order(&mut session), [1, 2, 3, 0]);
-        session.begin_with(key(3));
+        session.start_at(key(3));
         assert_eq!(order(&mut session), [3, 0, 1, 2]);
         assert_eq!(order(&mut session), [0, 1, 2, 3], "after the last comes the first");
     }

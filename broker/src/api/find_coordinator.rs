@@ -13,7 +13,7 @@ use super::{Context, RequestContext, names};
 use crate::group::ownership::runner::runner;
 
 /// The first version with batched keys.
-const MANY: i16 = 4;
+const BATCHED: i16 = 4;
 /// Kafka's key types.
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
@@ -28,25 +28,25 @@ pub(super) fn guard(
         TRANSACTION => check.deny(Describe, Resource::transactional_id(key)),
         _ => check.deny(ClusterAction, Resource::CLUSTER),
     };
-    if version < MANY {
+    if version < BATCHED {
         let Some(Denial { code, message }) = deny(&request.key) else { return Verdict::Pass };
-        let nobody =
+        let not_found =
             FindCoordinatorResponse::default().with_node_id(names::broker(BrokerId::NONE)).with_port(-1);
-        return Verdict::Refuse(nobody.with_error_code(code).with_error_message(message));
+        return Verdict::Deny(not_found.with_error_code(code).with_error_message(message));
     }
     let denied = take_denied(&mut request.coordinator_keys, |key| {
         let Denial { code, message } = deny(key)?;
-        let nobody = Coordinator::default().with_node_id(names::broker(BrokerId::NONE)).with_port(-1);
-        Some(nobody.with_key(key.clone()).with_error_code(code).with_error_message(message))
+        let not_found = Coordinator::default().with_node_id(names::broker(BrokerId::NONE)).with_port(-1);
+        Some(not_found.with_key(key.clone()).with_error_code(code).with_error_message(message))
     });
     Verdict::append(denied, |response| &mut response.coordinators)
 }
 
 pub(super) fn handle(context: &RequestContext, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
-    if let Some((code, reason)) = refusal(context, request.key_type) {
+    if let Some((code, reason)) = unsupported(context, request.key_type) {
         context.log_error_with(code, "the lookup of a coordinator", reason);
     }
-    if context.version() >= MANY {
+    if context.version() >= BATCHED {
         let found = request.coordinator_keys.iter().map(|key| find(context, key.as_str(), request.key_type));
         return FindCoordinatorResponse::default().with_coordinators(found.collect());
     }
@@ -60,7 +60,7 @@ pub(super) fn handle(context: &RequestContext, request: FindCoordinatorRequest) 
 }
 
 /// Why keys of this type have no coordinator.
-fn refusal(context: &Context, key_type: i8) -> Option<(ErrorCode, &'static str)> {
+fn unsupported(context: &Context, key_type: i8) -> Option<(ErrorCode, &'static str)> {
     match key_type {
         GROUP => None,
         TRANSACTION if context.transactions.is_enabled() => None,
@@ -72,12 +72,12 @@ fn refusal(context: &Context, key_type: i8) -> Option<(ErrorCode, &'static str)>
 }
 
 fn find(context: &RequestContext, key: &str, key_type: i8) -> Coordinator {
-    let answer = Coordinator::default()
+    let not_found = Coordinator::default()
         .with_key(names::text(key))
         .with_node_id(names::broker(BrokerId::NONE))
         .with_port(-1);
-    if let Some((code, reason)) = refusal(context, key_type) {
-        return answer.with_error_code(code.raw()).with_error_message(Some(names::text(reason)));
+    if let Some((code, reason)) = unsupported(context, key_type) {
+        return not_found.with_error_code(code.raw()).with_error_message(Some(names::text(reason)));
     }
     let view = context.metadata.view();
     let coordinator = match key_type {
@@ -85,8 +85,10 @@ fn find(context: &RequestContext, key: &str, key_type: i8) -> Coordinator {
         _ => runner(view.brokers.keys().copied(), key),
     };
     let chosen = coordinator.and_then(|id| view.brokers.get_key_value(&id));
-    match chosen.and_then(|(id, broker)| context.tell(context.connection.reached, *id, broker)) {
-        Some(told) => answer.with_node_id(told.id).with_host(told.host).with_port(told.port),
-        None => answer.with_error_code(ErrorCode::COORDINATOR_NOT_AVAILABLE.raw()),
+    match chosen.and_then(|(id, broker)| context.advertised(context.connection.local, *id, broker)) {
+        Some(endpoint) => {
+            not_found.with_node_id(endpoint.id).with_host(endpoint.host).with_port(endpoint.port)
+        }
+        None => not_found.with_error_code(ErrorCode::COORDINATOR_NOT_AVAILABLE.raw()),
     }
 }

@@ -26,7 +26,7 @@ pub(super) enum Verdict<R> {
     /// Handle what is left of it, and change the response.
     Amend(Amendment<R>),
     /// Send this instead of handling it.
-    Refuse(R),
+    Deny(R),
 }
 
 impl<R: 'static> Verdict<R> {
@@ -57,9 +57,12 @@ impl Denial {
 }
 
 /// Removes the items for which `denied_result` returns a result, and returns those results.
-pub(super) fn take_denied<T, D>(items: &mut Vec<T>, mut refusal: impl FnMut(&T) -> Option<D>) -> Vec<D> {
+pub(super) fn take_denied<T, D>(
+    items: &mut Vec<T>,
+    mut denied_result: impl FnMut(&T) -> Option<D>,
+) -> Vec<D> {
     let mut denied = Vec::new();
-    items.retain(|item| refusal(item).map(|result| denied.push(result)).is_none());
+    items.retain(|item| denied_result(item).map(|result| denied.push(result)).is_none());
     denied
 }
 
@@ -119,9 +122,9 @@ impl Check<'_> {
         &mut self,
         operation: Operation,
         resource: Resource<'_>,
-        refusal: impl FnOnce(Denial) -> R,
+        denied_result: impl FnOnce(Denial) -> R,
     ) -> Verdict<R> {
-        self.deny(operation, resource).map(refusal).map_or(Verdict::Pass, Verdict::Refuse)
+        self.deny(operation, resource).map(denied_result).map_or(Verdict::Pass, Verdict::Deny)
     }
 
     pub(super) fn topic_name(&self, id: uuid::Uuid) -> Option<TopicName> {

@@ -12,7 +12,7 @@ use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use super::audit::{Audited, failure};
 use super::describe_configs::{BROKER, CLIENT_METRICS, TOPIC, config_owner, protected_by, without_configs};
 use super::guard::{Check, Denial, Verdict, take_denied};
-use super::{Context, RequestContext, invalid_request, names, told};
+use super::{Context, RequestContext, code_and_message, invalid_request, names};
 use crate::config::change::Change;
 use crate::controller::{AdminError, Entity};
 
@@ -66,9 +66,9 @@ pub(super) async fn handle(
     for resource in &request.resources {
         let done = match check_once(&all, &(resource.resource_type, &resource.resource_name)) {
             Ok(()) => alter(context, resource, request.validate_only).await,
-            refused => refused,
+            error => error,
         };
-        let (code, message) = told(done);
+        let (code, message) = code_and_message(done);
         responses.push(
             AlterConfigsResourceResponse::default()
                 .with_error_code(code.raw())
@@ -119,20 +119,20 @@ pub(super) fn check_once(all: &[(i8, &StrBytes)], resource: &(i8, &StrBytes)) ->
 
 /// Checks that each config is named once, and that none lacks a required value.
 pub(super) fn check_names<'a>(configs: impl Iterator<Item = (&'a str, bool)>) -> Result<(), AdminError> {
-    let (mut known, mut lacking) = (Vec::new(), Vec::new());
+    let (mut known, mut missing) = (Vec::new(), Vec::new());
     for (name, lacks_value) in configs {
         if known.contains(&name) {
             return Err(invalid_request("Error due to duplicate config keys"));
         }
         known.push(name);
         if lacks_value {
-            lacking.push(name);
+            missing.push(name);
         }
     }
-    if lacking.is_empty() {
+    if missing.is_empty() {
         return Ok(());
     }
-    Err(invalid_request(format!("Null value not supported for : {}", lacking.join(", "))))
+    Err(invalid_request(format!("Null value not supported for : {}", missing.join(", "))))
 }
 
 /// The topic or broker that a request names.

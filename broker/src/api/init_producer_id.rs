@@ -18,13 +18,13 @@ pub(super) fn guard(
     request: &InitProducerIdRequest,
     check: &mut Check<'_>,
 ) -> Verdict<InitProducerIdResponse> {
-    let refusal = |denial: Denial| {
+    let denied = |denial: Denial| {
         InitProducerIdResponse::default().with_error_code(denial.code).with_producer_epoch(-1)
     };
     match &request.transactional_id {
-        Some(id) => check.whole(Write, Resource::transactional_id(id), refusal),
+        Some(id) => check.whole(Write, Resource::transactional_id(id), denied),
         None if check.access.is_granted_any_topic(Write) => Verdict::Pass,
-        None => check.whole(IdempotentWrite, Resource::CLUSTER, refusal),
+        None => check.whole(IdempotentWrite, Resource::CLUSTER, denied),
     }
 }
 

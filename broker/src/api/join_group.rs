@@ -15,13 +15,13 @@ use crate::group::event::{Event, Join, Joined, MemberInfo, Protocol, Reply};
 use crate::group::ownership::table::Groups;
 
 /// The first version whose new members must rejoin with the id that they are given.
-const MUST_RETURN: i16 = 4;
+const MEMBER_ID_REQUIRED: i16 = 4;
 /// The first version with static members.
-const STATIC: i16 = 5;
+const STATIC_MEMBERS: i16 = 5;
 /// The first version with the protocol type.
-const TYPES: i16 = 7;
+const PROTOCOL_TYPE: i16 = 7;
 /// The first version with `skip_assignment`.
-const SKIPS: i16 = 9;
+const SKIP_ASSIGNMENT: i16 = 9;
 
 pub(super) fn guard(request: &JoinGroupRequest, check: &mut Check<'_>) -> Verdict<JoinGroupResponse> {
     check.whole(Read, Resource::group(&request.group_id), |denial| {
@@ -55,14 +55,14 @@ pub(super) async fn handle(context: &RequestContext, request: JoinGroupRequest) 
             protocols: protocols.collect(),
         },
         protocol_type: request.protocol_type.to_string(),
-        must_return: version >= MUST_RETURN,
-        may_skip_assignment: version >= SKIPS,
+        must_return: version >= MEMBER_ID_REQUIRED,
+        may_skip_assignment: version >= SKIP_ASSIGNMENT,
     };
     let response = match context.groups.ask(&group, |waiting| Event::Join(join, waiting)).await {
-        Ok(Reply::Joined(joined)) => answer(joined, version),
-        Ok(Reply::NotJoined(code, id)) => refused(code, id.or(member), version),
-        Ok(_) => refused(ErrorCode::UNKNOWN_SERVER_ERROR, member, version),
-        Err(code) => refused(code, member, version),
+        Ok(Reply::Joined(joined)) => success(joined, version),
+        Ok(Reply::NotJoined(code, id)) => failure(code, id.or(member), version),
+        Ok(_) => failure(ErrorCode::UNKNOWN_SERVER_ERROR, member, version),
+        Err(code) => failure(code, member, version),
     };
     let offered: Vec<&str> = request.protocols.iter().map(|offered| offered.name.as_str()).collect();
     let (group, kind) = (group.as_str(), request.protocol_type.as_str());
@@ -77,36 +77,40 @@ fn millis(millis: i32) -> Duration {
     Duration::from_millis(u64::try_from(millis).unwrap_or(0))
 }
 
-fn refused(code: ErrorCode, member: Option<MemberId>, version: i16) -> JoinGroupResponse {
-    let answer = JoinGroupResponse::default()
+fn failure(code: ErrorCode, member: Option<MemberId>, version: i16) -> JoinGroupResponse {
+    let response = JoinGroupResponse::default()
         .with_error_code(code.raw())
         .with_generation_id(-1)
         .with_member_id(names::text(member.as_ref().map_or("", MemberId::as_str)));
-    if version >= TYPES {
-        answer.with_protocol_name(None)
+    if version >= PROTOCOL_TYPE {
+        response.with_protocol_name(None)
     } else {
-        answer.with_protocol_name(Some(StrBytes::default()))
+        response.with_protocol_name(Some(StrBytes::default()))
     }
 }
 
-fn answer(joined: Joined, version: i16) -> JoinGroupResponse {
+fn success(joined: Joined, version: i16) -> JoinGroupResponse {
     let members = joined.members.into_iter().map(|(id, instance, metadata)| {
         let member = JoinGroupResponseMember::default()
             .with_member_id(names::text(id.as_str()))
             .with_metadata(metadata);
-        if version >= STATIC { member.with_group_instance_id(names::optional(instance)) } else { member }
+        if version >= STATIC_MEMBERS {
+            member.with_group_instance_id(names::optional(instance))
+        } else {
+            member
+        }
     });
-    let mut answer = JoinGroupResponse::default()
+    let mut response = JoinGroupResponse::default()
         .with_generation_id(joined.generation.raw())
         .with_protocol_name(Some(names::text(&joined.protocol)))
         .with_leader(names::text(joined.leader.as_str()))
         .with_member_id(names::text(joined.member.as_str()))
         .with_members(members.collect());
-    if version >= TYPES {
-        answer.protocol_type = Some(names::text(&joined.protocol_type));
+    if version >= PROTOCOL_TYPE {
+        response.protocol_type = Some(names::text(&joined.protocol_type));
     }
-    if version >= SKIPS {
-        answer.skip_assignment = joined.skip_assignment;
+    if version >= SKIP_ASSIGNMENT {
+        response.skip_assignment = joined.skip_assignment;
     }
-    answer
+    response
 }

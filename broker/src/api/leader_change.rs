@@ -32,7 +32,7 @@ pub(super) fn candidates(context: &Context, request: &ProduceRequest) -> Vec<Arc
 /// Waits until this broker leads all `candidates`, or the registry says that it isn't going to.
 pub(super) async fn wait(context: &Context, candidates: Vec<Arc<Partition>>) {
     let mut applied = context.table.applied();
-    let settled = async {
+    let leading = async {
         for partition in candidates {
             tokio::select! {
                 biased;
@@ -41,7 +41,7 @@ pub(super) async fn wait(context: &Context, candidates: Vec<Arc<Partition>>) {
             }
         }
     };
-    let _ = tokio::time::timeout(HOLD_MAX, settled).await;
+    let _ = tokio::time::timeout(HOLD_MAX, leading).await;
 }
 
 async fn is_elected(context: &Context, partition: &Partition) -> Result<bool, RegistryError> {

@@ -29,7 +29,7 @@ pub(super) fn endpoints<E>(
     named
         .into_iter()
         .filter_map(|id| {
-            Some(endpoint(context.tell(context.connection.reached, id, view.brokers.get(&id)?)?))
+            Some(endpoint(context.advertised(context.connection.local, id, view.brokers.get(&id)?)?))
         })
         .collect()
 }

@@ -12,7 +12,7 @@ use super::{RequestContext, names};
 use crate::group::event::{Event, Leaver, Reply};
 
 /// The first version with a list of members.
-const MANY: i16 = 3;
+const BATCHED: i16 = 3;
 
 pub(super) fn guard(request: &LeaveGroupRequest, check: &mut Check<'_>) -> Verdict<LeaveGroupResponse> {
     check.whole(Read, Resource::group(&request.group_id), |denial| {
@@ -23,7 +23,7 @@ pub(super) fn guard(request: &LeaveGroupRequest, check: &mut Check<'_>) -> Verdi
 pub(super) async fn handle(context: &RequestContext, request: LeaveGroupRequest) -> LeaveGroupResponse {
     let version = context.version();
     let group = GroupId::new(request.group_id.0.as_str());
-    let leavers: Vec<Leaver> = if version >= MANY {
+    let leavers: Vec<Leaver> = if version >= BATCHED {
         let members = request.members.iter();
         members
             .map(|member| Leaver {
@@ -34,9 +34,9 @@ pub(super) async fn handle(context: &RequestContext, request: LeaveGroupRequest)
     } else {
         vec![Leaver { member: request.member_id.to_string(), instance: None }]
     };
-    let answer = LeaveGroupResponse::default();
+    let response = LeaveGroupResponse::default();
     match context.groups.ask(&group, |waiting| Event::Leave(leavers, waiting)).await {
-        Ok(Reply::Left(left)) if version >= MANY => {
+        Ok(Reply::Left(left)) if version >= BATCHED => {
             for member in &request.members {
                 if let Some(reason) = &member.reason {
                     context.groups.explain_departure(&group, &member.member_id, reason).await;
@@ -48,13 +48,13 @@ pub(super) async fn handle(context: &RequestContext, request: LeaveGroupRequest)
                     .with_group_instance_id(names::optional(leaver.instance))
                     .with_error_code(code.raw())
             });
-            answer.with_members(members.collect())
+            response.with_members(members.collect())
         }
         Ok(Reply::Left(left)) => {
             let code = left.first().map_or(ErrorCode::NONE, |(_, code)| *code);
-            answer.with_error_code(code.raw())
+            response.with_error_code(code.raw())
         }
-        Ok(_) => answer.with_error_code(ErrorCode::UNKNOWN_SERVER_ERROR.raw()),
-        Err(code) => answer.with_error_code(code.raw()),
+        Ok(_) => response.with_error_code(ErrorCode::UNKNOWN_SERVER_ERROR.raw()),
+        Err(code) => response.with_error_code(code.raw()),
     }
 }

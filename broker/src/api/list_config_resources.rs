@@ -26,12 +26,12 @@ pub(super) async fn handle(
     request: ListConfigResourcesRequest,
 ) -> ListConfigResourcesResponse {
     let response = ListConfigResourcesResponse::default();
-    let wanted: &[i8] = match request.resource_types.as_slice() {
+    let types: &[i8] = match request.resource_types.as_slice() {
         _ if context.version() == 0 => &[CLIENT_METRICS],
         [] => &TYPES,
         some => some,
     };
-    if !wanted.iter().all(|kind| TYPES.contains(kind)) {
+    if !types.iter().all(|kind| TYPES.contains(kind)) {
         return response.with_error_code(ErrorCode::UNSUPPORTED_VERSION.raw());
     }
     let view = context.metadata.view();
@@ -39,13 +39,13 @@ pub(super) async fn handle(
         ConfigResource::default().with_resource_type(kind).with_resource_name(names::text(name))
     };
     let mut resources = Vec::new();
-    if wanted.contains(&BROKER) {
+    if types.contains(&BROKER) {
         resources.extend(view.brokers.keys().map(|id| resource(BROKER, &id.to_string())));
     }
-    if wanted.contains(&TOPIC) {
+    if types.contains(&TOPIC) {
         resources.extend(view.topics.keys().map(|name| resource(TOPIC, name.as_str())));
     }
-    if wanted.contains(&CLIENT_METRICS) {
+    if types.contains(&CLIENT_METRICS) {
         let Ok(stored) = context.facts.pushed.reload().await else {
             return response.with_error_code(ErrorCode::REQUEST_TIMED_OUT.raw());
         };

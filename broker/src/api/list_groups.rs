@@ -42,7 +42,7 @@ pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest)
             Kind::Classic => "classic",
             Kind::Consumer => "consumer",
         };
-        if !is_wanted(&request.states_filter, state) || !is_wanted(&request.types_filter, kind) {
+        if !matches(&request.states_filter, state) || !matches(&request.types_filter, kind) {
             continue;
         }
         let mut group = ListedGroup::default()
@@ -60,6 +60,6 @@ pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest)
 }
 
 /// An empty filter matches every name.
-fn is_wanted(filter: &[StrBytes], name: &str) -> bool {
-    filter.is_empty() || filter.iter().any(|wanted| wanted.as_str().eq_ignore_ascii_case(name))
+fn matches(filter: &[StrBytes], name: &str) -> bool {
+    filter.is_empty() || filter.iter().any(|entry| entry.as_str().eq_ignore_ascii_case(name))
 }

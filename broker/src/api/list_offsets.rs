@@ -37,8 +37,10 @@ pub(super) fn guard(request: &mut ListOffsetsRequest, check: &mut Check<'_>) -> 
     let denied = take_denied(&mut request.topics, |topic| {
         let failed = ListOffsetsPartitionResponse::default()
             .with_error_code(check.deny_topic(Describe, &topic.name)?.code);
-        let partitions =
-            topic.partitions.iter().map(|asked| failed.clone().with_partition_index(asked.partition_index));
+        let partitions = topic
+            .partitions
+            .iter()
+            .map(|requested| failed.clone().with_partition_index(requested.partition_index));
         Some(
             ListOffsetsTopicResponse::default()
                 .with_name(topic.name.clone())
@@ -56,15 +58,16 @@ pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest
     let work = move || {
         let topics = request.topics.iter().map(|topic| {
             let name = names::topic(&topic.name);
-            let partitions = topic.partitions.iter().map(|asked| {
-                let partition = context.replica(Topic::Name(&name), PartitionId::new(asked.partition_index));
-                let answer = answer(
+            let partitions = topic.partitions.iter().map(|requested| {
+                let partition =
+                    context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index));
+                let result = list(
                     partition.as_deref().map_err(|absent| absent.code),
-                    asked,
+                    requested,
                     version,
                     read_committed,
                 );
-                if version >= LEADER_EPOCHS { answer } else { answer.with_leader_epoch(-1) }
+                if version >= LEADER_EPOCHS { result } else { result.with_leader_epoch(-1) }
             });
             ListOffsetsTopicResponse::default()
                 .with_name(topic.name.clone())
@@ -75,32 +78,33 @@ pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest
     tokio::task::spawn_blocking(work).await.unwrap_or_default()
 }
 
-fn answer(
+fn list(
     partition: Result<&Partition, ErrorCode>,
-    asked: &ListOffsetsPartition,
+    requested: &ListOffsetsPartition,
     version: i16,
     read_committed: bool,
 ) -> ListOffsetsPartitionResponse {
     let response = ListOffsetsPartitionResponse::default()
-        .with_partition_index(asked.partition_index)
+        .with_partition_index(requested.partition_index)
         .with_timestamp(-1)
         .with_offset(-1)
         .with_leader_epoch(-1);
     let failed = |code: ErrorCode| response.clone().with_error_code(code.raw());
-    let believed = LeaderEpoch::new(asked.current_leader_epoch);
-    let is_earliest = matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL);
+    let current_leader_epoch = LeaderEpoch::new(requested.current_leader_epoch);
+    let is_earliest = matches!(requested.timestamp, EARLIEST | EARLIEST_LOCAL);
     let check = if is_earliest { Partition::check_committed } else { Partition::check_latest };
-    let (partition, epoch) = match partition.and_then(|found| Ok((found, check(found, believed)?))) {
-        Ok(led) => led,
-        Err(code) => return failed(code),
-    };
+    let (partition, epoch) =
+        match partition.and_then(|found| Ok((found, check(found, current_leader_epoch)?))) {
+            Ok(led) => led,
+            Err(code) => return failed(code),
+        };
     if !partition.knows_its_end() && !is_earliest {
         // Right after an election, the high watermark may be too low (KIP-207).
         let newer = version >= NOT_AVAILABLE;
         return failed(if newer { ErrorCode::OFFSET_NOT_AVAILABLE } else { ErrorCode::LEADER_NOT_AVAILABLE });
     }
-    let upto = if read_committed { partition.last_stable_offset() } else { partition.high_watermark() };
-    match find(partition.log(), asked.timestamp, upto, epoch) {
+    let end = if read_committed { partition.last_stable_offset() } else { partition.high_watermark() };
+    match find(partition.log(), requested.timestamp, end, epoch) {
         Ok(Some(found)) => response
             .with_timestamp(found.timestamp.raw())
             .with_offset(found.offset.raw())
@@ -110,21 +114,16 @@ fn answer(
     }
 }
 
-fn find(
-    log: &Log,
-    timestamp: i64,
-    upto: Offset,
-    epoch: LeaderEpoch,
-) -> Result<Option<TimedOffset>, LogError> {
+fn find(log: &Log, timestamp: i64, end: Offset, epoch: LeaderEpoch) -> Result<Option<TimedOffset>, LogError> {
     let at = |offset: Offset| {
         let leader_epoch = log.epoch_of(offset).unwrap_or(epoch);
         Some(TimedOffset { offset, timestamp: Timestamp::NONE, leader_epoch })
     };
     match timestamp {
-        LATEST => Ok(Some(TimedOffset { offset: upto, timestamp: Timestamp::NONE, leader_epoch: epoch })),
+        LATEST => Ok(Some(TimedOffset { offset: end, timestamp: Timestamp::NONE, leader_epoch: epoch })),
         EARLIEST | EARLIEST_LOCAL => Ok(at(log.log_start())),
-        MAX_TIMESTAMP => log.latest_by_time(upto),
+        MAX_TIMESTAMP => log.latest_by_time(end),
         LATEST_TIERED => Ok(None),
-        time => log.offset_at(Timestamp::new(time), upto),
+        time => log.offset_at(Timestamp::new(time), end),
     }
 }

@@ -28,7 +28,7 @@ pub(super) fn handle(
     context: &RequestContext,
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
-    let wanted = |name: &TopicName, id: PartitionId| match &request.topics {
+    let is_requested = |name: &TopicName, id: PartitionId| match &request.topics {
         None => true,
         Some(topics) => topics
             .iter()
@@ -42,7 +42,7 @@ pub(super) fn handle(
         let moving = topic
             .partitions
             .iter()
-            .filter(|(id, partition)| partition.is_reassigning() && wanted(&topic.name, **id));
+            .filter(|(id, partition)| partition.is_reassigning() && is_requested(&topic.name, **id));
         let partitions: Vec<_> = moving
             .map(|(id, partition)| {
                 OngoingPartitionReassignment::default()

@@ -42,14 +42,14 @@ pub(super) async fn handle(
 ) -> ListTransactionsResponse {
     let unknown =
         request.state_filters.iter().filter(|state| !STATES.contains(&state.as_str())).cloned().collect();
-    let answer = ListTransactionsResponse::default().with_unknown_state_filters(unknown);
+    let response = ListTransactionsResponse::default().with_unknown_state_filters(unknown);
     match list(context, &request).await {
-        Ok(states) => answer.with_transaction_states(states),
+        Ok(states) => response.with_transaction_states(states),
         // The only error after which Java's admin client retries.
         Err(code) if code.retriable() => {
-            answer.with_error_code(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS.raw())
+            response.with_error_code(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS.raw())
         }
-        Err(code) => answer.with_error_code(code.raw()),
+        Err(code) => response.with_error_code(code.raw()),
     }
 }
 

@@ -27,7 +27,7 @@ const CREATION_DEADLINE: Duration = Duration::from_secs(5);
 pub(super) fn guard(request: &mut MetadataRequest, check: &mut Check<'_>) -> Verdict<MetadataResponse> {
     let auto_creates = request.allow_auto_topic_creation;
     let denied = match &mut request.topics {
-        Some(asked) => take_denied(asked, |topic| metadata_refusal(topic, auto_creates, check)),
+        Some(requested) => take_denied(requested, |topic| deny_topic(topic, auto_creates, check)),
         None => Vec::new(),
     };
     if check.access.lacks_login() {
@@ -65,19 +65,19 @@ fn before_login(
     })
 }
 
-fn metadata_refusal(
+fn deny_topic(
     topic: &MetadataRequestTopic,
     auto_creates: bool,
     check: &mut Check<'_>,
 ) -> Option<MetadataResponseTopic> {
-    let answer = |denial: Denial| MetadataResponseTopic::default().with_error_code(denial.code);
+    let failed = |denial: Denial| MetadataResponseTopic::default().with_error_code(denial.code);
     let Some(name) = topic.name.as_ref().filter(|_| topic.topic_id.is_nil()) else {
         let denial = match check.topic_name(topic.topic_id).filter(|_| !check.access.lacks_login()) {
             Some(name) => check.deny_topic(Describe, name.as_str())?,
             None => Denial::UNKNOWN_ID,
         };
         let no_name = (check.version < NULL_NAMES).then(messages::TopicName::default);
-        return Some(answer(denial).with_topic_id(topic.topic_id).with_name(no_name));
+        return Some(failed(denial).with_topic_id(topic.topic_id).with_name(no_name));
     };
     let denial = check.deny_topic(Describe, name).or_else(|| {
         let creates = auto_creates
@@ -85,17 +85,17 @@ fn metadata_refusal(
             && check.context.table.configs().auto_create_topics_enable;
         if creates { check.deny_topic_and_cluster(Create, name) } else { None }
     })?;
-    Some(answer(denial).with_name(Some(name.clone())))
+    Some(failed(denial).with_name(Some(name.clone())))
 }
 
 pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -> MetadataResponse {
     let mut view = context.metadata.view();
     let mut topics = Vec::new();
     // Version 0 has no null list, so an empty one means all topics.
-    match request.topics.as_ref().filter(|asked| context.version() > 0 || !asked.is_empty()) {
+    match request.topics.as_ref().filter(|requested| context.version() > 0 || !requested.is_empty()) {
         None => topics.extend(view.topics.values().map(|topic| described(topic, &view))),
-        Some(asked) => {
-            for topic in asked {
+        Some(requested) => {
+            for topic in requested {
                 let id = TopicId::new(topic.topic_id);
                 // A request by topic id may carry an empty name, as Java's client does.
                 let by_name = topic.name.as_ref().filter(|_| id == TopicId::NONE).map(names::topic);
@@ -105,7 +105,7 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
                     && context.table.configs().auto_create_topics_enable
                     && TopicName::is_valid(name.as_str())
                 {
-                    make(context, name).await;
+                    auto_create(context, name).await;
                     view = context.metadata.view();
                 }
                 topics.push(match by_name {
@@ -126,15 +126,15 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
     }
     for topic in &mut topics {
         topic.topic_authorized_operations =
-            operations::if_asked(request.include_topic_authorized_operations, operations::TOPIC);
+            operations::if_requested(request.include_topic_authorized_operations, operations::TOPIC);
     }
     let listed = |id: BrokerId, broker: &BrokerView| {
-        context.tell(context.connection.reached, id, broker).map(|told| {
+        context.advertised(context.connection.local, id, broker).map(|endpoint| {
             MetadataResponseBroker::default()
-                .with_node_id(told.id)
-                .with_host(told.host)
-                .with_port(told.port)
-                .with_rack(told.rack)
+                .with_node_id(endpoint.id)
+                .with_host(endpoint.host)
+                .with_port(endpoint.port)
+                .with_rack(endpoint.rack)
         })
     };
     let mut brokers: Vec<_> = view.brokers.iter().filter_map(|(id, broker)| listed(*id, broker)).collect();
@@ -150,7 +150,7 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
         .with_cluster_id(Some(names::text(&view.cluster_id)))
         .with_controller_id(names::broker(view.controller.unwrap_or(BrokerId::NONE)))
         .with_topics(topics)
-        .with_cluster_authorized_operations(operations::if_asked(
+        .with_cluster_authorized_operations(operations::if_requested(
             request.include_cluster_authorized_operations,
             operations::CLUSTER,
         ))
@@ -177,7 +177,7 @@ fn hide_unreachable_leaders(
 }
 
 /// Auto-creates a topic with the defaults. The client's next request finds it.
-async fn make(context: &RequestContext, name: &TopicName) {
+async fn auto_create(context: &RequestContext, name: &TopicName) {
     // The guard has checked this, unless the topic was deleted since.
     let access = &context.access;
     if !access.allows(Create, access.cluster_or_topic(Create, name.as_str())) {
@@ -185,16 +185,16 @@ async fn make(context: &RequestContext, name: &TopicName) {
     }
     let placement = Placement::Automatic { partitions: -1, factor: -1 };
     let spec = TopicSpec { name: name.clone(), placement, configs: Configs::new(), is_internal: false };
-    let made = match context.admin.check_topic(&spec).await {
+    let created = match context.admin.check_topic(&spec).await {
         Ok(topic) => context.admin.create_topic(&topic).await,
         Err(error) => Err(error),
     };
-    match made {
+    match created {
         Ok(()) => {
             tracing::info!(topic = %name, "auto-created topic");
             let actions = vec![format!("create topic {name}")];
             access.audit(Event { actions, ..access.event(EventKind::Change, "Metadata") });
-            context.settled(CREATION_DEADLINE, |view| view.topics.contains_key(name)).await;
+            context.wait_for_view(CREATION_DEADLINE, |view| view.topics.contains_key(name)).await;
         }
         Err(error) if error.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}
         Err(error) => context.log_error_with(

@@ -84,9 +84,9 @@ use loggos_protocol::kafka::api::{APIS, Api};
 
 use crate::controller::AdminError;
 
-pub use addresses::Reached;
-pub use call::{Answer, Later, Outcome, begin};
-use call::{Call, Stopped};
+pub use addresses::LocalEndpoint;
+use call::{Call, EarlyExit};
+pub use call::{Outcome, PendingOutcome, Progress, begin};
 pub use connection::Connection;
 pub use context::Context;
 use context::RequestContext;
@@ -162,7 +162,7 @@ const READ_COMMITTED: i8 = 1;
 /// The upper bound on the timeout of an admin request.
 const ADMIN_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-fn patience(timeout_ms: i32) -> Duration {
+fn admin_timeout(timeout_ms: i32) -> Duration {
     Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(ADMIN_TIMEOUT_MAX)
 }
 
@@ -175,7 +175,7 @@ pub(crate) fn local_markers(context: Arc<Context>) -> crate::transaction::LocalM
 }
 
 /// The error fields of an admin response.
-fn told(result: Result<(), AdminError>) -> (ErrorCode, Option<String>) {
+fn code_and_message(result: Result<(), AdminError>) -> (ErrorCode, Option<String>) {
     match result {
         Ok(()) => (ErrorCode::NONE, None),
         Err(error) => (error.code, Some(error.message)),

@@ -28,8 +28,10 @@ pub(super) fn guard(
     let denied = take_denied(&mut request.topics, |topic| {
         let code = whole.clone().or_else(|| check.deny_topic(Read, &topic.name))?.code;
         let failed = OffsetCommitResponsePartition::default().with_error_code(code);
-        let partitions =
-            topic.partitions.iter().map(|asked| failed.clone().with_partition_index(asked.partition_index));
+        let partitions = topic
+            .partitions
+            .iter()
+            .map(|requested| failed.clone().with_partition_index(requested.partition_index));
         Some(
             OffsetCommitResponseTopic::default()
                 .with_name(topic.name.clone())
@@ -37,7 +39,7 @@ pub(super) fn guard(
         )
     });
     if request.topics.is_empty() {
-        return Verdict::Refuse(OffsetCommitResponse::default().with_topics(denied));
+        return Verdict::Deny(OffsetCommitResponse::default().with_topics(denied));
     }
     Verdict::append(denied, |response| &mut response.topics)
 }
@@ -52,9 +54,9 @@ pub(super) async fn handle(context: &RequestContext, request: OffsetCommitReques
         instance: request.group_instance_id.as_ref().map(ToString::to_string),
         generation: Generation::new(request.generation_id_or_member_epoch),
     };
-    let mut refused = Refusals::new();
+    let mut errors = PartitionErrors::new();
     let accepting = || {
-        let offsets = valid_offsets(context, &request, &mut refused);
+        let offsets = valid_offsets(context, &request, &mut errors);
         context.groups.accept_commit(&group, &caller, presence, offsets)
     };
     let done = match turn.run(accepting).await.unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT)) {
@@ -63,10 +65,12 @@ pub(super) async fn handle(context: &RequestContext, request: OffsetCommitReques
     };
     let topics = request.topics.iter().enumerate().map(|(at, topic)| {
         let partitions = topic.partitions.iter().map(|partition| {
-            let own = refused.get(&(at, partition.partition_index)).copied();
-            let place = || (names::topic(&topic.name), PartitionId::new(partition.partition_index));
+            let own = errors.get(&(at, partition.partition_index)).copied();
+            let topic_partition = || (names::topic(&topic.name), PartitionId::new(partition.partition_index));
             let code = own.unwrap_or_else(|| match &done {
-                Ok(stale) if !stale.is_empty() && stale.contains(&place()) => ErrorCode::STALE_MEMBER_EPOCH,
+                Ok(stale) if !stale.is_empty() && stale.contains(&topic_partition()) => {
+                    ErrorCode::STALE_MEMBER_EPOCH
+                }
                 Ok(_) => ErrorCode::NONE,
                 Err(code) => *code,
             });
@@ -83,21 +87,21 @@ pub(super) async fn handle(context: &RequestContext, request: OffsetCommitReques
 }
 
 /// Errors by the topic's position in the request, and the partition.
-type Refusals = BTreeMap<(usize, i32), ErrorCode>;
+type PartitionErrors = BTreeMap<(usize, i32), ErrorCode>;
 
-fn valid_offsets(context: &Context, request: &OffsetCommitRequest, refused: &mut Refusals) -> Offsets {
+fn valid_offsets(context: &Context, request: &OffsetCommitRequest, errors: &mut PartitionErrors) -> Offsets {
     let view = context.metadata.view();
-    let longest = context.table.configs().offset_metadata_max_bytes;
+    let metadata_max = context.table.configs().offset_metadata_max_bytes;
     let mut offsets = Offsets::new();
     for (at, topic) in request.topics.iter().enumerate() {
         let found = view.topics.get(&names::topic(&topic.name));
         for partition in &topic.partitions {
-            match checked(found.map(AsRef::as_ref), partition, longest) {
-                Ok((place, record)) => {
-                    offsets.insert(place, record);
+            match checked(found.map(AsRef::as_ref), partition, metadata_max) {
+                Ok((topic_partition, record)) => {
+                    offsets.insert(topic_partition, record);
                 }
                 Err(code) => {
-                    refused.insert((at, partition.partition_index), code);
+                    errors.insert((at, partition.partition_index), code);
                 }
             }
         }
@@ -110,17 +114,17 @@ pub(super) type Checked = ((loggos_protocol::ids::TopicName, PartitionId), Offse
 /// Checks that the partition exists and that the metadata isn't too long.
 pub(super) fn checked(
     topic: Option<&TopicView>,
-    asked: &OffsetCommitRequestPartition,
-    longest: usize,
+    requested: &OffsetCommitRequestPartition,
+    metadata_max: usize,
 ) -> Result<Checked, ErrorCode> {
-    let id = PartitionId::new(asked.partition_index);
+    let id = PartitionId::new(requested.partition_index);
     let topic = topic
         .filter(|topic| topic.partitions.contains_key(&id))
         .ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    let note = asked.committed_metadata.as_ref().map(ToString::to_string).unwrap_or_default();
-    if note.len() > longest {
+    let metadata = requested.committed_metadata.as_ref().map(ToString::to_string).unwrap_or_default();
+    if metadata.len() > metadata_max {
         return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
     }
-    let at = (Offset::new(asked.committed_offset), LeaderEpoch::new(asked.committed_leader_epoch));
-    Ok(((topic.name.clone(), id), OffsetRecord::new(topic.id, at, note, Groups::now())))
+    let at = (Offset::new(requested.committed_offset), LeaderEpoch::new(requested.committed_leader_epoch));
+    Ok(((topic.name.clone(), id), OffsetRecord::new(topic.id, at, metadata, Groups::now())))
 }

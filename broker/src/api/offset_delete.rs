@@ -18,13 +18,15 @@ pub(super) fn guard(
     check: &mut Check<'_>,
 ) -> Verdict<OffsetDeleteResponse> {
     if let Some(denial) = check.deny(Delete, Resource::group(&request.group_id)) {
-        return Verdict::Refuse(OffsetDeleteResponse::default().with_error_code(denial.code));
+        return Verdict::Deny(OffsetDeleteResponse::default().with_error_code(denial.code));
     }
     let denied = take_denied(&mut request.topics, |topic| {
         let failed = OffsetDeleteResponsePartition::default()
             .with_error_code(check.deny_topic(Read, &topic.name)?.code);
-        let partitions =
-            topic.partitions.iter().map(|asked| failed.clone().with_partition_index(asked.partition_index));
+        let partitions = topic
+            .partitions
+            .iter()
+            .map(|requested| failed.clone().with_partition_index(requested.partition_index));
         Some(
             OffsetDeleteResponseTopic::default()
                 .with_name(topic.name.clone())
@@ -54,24 +56,27 @@ impl Audited for OffsetDeleteRequest {
 pub(super) async fn handle(context: &RequestContext, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
     let group = GroupId::new(request.group_id.0.as_str());
     let view = context.metadata.view();
-    let asked = request.topics.iter().flat_map(|topic| {
+    let requested = request.topics.iter().flat_map(|topic| {
         let name = names::topic(&topic.name);
-        topic.partitions.iter().map(move |asked| (name.clone(), PartitionId::new(asked.partition_index)))
+        topic
+            .partitions
+            .iter()
+            .map(move |requested| (name.clone(), PartitionId::new(requested.partition_index)))
     });
-    let asked: Vec<_> = asked.collect();
-    let outcomes = match context.groups.delete_offsets(&group, &asked).await {
+    let requested: Vec<_> = requested.collect();
+    let outcomes = match context.groups.delete_offsets(&group, &requested).await {
         Ok(outcomes) => outcomes,
         Err(code) => return OffsetDeleteResponse::default().with_error_code(code.raw()),
     };
     let mut outcomes = outcomes.into_iter();
     let topics = request.topics.into_iter().map(|topic| {
         let known = view.topics.get(&names::topic(&topic.name));
-        let partitions = topic.partitions.into_iter().map(|asked| {
+        let partitions = topic.partitions.into_iter().map(|requested| {
             let outcome = outcomes.next().unwrap_or(Ok(()));
-            let id = PartitionId::new(asked.partition_index);
-            let there = known.is_some_and(|topic| topic.partitions.contains_key(&id));
+            let id = PartitionId::new(requested.partition_index);
+            let exists = known.is_some_and(|topic| topic.partitions.contains_key(&id));
             let code = match outcome {
-                Ok(()) if !there => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+                Ok(()) if !exists => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
                 Ok(()) => ErrorCode::NONE,
                 Err(code) => code,
             };

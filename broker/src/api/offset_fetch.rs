@@ -24,13 +24,13 @@ const ERRORS: i16 = 2;
 /// The first version with leader epochs.
 const EPOCHS: i16 = 5;
 /// The first version with batched groups.
-const MANY: i16 = 8;
+const BATCHED: i16 = 8;
 
-type Asked = Vec<(TopicName, Vec<i32>)>;
+type Requested = Vec<(TopicName, Vec<i32>)>;
 
 pub(super) fn guard(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Verdict<OffsetFetchResponse> {
-    if check.version >= MANY {
-        return guard_many(request, check);
+    if check.version >= BATCHED {
+        return guard_batched(request, check);
     }
     let whole = check.deny(Describe, Resource::group(&request.group_id));
     let denied = take_denied(request.topics.as_mut().unwrap_or(&mut Vec::new()), |topic| {
@@ -46,9 +46,9 @@ pub(super) fn guard(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> 
     });
     match whole {
         Some(denial) if check.version >= ERRORS => {
-            Verdict::Refuse(OffsetFetchResponse::default().with_error_code(denial.code))
+            Verdict::Deny(OffsetFetchResponse::default().with_error_code(denial.code))
         }
-        Some(_) => Verdict::Refuse(OffsetFetchResponse::default().with_topics(denied)),
+        Some(_) => Verdict::Deny(OffsetFetchResponse::default().with_topics(denied)),
         None => Verdict::amend(move |response: &mut OffsetFetchResponse, access| {
             response.topics.retain(|topic| access.allows(Describe, Resource::topic(&topic.name)));
             response.topics.extend(denied);
@@ -56,7 +56,7 @@ pub(super) fn guard(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> 
     }
 }
 
-fn guard_many(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Verdict<OffsetFetchResponse> {
+fn guard_batched(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Verdict<OffsetFetchResponse> {
     let denied_groups = take_denied(&mut request.groups, |group| {
         let code = check.deny(Describe, Resource::group(&group.group_id))?.code;
         Some(OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone()).with_error_code(code))
@@ -88,21 +88,22 @@ fn guard_many(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Verdic
 
 pub(super) async fn handle(context: &RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse {
     let version = context.version();
-    if version >= MANY {
+    if version >= BATCHED {
         let mut groups = Vec::with_capacity(request.groups.len());
-        for asked in request.groups {
-            let topics = asked.topics.map(|topics| {
+        for requested in request.groups {
+            let topics = requested.topics.map(|topics| {
                 let each = topics.into_iter();
                 each.map(|topic| (names::topic(&topic.name), topic.partition_indexes)).collect()
             });
-            let group = GroupId::new(asked.group_id.0.as_str());
-            let caller = asked.member_id.filter(|_| asked.member_epoch >= 0);
-            let caller = caller.map(|id| (MemberId::new(id.as_str()), Generation::new(asked.member_epoch)));
-            let answer = OffsetFetchResponseGroup::default().with_group_id(asked.group_id);
+            let group = GroupId::new(requested.group_id.0.as_str());
+            let caller = requested.member_id.filter(|_| requested.member_epoch >= 0);
+            let caller =
+                caller.map(|id| (MemberId::new(id.as_str()), Generation::new(requested.member_epoch)));
+            let entry = OffsetFetchResponseGroup::default().with_group_id(requested.group_id);
             let stable = must_be_stable(request.require_stable, topics.as_ref());
             groups.push(match context.transactions.fetch_offsets(&group, caller, stable).await {
-                Ok(offsets) => answer.with_topics(of_many(&offsets, topics)),
-                Err(code) => answer.with_error_code(code.raw()),
+                Ok(offsets) => entry.with_topics(batched_topics(&offsets, topics)),
+                Err(code) => entry.with_error_code(code.raw()),
             });
         }
         return OffsetFetchResponse::default().with_groups(groups);
@@ -113,57 +114,59 @@ pub(super) async fn handle(context: &RequestContext, request: OffsetFetchRequest
         each.map(|topic| (names::topic(&topic.name), topic.partition_indexes)).collect()
     });
     let stable = must_be_stable(request.require_stable, topics.as_ref());
-    of_one(context.transactions.fetch_offsets(&group, None, stable).await, topics, version)
+    single_group(context.transactions.fetch_offsets(&group, None, stable).await, topics, version)
 }
 
-fn must_be_stable(require_stable: bool, asked: Option<&Asked>) -> impl Fn(&Place) -> bool + use<> {
-    let named: Option<BTreeSet<Place>> = asked.filter(|_| require_stable).map(|topics| {
+fn must_be_stable(require_stable: bool, requested: Option<&Requested>) -> impl Fn(&Place) -> bool + use<> {
+    let named: Option<BTreeSet<Place>> = requested.filter(|_| require_stable).map(|topics| {
         topics
             .iter()
             .flat_map(|(topic, ids)| ids.iter().map(|id| (topic.clone(), PartitionId::new(*id))))
             .collect()
     });
-    move |place| require_stable && named.as_ref().is_none_or(|named| named.contains(place))
+    move |topic_partition| {
+        require_stable && named.as_ref().is_none_or(|named| named.contains(topic_partition))
+    }
 }
 
-fn of_one(
+fn single_group(
     found: Result<FetchedOffsets, ErrorCode>,
-    asked: Option<Asked>,
+    requested: Option<Requested>,
     version: i16,
 ) -> OffsetFetchResponse {
     let (offsets, code) = match found {
         Ok(offsets) => (offsets, ErrorCode::NONE),
         Err(code) => (FetchedOffsets::default(), code),
     };
-    let topics = asked.unwrap_or_else(|| offsets.all()).into_iter().map(|(name, partitions)| {
+    let topics = requested.unwrap_or_else(|| offsets.all()).into_iter().map(|(name, partitions)| {
         let partitions = partitions.into_iter().map(|id| {
             let found = offsets.get(&name, id);
-            let (offset, epoch, note) = told(found.unwrap_or_default());
+            let (offset, epoch, metadata) = wire_fields(found.unwrap_or_default());
             OffsetFetchResponsePartition::default()
                 .with_partition_index(id)
                 .with_committed_offset(offset)
                 .with_committed_leader_epoch(if version >= EPOCHS { epoch } else { -1 })
-                .with_metadata(Some(note))
+                .with_metadata(Some(metadata))
                 .with_error_code(found.err().unwrap_or(code).raw())
         });
         OffsetFetchResponseTopic::default()
             .with_name(names::wire_topic(&name))
             .with_partitions(partitions.collect())
     });
-    let answer = OffsetFetchResponse::default().with_topics(topics.collect());
-    if version >= ERRORS { answer.with_error_code(code.raw()) } else { answer }
+    let response = OffsetFetchResponse::default().with_topics(topics.collect());
+    if version >= ERRORS { response.with_error_code(code.raw()) } else { response }
 }
 
-fn of_many(offsets: &FetchedOffsets, asked: Option<Asked>) -> Vec<OffsetFetchResponseTopics> {
-    let topics = asked.unwrap_or_else(|| offsets.all()).into_iter().map(|(name, partitions)| {
+fn batched_topics(offsets: &FetchedOffsets, requested: Option<Requested>) -> Vec<OffsetFetchResponseTopics> {
+    let topics = requested.unwrap_or_else(|| offsets.all()).into_iter().map(|(name, partitions)| {
         let partitions = partitions.into_iter().map(|id| {
             let found = offsets.get(&name, id);
-            let (offset, epoch, note) = told(found.unwrap_or_default());
+            let (offset, epoch, metadata) = wire_fields(found.unwrap_or_default());
             OffsetFetchResponsePartitions::default()
                 .with_partition_index(id)
                 .with_committed_offset(offset)
                 .with_committed_leader_epoch(epoch)
-                .with_metadata(Some(note))
+                .with_metadata(Some(metadata))
                 .with_error_code(found.err().unwrap_or_default().raw())
         });
         OffsetFetchResponseTopics::default()
@@ -175,20 +178,18 @@ fn of_many(offsets: &FetchedOffsets, asked: Option<Asked>) -> Vec<OffsetFetchRes
 
 impl FetchedOffsets {
     fn get(&self, topic: &TopicName, partition: i32) -> Result<Option<&OffsetRecord>, ErrorCode> {
-        let place = (topic.clone(), PartitionId::new(partition));
-        if self.unstable.contains(&place) {
+        let topic_partition = (topic.clone(), PartitionId::new(partition));
+        if self.unstable.contains(&topic_partition) {
             return Err(ErrorCode::UNSTABLE_OFFSET_COMMIT);
         }
-        Ok(self.offsets.get(&place))
+        Ok(self.offsets.get(&topic_partition))
     }
 
-    fn all(&self) -> Asked {
+    fn all(&self) -> Requested {
         let mut topics: BTreeMap<TopicName, Vec<i32>> = BTreeMap::new();
-        for ((topic, partition), _) in self
-            .offsets
-            .iter()
-            .filter(|(place, record)| record.is_committed() || self.unstable.contains(place))
-        {
+        for ((topic, partition), _) in self.offsets.iter().filter(|(topic_partition, record)| {
+            record.is_committed() || self.unstable.contains(topic_partition)
+        }) {
             topics.entry(topic.clone()).or_default().push(partition.raw());
         }
         topics.into_iter().collect()
@@ -196,7 +197,7 @@ impl FetchedOffsets {
 }
 
 /// Offset, leader epoch and metadata; -1 if nothing was committed.
-fn told(committed: Option<&OffsetRecord>) -> (i64, i32, StrBytes) {
+fn wire_fields(committed: Option<&OffsetRecord>) -> (i64, i32, StrBytes) {
     match committed {
         Some(known) => (known.offset.raw(), known.leader_epoch.raw(), names::text(&known.metadata)),
         None => (-1, -1, StrBytes::default()),

@@ -24,7 +24,8 @@ pub(super) fn guard(
     let denied = take_denied(&mut request.topics, |topic| {
         let failed =
             EpochEndOffset::default().with_error_code(check.deny_topic(Describe, &topic.topic)?.code);
-        let partitions = topic.partitions.iter().map(|asked| failed.clone().with_partition(asked.partition));
+        let partitions =
+            topic.partitions.iter().map(|requested| failed.clone().with_partition(requested.partition));
         Some(
             OffsetForLeaderTopicResult::default()
                 .with_topic(topic.topic.clone())
@@ -40,14 +41,14 @@ pub(super) fn handle(
 ) -> OffsetForLeaderEpochResponse {
     let topics = request.topics.iter().map(|topic| {
         let name = names::topic(&topic.topic);
-        let partitions = topic.partitions.iter().map(|asked| {
-            let (code, end) = match end_of(context, &name, asked) {
+        let partitions = topic.partitions.iter().map(|requested| {
+            let (code, end) = match end_of(context, &name, requested) {
                 Ok(end) => (ErrorCode::NONE, end),
                 Err(code) => (code, None),
             };
             let (epoch, end) = end.map_or((-1, -1), |(epoch, end)| (epoch.raw(), end.raw()));
             EpochEndOffset::default()
-                .with_partition(asked.partition)
+                .with_partition(requested.partition)
                 .with_error_code(code.raw())
                 .with_leader_epoch(epoch)
                 .with_end_offset(end)
@@ -62,16 +63,16 @@ pub(super) fn handle(
 fn end_of(
     context: &Context,
     topic: &TopicName,
-    asked: &OffsetForLeaderPartition,
+    requested: &OffsetForLeaderPartition,
 ) -> Result<Option<(LeaderEpoch, Offset)>, ErrorCode> {
-    let partition = context.replica(Topic::Name(topic), PartitionId::new(asked.partition))?;
-    let current = partition.check_latest(LeaderEpoch::new(asked.current_leader_epoch))?;
-    let (epoch, log) = (LeaderEpoch::new(asked.leader_epoch), partition.log());
+    let partition = context.replica(Topic::Name(topic), PartitionId::new(requested.partition))?;
+    let current = partition.check_latest(LeaderEpoch::new(requested.current_leader_epoch))?;
+    let (epoch, log) = (LeaderEpoch::new(requested.leader_epoch), partition.log());
     if epoch == current {
         return Ok(Some((epoch, log.log_end())));
     }
     // An epoch whose records have all been deleted ends where the log starts. A consumer takes "unknown" for
     // a truncation, resets its position, and skips what it hasn't read.
-    let is_past = asked.leader_epoch >= 0 && epoch < current;
+    let is_past = requested.leader_epoch >= 0 && epoch < current;
     Ok(is_past.then(|| log.epoch_end(epoch).unwrap_or((epoch, log.log_start()))))
 }

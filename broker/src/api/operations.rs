@@ -16,6 +16,6 @@ const fn bits(resource_type: ResourceType) -> i32 {
 }
 
 /// The response's field: the operations, or the value for "not requested".
-pub(super) const fn if_asked(is_asked: bool, operations: i32) -> i32 {
-    if is_asked { operations } else { i32::MIN }
+pub(super) const fn if_requested(is_requested: bool, operations: i32) -> i32 {
+    if is_requested { operations } else { i32::MIN }
 }

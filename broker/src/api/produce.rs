@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::produce_transaction::{Transaction, explain};
 use super::replicas::Topic;
-use super::{Answer, Call, Outcome, RequestContext, Stopped, leader_change, leader_hints, names};
+use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_change, leader_hints, names};
 use crate::partition::{Acks, Partition, RETRY_BATCH, Ticket};
 
 /// The first version that names topics by their ids.
@@ -37,7 +37,7 @@ const INLINE_PARTITIONS: usize = 256;
 
 /// What all batches of a request have in common.
 #[derive(Clone, Copy)]
-struct Terms<'a> {
+struct AppendOptions<'a> {
     acks: Acks,
     now: Timestamp,
     transaction: Option<&'a Transaction>,
@@ -94,33 +94,33 @@ pub(super) fn guard(request: &mut ProduceRequest, check: &mut Check<'_>) -> Verd
     Verdict::append(denied, |response| &mut response.responses)
 }
 
-pub(super) fn begin(call: &Call<'_>) -> Result<Answer, Stopped> {
+pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let context = call.context;
     let (body, responder) = call.admit::<ProduceRequest>()?;
     let candidates = leader_change::candidates(context, &body);
     if !candidates.is_empty() && !call.is_final {
-        return Err(Stopped::MayLead(candidates));
+        return Err(EarlyExit::MayLead(candidates));
     }
     let acks = Acks::from_wire(body.acks);
     let transaction = Transaction::of(&body, context.version());
-    let refusal = match acks {
+    let request_error = match acks {
         None => Some(ErrorCode::INVALID_REQUIRED_ACKS),
         Some(_) => transaction.as_ref().err().copied(),
     };
     let acks = acks.unwrap_or(Acks::All);
     let transaction = transaction.unwrap_or_default();
-    let terms = Terms { acks, now: clock::now(), transaction: transaction.as_ref() };
+    let options = AppendOptions { acks, now: clock::now(), transaction: transaction.as_ref() };
     let mut topics = Vec::with_capacity(body.topic_data.len());
     let width = body.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
     blocking_if_wide(width, || {
         for mut topic in body.topic_data {
             let mut partitions = Vec::with_capacity(topic.partition_data.len());
             for data in &topic.partition_data {
-                let appended = match refusal {
+                let appended = match request_error {
                     Some(code) => {
                         Appended { index: data.index, result: Err(code), message: None, partition: None }
                     }
-                    None => append(context, &topic, data, terms),
+                    None => append(context, &topic, data, options),
                 };
                 if let Err(code) = appended.result {
                     context.log_error(code, fmt::from_fn(|f| appended.describe(f)));
@@ -136,23 +136,23 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Answer, Stopped> {
         // Without a response, only closing the connection can report an error, as in Kafka.
         let failed =
             topics.iter().flat_map(|(_, partitions)| partitions).find_map(|done| done.result.as_ref().err());
-        return Ok(Answer::Now(match failed {
+        return Ok(Progress::Complete(match failed {
             Some(code) => Outcome::Close(format!("an append with acks=0 failed: {code:?}")),
             None if responder.is_amended() => Outcome::Close("an append with acks=0 was denied".to_owned()),
-            None => Outcome::Silence,
+            None => Outcome::NoResponse,
         }));
     }
     let deadline =
         Instant::now() + Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)).min(MAX_WAIT);
     let context = context.clone();
-    Ok(Answer::later(async move {
+    Ok(Progress::pending(async move {
         let mut responses = Vec::with_capacity(topics.len());
         for (topic, partitions) in topics {
-            let mut answered = Vec::with_capacity(partitions.len());
+            let mut results = Vec::with_capacity(partitions.len());
             for appended in partitions {
-                answered.push(settle(&context, appended, deadline).await);
+                results.push(complete(&context, appended, deadline).await);
             }
-            let mut response = TopicProduceResponse::default().with_partition_responses(answered);
+            let mut response = TopicProduceResponse::default().with_partition_responses(results);
             (response.name, response.topic_id) = (topic.name, topic.topic_id);
             responses.push(response);
         }
@@ -178,7 +178,7 @@ fn append(
     context: &RequestContext,
     topic: &TopicProduceData,
     data: &PartitionProduceData,
-    Terms { acks, now, transaction }: Terms<'_>,
+    AppendOptions { acks, now, transaction }: AppendOptions<'_>,
 ) -> Appended {
     let early = &context.connection.early_batches;
     let id = PartitionId::new(data.index);
@@ -197,7 +197,7 @@ fn append(
         Ok(partition) => partition,
         Err(absent) => {
             if let Ok(batch) = BatchHeader::decode(data.records.as_deref().unwrap_or_default()) {
-                early.lock().refused(topic, data.index, &batch, clock::moment());
+                early.lock().record(topic, data.index, &batch, clock::moment());
             }
             return failed(absent.code, None);
         }
@@ -228,21 +228,21 @@ fn append(
     {
         return failed(ErrorCode::INVALID_RECORD, Some(error.to_string()));
     }
-    let refused = |code, why: &str| failed(code, Some(why.to_owned()));
+    let rejected = |code, why: &str| failed(code, Some(why.to_owned()));
     let (records, bytes) = (batch.header.record_count, batch.len());
     let result = match transaction {
         _ if !batch.header.is_transactional() => partition.append(batch, acks, now).map(Accepted::Plain),
         None => {
-            return refused(
+            return rejected(
                 ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
                 "the request has no transactional id",
             );
         }
         Some(_) if acks == Acks::None => {
-            return refused(ErrorCode::INVALID_REQUIRED_ACKS, "a transaction needs acknowledgements");
+            return rejected(ErrorCode::INVALID_REQUIRED_ACKS, "a transaction needs acknowledgements");
         }
         Some(_) if config.offsets_given() => {
-            return refused(ErrorCode::INVALID_RECORD, "a mirrored topic takes no transactions");
+            return rejected(ErrorCode::INVALID_RECORD, "a mirrored topic takes no transactions");
         }
         Some(transaction) => {
             let batch = transaction.batch(context, partition, batch, acks);
@@ -275,17 +275,21 @@ fn check_keys(batch: &batch::Batch) -> Result<(), KeyError> {
 fn endpoints(context: &RequestContext, topics: &[TopicProduceResponse]) -> Vec<NodeEndpoint> {
     let partitions = topics.iter().flat_map(|topic| &topic.partition_responses);
     let successors = partitions.map(|partition| BrokerId::new(partition.current_leader.leader_id.0));
-    leader_hints::endpoints(context, successors.filter(|id| *id != BrokerId::NONE), |told| {
+    leader_hints::endpoints(context, successors.filter(|id| *id != BrokerId::NONE), |endpoint| {
         NodeEndpoint::default()
-            .with_node_id(told.id)
-            .with_host(told.host)
-            .with_port(told.port)
-            .with_rack(told.rack)
+            .with_node_id(endpoint.id)
+            .with_host(endpoint.host)
+            .with_port(endpoint.port)
+            .with_rack(endpoint.rack)
     })
 }
 
 /// Awaits the flush or replication that a ticket needs.
-async fn settle(context: &RequestContext, appended: Appended, deadline: Instant) -> PartitionProduceResponse {
+async fn complete(
+    context: &RequestContext,
+    appended: Appended,
+    deadline: Instant,
+) -> PartitionProduceResponse {
     let mut response = PartitionProduceResponse::default()
         .with_index(appended.index)
         .with_base_offset(-1)
@@ -317,10 +321,10 @@ async fn settle(context: &RequestContext, appended: Appended, deadline: Instant)
     if context.version() >= LEADER_HINTS && code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
         let successor =
             appended.partition.and_then(|partition| leader_hints::successor(&partition, context.me));
-        let said = |(leader, epoch): (BrokerId, LeaderEpoch)| {
+        let hint = |(leader, epoch): (BrokerId, LeaderEpoch)| {
             LeaderIdAndEpoch::default().with_leader_id(names::broker(leader)).with_leader_epoch(epoch.raw())
         };
-        response.current_leader = successor.map(said).unwrap_or_default();
+        response.current_leader = successor.map(hint).unwrap_or_default();
     }
     response
 }

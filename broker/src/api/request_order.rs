@@ -9,7 +9,7 @@ use loggos_protocol::kafka::ApiKey;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::{Answer, Later};
+use super::{PendingOutcome, Progress};
 
 /// The chain of one connection's turns.
 #[derive(Default)]
@@ -46,31 +46,31 @@ impl RequestOrder {
 
     /// Polls a commit once, so that it takes its turn. Any other request gets a turn that later commits wait
     /// for.
-    pub(super) fn schedule(&self, key: ApiKey, answer: Answer) -> Answer {
-        match (key, answer) {
-            (ApiKey::Produce | ApiKey::Fetch, answer) | (_, answer @ Answer::Now(_)) => answer,
-            (ApiKey::OffsetCommit, Answer::Later(commit)) => self.start(commit),
-            (_, Answer::Later(request)) => {
+    pub(super) fn schedule(&self, key: ApiKey, progress: Progress) -> Progress {
+        match (key, progress) {
+            (ApiKey::Produce | ApiKey::Fetch, progress) | (_, progress @ Progress::Complete(_)) => progress,
+            (ApiKey::OffsetCommit, Progress::Pending(commit)) => self.start(commit),
+            (_, Progress::Pending(request)) => {
                 // The connection polls it only after all earlier requests, so it needn't wait for their
                 // turns.
                 let Turn { ended, .. } = self.take_turn();
-                Answer::later(request.inspect(|_| ended.send(()).unwrap_or_default()))
+                Progress::pending(request.inspect(|_| ended.send(()).unwrap_or_default()))
             }
         }
     }
 
     /// Most commits are accepted at the first poll. The others continue in a task that ends with their
     /// response's future.
-    fn start(&self, mut commit: Later) -> Answer {
+    fn start(&self, mut commit: PendingOutcome) -> Progress {
         if let Some(outcome) = commit.as_mut().now_or_never() {
-            return Answer::Now(outcome);
+            return Progress::Complete(outcome);
         }
         if self.newest.lock().as_ref().is_some_and(|ended| !ended.is_empty()) {
-            return Answer::Later(commit);
+            return Progress::Pending(commit);
         }
         let (task, outcome) = commit.remote_handle();
         tokio::spawn(task);
-        Answer::later(outcome)
+        Progress::pending(outcome)
     }
 }
 
@@ -82,23 +82,23 @@ mod tests {
     use crate::api::Outcome;
 
     /// A commit that never becomes durable, and whether it was accepted.
-    fn commit(order: &RequestOrder) -> (Answer, oneshot::Receiver<bool>) {
-        let (turn, (tell, accepted)) = (order.take_turn(), oneshot::channel());
-        let answer = Answer::later(async move {
-            let _ = tell.send(turn.run(|| ready(())).await.is_some());
+    fn commit(order: &RequestOrder) -> (Progress, oneshot::Receiver<bool>) {
+        let (turn, (sender, accepted)) = (order.take_turn(), oneshot::channel());
+        let progress = Progress::pending(async move {
+            let _ = sender.send(turn.run(|| ready(())).await.is_some());
             pending().await
         });
-        (order.schedule(ApiKey::OffsetCommit, answer), accepted)
+        (order.schedule(ApiKey::OffsetCommit, progress), accepted)
     }
 
     #[tokio::test]
     async fn commits_wait_for_other_requests_but_not_for_earlier_writes() {
         let order = RequestOrder::default();
-        let heartbeat = || order.schedule(ApiKey::Heartbeat, Answer::later(ready(Outcome::Silence)));
+        let heartbeat = || order.schedule(ApiKey::Heartbeat, Progress::pending(ready(Outcome::NoResponse)));
         let (mut first, mut second) = (commit(&order), commit(&order));
         assert_eq!((first.1.try_recv(), second.1.try_recv()), (Ok(true), Ok(true)));
 
-        let (Answer::Later(between), third) = (heartbeat(), commit(&order)) else { panic!("a future") };
+        let (Progress::Pending(between), third) = (heartbeat(), commit(&order)) else { panic!("a future") };
         tokio::task::yield_now().await;
         assert!(third.1.is_empty());
         between.await;

@@ -37,18 +37,18 @@ pub(super) async fn handle(context: &RequestContext, request: SyncGroupRequest) 
         ),
         assignments: assignments.collect(),
     };
-    let refused = |code: ErrorCode| SyncGroupResponse::default().with_error_code(code.raw());
+    let failure = |code: ErrorCode| SyncGroupResponse::default().with_error_code(code.raw());
     match context.groups.ask(&group, |waiting| Event::Sync(sync, waiting)).await {
         Ok(Reply::Synced(kind, protocol, assignment)) => {
-            let answer = SyncGroupResponse::default().with_assignment(assignment);
+            let response = SyncGroupResponse::default().with_assignment(assignment);
             if context.version() < PROTOCOLS {
-                return answer;
+                return response;
             }
-            answer
+            response
                 .with_protocol_type(Some(names::text(&kind)))
                 .with_protocol_name(Some(names::text(&protocol)))
         }
-        Ok(Reply::NotSynced(code)) | Err(code) => refused(code),
-        Ok(_) => refused(ErrorCode::UNKNOWN_SERVER_ERROR),
+        Ok(Reply::NotSynced(code)) | Err(code) => failure(code),
+        Ok(_) => failure(ErrorCode::UNKNOWN_SERVER_ERROR),
     }
 }

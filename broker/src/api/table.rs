@@ -3,7 +3,7 @@
 use loggos_protocol::kafka::KafkaRequest;
 
 use super::guard::{Check, Verdict};
-use super::{Answer, Call, Stopped};
+use super::{Call, EarlyExit, Progress};
 
 /// A request type with a row in the table.
 pub(super) trait Handled: KafkaRequest {
@@ -14,7 +14,7 @@ pub(super) trait Handled: KafkaRequest {
     fn guard(&mut self, check: &mut Check<'_>) -> Verdict<Self::Response>;
 
     /// Runs the first phase of the request.
-    fn begin(call: &Call<'_>) -> Result<Answer, Stopped>;
+    fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit>;
 
     fn set_throttle_time(_response: &mut Self::Response, _ms: i32) {}
 
@@ -33,7 +33,7 @@ pub(super) trait Handled: KafkaRequest {
 /// |---|---|
 /// | `sync` | `fn(&RequestContext, Request) -> Response` |
 /// | `async` | `async fn(&RequestContext, Request) -> Response` |
-/// | `begin` | `fn(&Call) -> Result<Answer, Stopped>`, which runs both phases itself |
+/// | `begin` | `fn(&Call) -> Result<Progress, EarlyExit>`, which runs both phases itself |
 ///
 /// The option `throttled` sets the response's `throttle_time_ms`. With `audited`, the request must implement
 /// `Audited`. The server handles the `login` keys itself.
@@ -49,11 +49,11 @@ macro_rules! api_keys {
             matches!(key as i16, $(messages::$login::KEY)|+ $(| messages::$request::KEY)+)
         }
 
-        fn dispatch(call: &Call<'_>) -> Result<Answer, Stopped> {
+        fn dispatch(call: &Call<'_>) -> Result<Progress, EarlyExit> {
             let key = call.context.header.key();
             match key as i16 {
                 $(messages::$request::KEY => <messages::$request as Handled>::begin(call),)+
-                _ => Err(Stopped::With(Outcome::Close(format!("{key:?} is not served")))),
+                _ => Err(EarlyExit::Complete(Outcome::Close(format!("{key:?} is not served")))),
             }
         }
 
@@ -64,7 +64,7 @@ macro_rules! api_keys {
 
             // Inlined, the locals of all keys would share one stack frame with Produce and Fetch.
             #[inline(never)]
-            fn begin(call: &Call<'_>) -> Result<Answer, Stopped> {
+            fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
                 table::api_keys!(@$kind $module::$handler, call)
             }
 
@@ -77,12 +77,12 @@ macro_rules! api_keys {
     (@sync $handler:path, $call:ident) => {{
         let (request, responder) = $call.admit::<Self>()?;
         let context = $call.handler_context(responder.transitions());
-        Ok(Answer::Now(responder.reply(&context, $handler(&context, request))))
+        Ok(Progress::Complete(responder.reply(&context, $handler(&context, request))))
     }};
     (@async $handler:path, $call:ident) => {{
         let (request, responder) = $call.admit::<Self>()?;
         let context = $call.handler_context(responder.transitions());
-        Ok(Answer::later(async move {
+        Ok(Progress::pending(async move {
             let response = $handler(&context, request).await;
             responder.reply(&context, response)
         }))

@@ -8,7 +8,7 @@ use loggos_protocol::kafka::fetch_response::Part;
 use loggos_protocol::kafka::{ApiKey, ErrorCode, RequestHeader};
 use loggos_protocol::quota::QuotaType;
 
-use super::{Answer, Outcome, RequestContext};
+use super::{Outcome, Progress, RequestContext};
 use crate::controller::AdminError;
 use crate::security::Throttle;
 
@@ -64,12 +64,12 @@ pub(super) fn timed<T>(throttle: &Throttle, work: impl FnOnce() -> T) -> T {
 }
 
 /// Charges a request's second phase too, without the time that it waits.
-pub(super) fn timed_answer(throttle: Throttle, answer: Answer) -> Answer {
-    match answer {
-        Answer::Later(mut later) if throttle.limit(QuotaType::Request).is_some() => {
-            Answer::later(poll_fn(move |task| timed(&throttle, || later.as_mut().poll(task))))
+pub(super) fn timed_progress(throttle: Throttle, progress: Progress) -> Progress {
+    match progress {
+        Progress::Pending(mut future) if throttle.limit(QuotaType::Request).is_some() => {
+            Progress::pending(poll_fn(move |task| timed(&throttle, || future.as_mut().poll(task))))
         }
-        answer => answer,
+        progress => progress,
     }
 }
 

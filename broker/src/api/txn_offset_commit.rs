@@ -21,7 +21,7 @@ const LOADING: i16 = 2;
 /// The first version that knows `TRANSACTION_ABORTABLE`.
 const ABORTABLE: i16 = 4;
 /// The first version that needs no AddOffsetsToTxn (KIP-890).
-const ADDS: i16 = 5;
+const ADDS_GROUP: i16 = 5;
 
 pub(super) fn guard(
     request: &mut TxnOffsetCommitRequest,
@@ -31,8 +31,10 @@ pub(super) fn guard(
     let denied = take_denied(&mut request.topics, |topic| {
         let code = whole.clone().or_else(|| check.deny_topic(Read, &topic.name))?.code;
         let failed = TxnOffsetCommitResponsePartition::default().with_error_code(code);
-        let partitions =
-            topic.partitions.iter().map(|asked| failed.clone().with_partition_index(asked.partition_index));
+        let partitions = topic
+            .partitions
+            .iter()
+            .map(|requested| failed.clone().with_partition_index(requested.partition_index));
         Some(
             TxnOffsetCommitResponseTopic::default()
                 .with_name(topic.name.clone())
@@ -40,7 +42,7 @@ pub(super) fn guard(
         )
     });
     if request.topics.is_empty() {
-        return Verdict::Refuse(TxnOffsetCommitResponse::default().with_topics(denied));
+        return Verdict::Deny(TxnOffsetCommitResponse::default().with_topics(denied));
     }
     Verdict::append(denied, |response| &mut response.topics)
 }
@@ -54,7 +56,7 @@ pub(super) async fn handle(
     let commit = TransactionalCommit {
         id: TransactionalId::new(request.transactional_id.as_str()),
         producer: Producer::new(request.producer_id.0, request.producer_epoch),
-        mode: if version >= ADDS { Enlist::Add } else { Enlist::Verify },
+        mode: if version >= ADDS_GROUP { Enlist::Add } else { Enlist::Verify },
         group: GroupId::new(request.group_id.as_str()),
         caller: Caller {
             member: MemberId::new(request.member_id.as_str()),
@@ -92,16 +94,16 @@ pub(super) async fn handle(
 /// Checks each offset as a plain commit does, in the order of the request.
 fn check_offsets(context: &Context, request: &TxnOffsetCommitRequest) -> Vec<Result<Checked, ErrorCode>> {
     let view = context.metadata.view();
-    let longest = context.table.configs().offset_metadata_max_bytes;
+    let metadata_max = context.table.configs().offset_metadata_max_bytes;
     let offsets = request.topics.iter().flat_map(|topic| {
         let found = view.topics.get(&names::topic(&topic.name)).map(AsRef::as_ref);
-        topic.partitions.iter().map(move |asked| {
+        topic.partitions.iter().map(move |requested| {
             let plain = OffsetCommitRequestPartition::default()
-                .with_partition_index(asked.partition_index)
-                .with_committed_offset(asked.committed_offset)
-                .with_committed_leader_epoch(asked.committed_leader_epoch)
-                .with_committed_metadata(asked.committed_metadata.clone());
-            checked(found, &plain, longest)
+                .with_partition_index(requested.partition_index)
+                .with_committed_offset(requested.committed_offset)
+                .with_committed_leader_epoch(requested.committed_leader_epoch)
+                .with_committed_metadata(requested.committed_metadata.clone());
+            checked(found, &plain, metadata_max)
         })
     });
     offsets.collect()

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_can_dial_is_refused_with_the_reason() {
+    fn an_undialable_address_is_rejected_with_the_reason() {
         for (text, why) in [
             ("PLAINTEXT://h:9092", "PLAINTEXT://"),
             ("h:0", "port 0"),
@@ -162,13 +162,13 @@ mod tests {
             ("[fe80::1%eth0]:9092", "IPv6"),
             ("[10.0.0.1]:9092", "brackets"),
         ] {
-            let said = dialable("--advertise", text).expect_err(text).to_string();
-            assert!(said.starts_with("--advertise: ") && said.contains(why), "{text}: {said}");
+            let message = dialable("--advertise", text).expect_err(text).to_string();
+            assert!(message.starts_with("--advertise: ") && message.contains(why), "{text}: {message}");
         }
     }
 
     #[test]
-    fn what_can_be_dialled_is_taken_as_it_is() {
+    fn a_dialable_address_is_accepted_unchanged() {
         for (text, host) in [
             ("broker1.example:9092", "broker1.example"),
             ("broker_1:9092", "broker_1"),

@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_refused_with_its_fix() {
+    fn an_invalid_config_is_rejected_with_its_fix() {
         for (key, value, fix) in [
             (LISTENERS, "IN://:1", PROTOCOLS),
             (LISTENERS, "SSL://:1,ssl://:2", "twice"),
@@ -266,8 +266,8 @@ mod tests {
             (PROTOCOLS, "PLAINTEXT:SASL_SSL", "--set listeners"),
             (INTER_BROKER[0], "IN", "no listener IN"),
         ] {
-            let said = parsed(&[(key, value)]).unwrap_err().to_string();
-            assert!(said.starts_with(&format!("--set {key}")) && said.contains(fix), "{said}");
+            let message = parsed(&[(key, value)]).unwrap_err().to_string();
+            assert!(message.starts_with(&format!("--set {key}")) && message.contains(fix), "{message}");
         }
     }
 }

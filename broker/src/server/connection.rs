@@ -18,7 +18,7 @@ use super::gate::{Client, Gate};
 use super::limits::Slot;
 use super::open_connections::OpenConnections;
 use super::pipeline::{self, End};
-use crate::api::{Connection, Context, Reached};
+use crate::api::{Connection, Context, LocalEndpoint};
 use crate::authentication::{Authenticator, Grant};
 use crate::rejection_log::{self, Kind, Reason};
 use crate::security::Principal;
@@ -48,11 +48,11 @@ impl Port {
         // Neither option is worth rejecting a connection for.
         let _ = tcp.set_nodelay(true);
         let _ = socket2::SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
-        let reached = Reached { address: tcp.local_addr().ok(), listener: self.index };
+        let local = LocalEndpoint { address: tcp.local_addr().ok(), listener: self.index };
         let Some((stream, certificate)) = Box::pin(self.open(tcp, address, &slot)).await else { return };
         let registered = self.open.register(stream);
         let stream = registered.stream.as_ref();
-        let (context, connection) = (&self.context, &Arc::new(Connection::new(address, reached)));
+        let (context, connection) = (&self.context, &Arc::new(Connection::new(address, local)));
         let client = Client {
             context,
             listener: &self.authenticator,
@@ -77,7 +77,7 @@ impl Port {
         match end {
             None => tracing::trace!(peer = %address, "connection closed"),
             Some(End::Quiet(reason)) => tracing::debug!(peer = %address, reason, "connection closed"),
-            Some(End::Refused(reason)) => gate.log(&reason),
+            Some(End::Rejected(reason)) => gate.log(&reason),
         }
     }
 
@@ -132,7 +132,7 @@ impl Port {
             let grant = grants.borrow_and_update().clone();
             let end = async {
                 match &grant {
-                    None => End::Refused(login_overdue(excess.clone()).await),
+                    None => End::Rejected(login_overdue(excess.clone()).await),
                     Some(grant) => {
                         let withdrawn = |grant| self.authenticator.withdrawn(grant, is_encrypted);
                         tokio::select! {
@@ -171,7 +171,7 @@ fn withdrawal(grant: &Grant, why: &str) -> End {
         Principal::Server => End::Quiet(why.to_owned()),
         principal => {
             let what = format!("{} is disconnected, as {why}", principal.to_string().escape_debug());
-            End::Refused(Reason::new(Kind::Revoked, what, "give it current credentials"))
+            End::Rejected(Reason::new(Kind::Revoked, what, "give it current credentials"))
         }
     }
 }

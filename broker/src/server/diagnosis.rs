@@ -84,15 +84,15 @@ pub(super) fn frame_before_login(error: &FrameError) -> Reason {
 /// failed authentication instead of reconnecting silently. Some read a failed ApiVersions as version 0 and
 /// some in the requested version, and the zeros suit both.
 pub(super) fn tls_required(header: &RequestHeader) -> Option<Bytes> {
-    let mut answer = BytesMut::new();
+    let mut response = BytesMut::new();
     let zeros = match (header.key(), header.version) {
         (ApiKey::ApiVersions, 1..=2) => 8,
         (ApiKey::ApiVersions, 3..) => 6,
         _ => 4,
     };
     let code = ErrorCode::SASL_AUTHENTICATION_FAILED.raw().to_be_bytes();
-    put_frame(&mut answer, &[&header.correlation_id.to_be_bytes()[..], &code, &[0; 8][..zeros]].concat());
-    matches!(header.key(), ApiKey::ApiVersions | ApiKey::SaslHandshake).then(|| answer.freeze())
+    put_frame(&mut response, &[&header.correlation_id.to_be_bytes()[..], &code, &[0; 8][..zeros]].concat());
+    matches!(header.key(), ApiKey::ApiVersions | ApiKey::SaslHandshake).then(|| response.freeze())
 }
 
 /// The error message for a failed login. It doesn't reveal whether the user exists.
@@ -124,13 +124,13 @@ mod tests {
 
     use super::*;
 
-    fn said(frame: &[u8]) -> Reason {
+    fn diagnose(frame: &[u8]) -> Reason {
         let error = decode_request(Bytes::copy_from_slice(frame)).expect_err("it isn't served");
         request(frame, &error)
     }
 
     #[test]
-    fn other_protocols_are_told_by_their_first_bytes() {
+    fn other_protocols_are_detected_by_their_first_bytes() {
         let kind = |first: &[u8]| foreign(first).map(|reason| reason.kind);
 
         assert_eq!(kind(b"GET / HTTP/1.1"), Some(Kind::Protocol));
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_request_is_named_with_what_is_served_instead() {
-        let old = said(&[0, 19, 0, 0, 0, 0, 0, 1, 0, 2, b'g', b'o']);
+        let old = diagnose(&[0, 19, 0, 0, 0, 0, 0, 1, 0, 2, b'g', b'o']);
         assert_eq!(old.kind, Kind::Version);
         assert!(old.text.contains("CreateTopics in version 0"), "{}", old.text);
         let unserved = |key| request(&[], &WireError::UnknownKey { key });
@@ -151,14 +151,14 @@ mod tests {
         assert!(unserved(76).text.contains("ShareGroupHeartbeat"));
         let mut zookeeper = vec![0; 45];
         zookeeper[27] = 16;
-        assert!(said(&zookeeper).text.contains("ZooKeeper"));
+        assert!(diagnose(&zookeeper).text.contains("ZooKeeper"));
     }
 
     #[test]
     fn a_client_is_named_as_far_as_its_bytes_go() {
         let frame = [0, 19, 0, 0, 0, 0, 0, 1, 0, 2, b'g', b'o'];
         assert_eq!(client_id(&frame), Some("go"));
-        assert!((0..12).all(|cut| client_id(&frame[..cut]).is_none()));
+        assert!((0..12).all(|len| client_id(&frame[..len]).is_none()));
         assert_eq!(client_id(&[0, 19, 0, 0, 0, 0, 0, 1, 0xff, 0xff]), None);
     }
 }

@@ -129,7 +129,7 @@ impl<'a> Gate<'a> {
     }
 
     /// Waits until this many bytes of the client may be buffered.
-    pub async fn make_room(&mut self, bytes: usize) {
+    pub async fn reserve(&mut self, bytes: usize) {
         if let (false, None, Some(slot)) = (self.is_accepted || bytes <= SMALL_FRAME, &self.turn, &self.slot)
         {
             self.turn = Some(Box::pin(slot.turn()).await);
@@ -171,25 +171,24 @@ impl<'a> Gate<'a> {
     }
 
     async fn handshake(&mut self, request: &Request) -> Result<Verdict, WireError> {
-        let asked = request.decode::<SaslHandshakeRequest>()?.mechanism;
+        let mechanism_name = request.decode::<SaslHandshakeRequest>()?.mechanism;
         let mut offered = self.offered();
         if self.may_try_token() && !offered.contains(&Mechanism::Plain) {
             offered.push(Mechanism::Plain);
         }
         let names = offered.iter().map(|mechanism| StrBytes::from_static_str(mechanism.name())).collect();
         let response = SaslHandshakeResponse::default().with_mechanisms(names);
-        let answer =
-            |code: ErrorCode| encode_response(&request.header, &response.with_error_code(code.raw()));
+        let reply = |code: ErrorCode| encode_response(&request.header, &response.with_error_code(code.raw()));
         if offered.is_empty() {
             self.log_mismatch(Kind::Sasl, "it wants to log in by SASL");
-            return Ok(Verdict::Close(Some(answer(ErrorCode::ILLEGAL_SASL_STATE)?)));
+            return Ok(Verdict::Close(Some(reply(ErrorCode::ILLEGAL_SASL_STATE)?)));
         }
         if let Some(last) = self.logged_in_at {
             tokio::time::sleep_until((last + RELOGIN_PAUSE).into()).await;
         }
-        Ok(match self.login.handshake(&asked, request.header.version, &offered) {
-            Ok(()) => Verdict::Reply(answer(ErrorCode::NONE)?),
-            Err(failure) => self.fail(&failure, Some(answer(failure.code)?)).await,
+        Ok(match self.login.handshake(&mechanism_name, request.header.version, &offered) {
+            Ok(()) => Verdict::Reply(reply(ErrorCode::NONE)?),
+            Err(failure) => self.fail(&failure, Some(reply(failure.code)?)).await,
         })
     }
 
@@ -197,16 +196,17 @@ impl<'a> Gate<'a> {
         let message = request.decode::<SaslAuthenticateRequest>()?.auth_bytes;
         let response = SaslAuthenticateResponse::default().with_error_message(None);
         match self.exchange(&message).await {
-            Ok((answer, expires)) => {
+            Ok((reply, expires)) => {
                 let left = expires.filter(|_| request.header.version >= 1).map(|end| end - Instant::now());
                 let left_ms = left.map_or(0, |left| left.as_millis().clamp(1, i32::MAX as u128) as i64);
-                let response = response.with_auth_bytes(answer.into()).with_session_lifetime_ms(left_ms);
+                let response = response.with_auth_bytes(reply.into()).with_session_lifetime_ms(left_ms);
                 Ok(Verdict::Reply(encode_response(&request.header, &response)?))
             }
             Err(failure) => {
-                let told = diagnosis::failed_login(failure.code, self.login.mechanism());
-                let response =
-                    response.with_error_code(failure.code.raw()).with_error_message(Some(told.into()));
+                let error_message = diagnosis::failed_login(failure.code, self.login.mechanism());
+                let response = response
+                    .with_error_code(failure.code.raw())
+                    .with_error_message(Some(error_message.into()));
                 Ok(self.fail(&failure, Some(encode_response(&request.header, &response)?)).await)
             }
         }
@@ -215,9 +215,9 @@ impl<'a> Gate<'a> {
     /// Handles a SASL message without a header, as they follow SaslHandshake version 0.
     pub async fn raw_message(&mut self, message: &[u8]) -> Verdict {
         match self.exchange(message).await {
-            Ok((answer, _)) => {
+            Ok((reply, _)) => {
                 let mut frame = BytesMut::new();
-                put_frame(&mut frame, &answer);
+                put_frame(&mut frame, &reply);
                 Verdict::Reply(frame.freeze())
             }
             Err(failure) => self.fail(&failure, None).await,
@@ -247,9 +247,9 @@ impl<'a> Gate<'a> {
                     Event::Checked(self.check_password(&user, password).await)
                 }
                 Action::CheckToken(token) => Event::Checked(listener.check_token(token.expose()).await),
-                Action::Challenge(answer) => return Ok((answer, None)),
-                Action::Succeed(answer, grant) => {
-                    return self.logged_in(grant).map(|expires| (answer, expires));
+                Action::Challenge(reply) => return Ok((reply, None)),
+                Action::Succeed(reply, grant) => {
+                    return self.logged_in(grant).map(|expires| (reply, expires));
                 }
                 Action::Fail(failure) => return Err(failure),
             };
@@ -281,10 +281,10 @@ impl<'a> Gate<'a> {
         ))
     }
 
-    async fn fail(&self, failure: &Failure, answer: Option<Bytes>) -> Verdict {
+    async fn fail(&self, failure: &Failure, reply: Option<Bytes>) -> Verdict {
         let mechanism = self.login.mechanism().map_or("none", Mechanism::name);
         self.client.listener.refuse(self.client.address, self.client_id.as_deref(), mechanism, failure).await;
-        Verdict::Close(answer)
+        Verdict::Close(reply)
     }
 
     /// Passwords and tokens cross a network unencrypted only where the listener is configured so.

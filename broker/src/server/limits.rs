@@ -112,10 +112,11 @@ impl Limits {
             .and_then(|()| below(*of_listener, allowed.of_listener, "the listener's max.connections"))
             .and_then(|()| below(known.open, allowed.of_address, "max.connections.per.ip"))
             .and_then(|()| allowed.address_rate.map_or(Ok(Duration::ZERO), |rate| known.pace(rate, now)));
-        let has_room = counts.on_probation < PROBATION.total && known.on_probation < PROBATION.per_address;
+        let has_capacity =
+            counts.on_probation < PROBATION.total && known.on_probation < PROBATION.per_address;
         let (counters, delay, excess) = match verdict {
             Ok(delay) => ([of_listener, &mut known.open], delay, None),
-            Err(reason) if has_room => {
+            Err(reason) if has_capacity => {
                 ([&mut counts.on_probation, &mut known.on_probation], Duration::ZERO, Some(reason))
             }
             Err(reason) => return Err(reason),
@@ -132,12 +133,12 @@ impl Limits {
     }
 }
 
-fn below(open: usize, most: usize, config: &str) -> Result<(), Reason> {
-    if open < most {
+fn below(open: usize, limit: usize, config: &str) -> Result<(), Reason> {
+    if open < limit {
         return Ok(());
     }
     let remedy = format_args!("let clients keep theirs, or raise {config}");
-    Err(Reason::new(Kind::Limit, format_args!("{most} connections are open"), remedy))
+    Err(Reason::new(Kind::Limit, format_args!("{limit} connections are open"), remedy))
 }
 
 impl Counts {
@@ -212,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_limit_applies_and_a_closed_connection_makes_room() {
+    fn each_limit_applies_and_a_closed_connection_frees_its_slot() {
         let (limits, now) = (Limits::new(), Instant::now());
         let allowed =
             Allowance { total: 3, descriptors: 9, of_listener: 2, of_address: 1, address_rate: None };

@@ -34,7 +34,7 @@ const BACKLOG: i32 = 16 << 10;
 /// Pause after an accept that failed, as when there are no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How often accept failures are logged.
-const COMPLAIN: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long open connections may take to send their last responses.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -143,14 +143,14 @@ struct Acceptor {
 impl Acceptor {
     async fn run(mut self, socket: TcpListener) {
         let (port, open) = (Arc::clone(&self.port), CONNECTIONS.handle());
-        let mut complained: Option<Instant> = None;
+        let mut last_logged: Option<Instant> = None;
         loop {
             tokio::select! {
                 accepted = socket.accept() => match accepted {
                     Ok((tcp, peer)) => open.increment(u8::from(self.admit(tcp, peer).await)),
                     Err(error) => {
-                        if complained.is_none_or(|at| at.elapsed() >= COMPLAIN) {
-                            complained = Some(Instant::now());
+                        if last_logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+                            last_logged = Some(Instant::now());
                             let open = self.connections.len();
                             tracing::warn!(%error, open, "connections can't be accepted; is `ulimit -n` too low?");
                         }

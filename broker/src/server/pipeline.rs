@@ -21,26 +21,26 @@ use super::gate::{Gate, Verdict};
 use super::receive::Received;
 use super::send::send;
 use super::{diagnosis, request_metrics};
-use crate::api::{self, Answer, Connection, Context, Outcome};
+use crate::api::{self, Connection, Context, Outcome, Progress};
 use crate::log::LogSlice;
 use crate::rejection_log::{Kind, Reason};
 
 /// The most in-flight requests per connection.
-const UNDER_WAY: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 /// The most KiB of in-flight requests per connection. A larger request runs alone.
-const UNDER_WAY_KIB: u32 = 8 << 10;
+const IN_FLIGHT_KIB_MAX: u32 = 8 << 10;
 /// Small responses that are ready together share a send, up to about this size.
 const JOINED_BYTES: usize = 16 << 10;
 /// How long a rejected client has to close first. kafka-python drops a response that arrives together with
 /// the close.
 const LINGER: Duration = Duration::from_millis(500);
 
-struct Begun {
-    answer: Answer,
+struct InFlight {
+    progress: Progress,
     /// Its share of the connection's memory, held until the response is sent.
     held: Option<OwnedSemaphorePermit>,
     /// Its API key, size and arrival time; `None` if it couldn't be decoded.
-    asked: Option<(ApiKey, usize, Instant)>,
+    stats: Option<(ApiKey, usize, Instant)>,
 }
 
 /// Why the broker closes a connection.
@@ -48,7 +48,7 @@ pub(super) enum End {
     /// An ordinary end, logged at debug level.
     Quiet(String),
     /// The client was rejected, which is logged.
-    Refused(Reason),
+    Rejected(Reason),
 }
 
 impl From<io::Error> for End {
@@ -64,14 +64,19 @@ pub(super) async fn run(
     context: &Arc<Context>,
     connection: &Arc<Connection>,
 ) -> Result<(), End> {
-    let (begun, answers) = mpsc::channel::<Begun>(UNDER_WAY);
-    let reader =
-        Reader { gate, context, connection, begun, room: Arc::new(Semaphore::new(UNDER_WAY_KIB as usize)) };
-    let mut writing = std::pin::pin!(write(stream, answers));
+    let (in_flight, queue) = mpsc::channel::<InFlight>(IN_FLIGHT_MAX);
+    let reader = Reader {
+        gate,
+        context,
+        connection,
+        in_flight,
+        memory: Arc::new(Semaphore::new(IN_FLIGHT_KIB_MAX as usize)),
+    };
+    let mut writing = std::pin::pin!(write(stream, queue));
     // After the last request, the remaining responses are still sent. After a failed send, no more requests
     // are read.
     tokio::select! {
-        // `next_begun` relies on this order.
+        // `next_in_flight` relies on this order.
         biased;
         reason = reader.read(stream) => {
             connection.hang_up();
@@ -88,8 +93,8 @@ struct Reader<'a, 'client> {
     gate: &'a mut Gate<'client>,
     context: &'a Arc<Context>,
     connection: &'a Arc<Connection>,
-    begun: mpsc::Sender<Begun>,
-    room: Arc<Semaphore>,
+    in_flight: mpsc::Sender<InFlight>,
+    memory: Arc<Semaphore>,
 }
 
 impl Reader<'_, '_> {
@@ -103,7 +108,7 @@ impl Reader<'_, '_> {
         loop {
             if is_new && received.bytes().len() >= PREFIX_LEN {
                 if let Some(reason) = diagnosis::foreign(received.bytes()) {
-                    return Err(End::Refused(reason));
+                    return Err(End::Rejected(reason));
                 }
                 is_new = false;
             }
@@ -111,26 +116,26 @@ impl Reader<'_, '_> {
             let decoder = FrameDecoder::new(before_login.unwrap_or(limit));
             let explain =
                 if before_login.is_some() { diagnosis::frame_before_login } else { diagnosis::frame };
-            let no_frame = |error| End::Refused(explain(&error));
+            let no_frame = |error| End::Rejected(explain(&error));
             if let Some(frame) = received.frame(decoder).map_err(no_frame)? {
                 let connection = self.connection;
-                let goes_on = tokio::select! {
+                let stays_open = tokio::select! {
                     biased;
-                    goes_on = self.take(frame) => goes_on?,
+                    stays_open = self.take(frame) => stays_open?,
                     never = report_hang_up(stream, connection) => match never {},
                 };
-                if goes_on {
+                if stays_open {
                     continue;
                 }
                 return Ok(());
             }
             let missing = decoder.missing(received.bytes()).map_err(no_frame)?;
-            self.gate.make_room(received.bytes().len() + missing).await;
+            self.gate.reserve(received.bytes().len() + missing).await;
             match tokio::time::timeout(idle, received.fill(stream, missing)).await {
                 Ok(Ok(true)) => {}
                 Ok(Ok(false)) => return Ok(()),
                 Ok(Err(error)) => return Err(error.into()),
-                Err(_) if self.begun.capacity() == UNDER_WAY => {
+                Err(_) if self.in_flight.capacity() == IN_FLIGHT_MAX => {
                     return Err(End::Quiet("idle for too long".to_owned()));
                 }
                 Err(_) => {}
@@ -149,39 +154,39 @@ impl Reader<'_, '_> {
         }
         let request = match decode_request(frame.clone()).and_then(served) {
             Ok(request) => request,
-            Err(error) => return self.refuse(&frame, &error).await,
+            Err(error) => return self.reject(&frame, &error).await,
         };
         if !self.gate.is_open_for(request.header.key()) {
             match Box::pin(self.gate.inspect(&request)).await {
                 Ok(Verdict::Pass) => {}
                 Ok(verdict) => return Ok(self.follow(verdict).await),
-                Err(error) => return self.refuse(&frame, &error).await,
+                Err(error) => return self.reject(&frame, &error).await,
             }
         }
         // A client that sends faster than the disk writes waits here, which bounds its memory.
-        let kib = u32::try_from(frame.len() >> 10).unwrap_or(u32::MAX).min(UNDER_WAY_KIB);
-        let Ok(held) = Arc::clone(&self.room).acquire_many_owned(kib).await else { return Ok(false) };
+        let kib = u32::try_from(frame.len() >> 10).unwrap_or(u32::MAX).min(IN_FLIGHT_KIB_MAX);
+        let Ok(held) = Arc::clone(&self.memory).acquire_many_owned(kib).await else { return Ok(false) };
         let bytes = PREFIX_LEN + frame.len();
         drop(frame);
-        Ok(begin(self.context, self.connection, &self.begun, (request, bytes, held)).await)
+        Ok(begin(self.context, self.connection, &self.in_flight, (request, bytes, held)).await)
     }
 
     /// Responds to a request that can't be decoded, if the protocol has a response for it.
-    async fn refuse(&self, frame: &Bytes, error: &WireError) -> Result<bool, End> {
+    async fn reject(&self, frame: &Bytes, error: &WireError) -> Result<bool, End> {
         let reason = diagnosis::request(frame, error);
-        let Some(answer) = refuse(frame, error) else { return Err(End::Refused(reason)) };
+        let Some(response) = refuse(frame, error) else { return Err(End::Rejected(reason)) };
         // Newer clients learn from this error which ApiVersions version to use, so it is routine.
         if !frame.starts_with(&(ApiKey::ApiVersions as i16).to_be_bytes()) {
             self.gate.log(&reason);
         }
-        Ok(self.follow(Verdict::Reply(answer)).await)
+        Ok(self.follow(Verdict::Reply(response)).await)
     }
 
     async fn follow(&self, verdict: Verdict) -> bool {
-        let goes_on = !matches!(verdict, Verdict::Close(_));
-        let (Verdict::Reply(bytes) | Verdict::Close(Some(bytes))) = verdict else { return goes_on };
-        let answer = Answer::Now(Outcome::Reply(vec![Part::Bytes(bytes)]));
-        self.begun.send(Begun { answer, held: None, asked: None }).await.is_ok() && goes_on
+        let stays_open = !matches!(verdict, Verdict::Close(_));
+        let (Verdict::Reply(bytes) | Verdict::Close(Some(bytes))) = verdict else { return stays_open };
+        let progress = Progress::Complete(Outcome::Reply(vec![Part::Bytes(bytes)]));
+        self.in_flight.send(InFlight { progress, held: None, stats: None }).await.is_ok() && stays_open
     }
 }
 
@@ -204,42 +209,42 @@ fn served(request: Request) -> Result<Request, WireError> {
 async fn begin(
     context: &Arc<Context>,
     connection: &Arc<Connection>,
-    begun: &mpsc::Sender<Begun>,
+    in_flight: &mpsc::Sender<InFlight>,
     (request, bytes, held): (Request, usize, OwnedSemaphorePermit),
 ) -> bool {
     // The queue slot comes first, so that no request begins whose response can't be sent.
-    let Ok(place) = begun.reserve().await else { return false };
+    let Ok(slot) = in_flight.reserve().await else { return false };
     if request.header.key() == ApiKey::Produce {
         context.backpressure.wait().await;
     }
-    let asked = Some((request.header.key(), bytes, Instant::now()));
-    place.send(Begun { answer: api::begin(context, connection, request).await, held: Some(held), asked });
+    let stats = Some((request.header.key(), bytes, Instant::now()));
+    slot.send(InFlight { progress: api::begin(context, connection, request).await, held: Some(held), stats });
     true
 }
 
-async fn write(stream: &Stream, mut answers: mpsc::Receiver<Begun>) -> Result<(), End> {
+async fn write(stream: &Stream, mut queue: mpsc::Receiver<InFlight>) -> Result<(), End> {
     let mut output = Output { stream, parts: Vec::new(), bytes: 0 };
-    while let Some(Begun { answer, held, asked }) = output.wait_for(next_begun(&mut answers)).await? {
-        let outcome = match answer {
-            Answer::Now(outcome) => outcome,
-            Answer::Later(later) => output.wait_for(later).await?,
+    while let Some(InFlight { progress, held, stats }) = output.wait_for(next_in_flight(&mut queue)).await? {
+        let outcome = match progress {
+            Progress::Complete(outcome) => outcome,
+            Progress::Pending(pending) => output.wait_for(pending).await?,
         };
         let sent = match outcome {
             Outcome::Reply(parts) => output.push(parts).await?,
-            Outcome::Silence => 0,
+            Outcome::NoResponse => 0,
             Outcome::Close(reason) => {
                 output.flush().await?;
-                let name = asked.map_or_else(|| "a request".to_owned(), |(key, ..)| format!("{key:?}"));
+                let name = stats.map_or_else(|| "a request".to_owned(), |(key, ..)| format!("{key:?}"));
                 let remedy = "closing is the only answer that there is";
-                return Err(End::Refused(Reason::new(
+                return Err(End::Rejected(Reason::new(
                     Kind::Request,
                     format_args!("{name} failed, {reason}"),
                     remedy,
                 )));
             }
         };
-        if let Some((key, bytes, at)) = asked {
-            request_metrics::answered(key, (bytes, sent), at.elapsed());
+        if let Some((key, bytes, at)) = stats {
+            request_metrics::record(key, (bytes, sent), at.elapsed());
         }
         drop(held);
     }
@@ -248,8 +253,8 @@ async fn write(stream: &Stream, mut answers: mpsc::Receiver<Begun>) -> Result<()
 
 /// Receives without a waker: the only sender is in the same task, and is polled first. A task that wakes
 /// itself is queued again, which also wakes a second thread.
-fn next_begun(answers: &mut mpsc::Receiver<Begun>) -> impl Future<Output = Option<Begun>> {
-    std::future::poll_fn(|_| match answers.try_recv() {
+fn next_in_flight(queue: &mut mpsc::Receiver<InFlight>) -> impl Future<Output = Option<InFlight>> {
+    std::future::poll_fn(|_| match queue.try_recv() {
         Err(mpsc::error::TryRecvError::Empty) => Poll::Pending,
         received => Poll::Ready(received.ok()),
     })

@@ -63,10 +63,10 @@ impl Received {
         if missing > LARGE_BYTES && self.large.is_none() {
             let bytes = std::mem::take(&mut self.bytes);
             let mut begun = &bytes[PREFIX_LEN..];
-            self.large.insert(PooledFrame::new(begun.len() + missing)?).fill(|room| begun.read(room))?;
+            self.large.insert(PooledFrame::new(begun.len() + missing)?).fill(|spare| begun.read(spare))?;
         }
         if let Some(large) = &mut self.large {
-            return large.fill(|room| try_read(stream, room));
+            return large.fill(|spare| try_read(stream, spare));
         }
         if !self.bytes.is_empty() {
             self.bytes.reserve(missing + (self.bytes.len() + missing).min(LARGE_BYTES));
@@ -103,7 +103,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     #[tokio::test]
-    async fn frames_of_any_size_arrive_whole_however_they_are_cut() {
+    async fn frames_of_any_size_arrive_whole_however_they_are_split() {
         let sizes = [0, 1, FIRST_READ_BYTES - 14, 250_000, 7, 140_000, LARGE_BYTES, LARGE_BYTES + 1, 9];
         let (frames, mut wire) = (sizes.map(incompressible), BytesMut::new());
         frames.iter().for_each(|frame| put_frame(&mut wire, frame));

@@ -28,11 +28,11 @@ struct KeyMetrics {
     seconds: Histogram,
 }
 
-static NUMBERS: [OnceLock<KeyMetrics>; KEYS_MAX] = [const { OnceLock::new() }; KEYS_MAX];
+static METRICS: [OnceLock<KeyMetrics>; KEYS_MAX] = [const { OnceLock::new() }; KEYS_MAX];
 
-fn numbers(key: ApiKey) -> Option<&'static KeyMetrics> {
-    let place = NUMBERS.get(usize::try_from(key as i16).ok()?)?;
-    Some(place.get_or_init(|| {
+fn key_metrics(key: ApiKey) -> Option<&'static KeyMetrics> {
+    let slot = METRICS.get(usize::try_from(key as i16).ok()?)?;
+    Some(slot.get_or_init(|| {
         let name = api::of(key).map_or("other", |api| api.name);
         KeyMetrics {
             requests: REQUESTS_TOTAL.with([("api", name)]),
@@ -44,12 +44,12 @@ fn numbers(key: ApiKey) -> Option<&'static KeyMetrics> {
 }
 
 /// Records a completed request. A fetch's latency is left out, because it is mostly the wait for records.
-pub(super) fn answered(key: ApiKey, (bytes_in, bytes_out): (usize, usize), took: Duration) {
-    let Some(numbers) = numbers(key) else { return };
-    numbers.requests.increment(1);
-    numbers.bytes_in.increment(bytes_in as u64);
-    numbers.bytes_out.increment(bytes_out as u64);
+pub(super) fn record(key: ApiKey, (bytes_in, bytes_out): (usize, usize), took: Duration) {
+    let Some(key_metrics) = key_metrics(key) else { return };
+    key_metrics.requests.increment(1);
+    key_metrics.bytes_in.increment(bytes_in as u64);
+    key_metrics.bytes_out.increment(bytes_out as u64);
     if key != ApiKey::Fetch {
-        numbers.seconds.record(took.as_secs_f64());
+        key_metrics.seconds.record(took.as_secs_f64());
     }
 }

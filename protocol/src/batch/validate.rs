@@ -173,8 +173,8 @@ mod tests {
             assert_eq!(taken.payload, batch.payload, "the records stay as they are");
             taken.check_crc().expect("sealed anew");
             let late = limits.with_timestamps(Timestamp::new(0), Timestamp::new(49));
-            let refused = validate(batch.to_bytes(), &late);
-            assert_eq!(refused, Err(InvalidBatch::Timestamp.into()), "{codec}: it counts for the limits");
+            let rejected = validate(batch.to_bytes(), &late);
+            assert_eq!(rejected, Err(InvalidBatch::Timestamp.into()), "{codec}: it counts for the limits");
         }
     }
 
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_unpacked_is_refused_only_where_it_must_be_looked_at() {
+    fn what_can_not_be_unpacked_is_rejected_only_where_it_must_be_looked_at() {
         let mut batch = without_greatest(Compression::Gzip, &[7]);
         batch.payload = bytes::Bytes::from_static(b"not gzip");
         batch.seal();

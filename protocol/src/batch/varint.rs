@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_number_is_refused() {
+    fn an_endless_number_is_rejected() {
         assert_eq!(take(&mut &[0xff; 20][..]), None);
         let mut wide = Vec::new();
         put(&mut wide, 1 << 40);

@@ -134,8 +134,8 @@ pub const APIS: &[Api] = &[
 
 /// Looks a key up by its number.
 pub fn find(key: i16) -> Option<&'static Api> {
-    let place = APIS.binary_search_by_key(&key, |api| api.key as i16).ok()?;
-    Some(&APIS[place])
+    let index = APIS.binary_search_by_key(&key, |api| api.key as i16).ok()?;
+    Some(&APIS[index])
 }
 
 /// Looks a key up; `None` for the keys that Loggos doesn't know.

@@ -17,7 +17,7 @@ use crate::frame::PREFIX_LEN;
 pub use kafka_protocol::protocol::Request as KafkaRequest;
 
 /// The initial capacity, so that small messages take one allocation.
-const RESPONSE_GUESS: usize = 256;
+const INITIAL_CAPACITY: usize = 256;
 
 /// A request's header, checked against the table of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,8 +70,8 @@ impl Request {
 /// all others close the connection.
 pub fn decode_request(frame: Bytes) -> Result<Request, WireError> {
     const WHAT: &str = "a request header";
-    let cut = || WireError::Malformed { what: WHAT, reason: "shorter than eight bytes".to_owned() };
-    let fixed = frame.first_chunk::<8>().ok_or_else(cut)?;
+    let truncated = || WireError::Malformed { what: WHAT, reason: "shorter than eight bytes".to_owned() };
+    let fixed = frame.first_chunk::<8>().ok_or_else(truncated)?;
     let key = i16::from_be_bytes([fixed[0], fixed[1]]);
     let version = i16::from_be_bytes([fixed[2], fixed[3]]);
     let correlation_id = i32::from_be_bytes([fixed[4], fixed[5], fixed[6], fixed[7]]);
@@ -101,7 +101,7 @@ where
 
 /// Starts a frame with a placeholder for the length, and the response header.
 pub(super) fn begin_response(header: &RequestHeader) -> BytesMut {
-    let mut out = BytesMut::with_capacity(RESPONSE_GUESS);
+    let mut out = BytesMut::with_capacity(INITIAL_CAPACITY);
     out.put_i32(0);
     out.put_i32(header.correlation_id);
     if header.api.response_header_version(header.version) >= 1 {
@@ -135,7 +135,7 @@ pub fn encode_request<T: KafkaRequest>(
         .with_request_api_version(version)
         .with_correlation_id(correlation_id);
     header.client_id = client_id.map(|id| StrBytes::from_string(id.to_owned()));
-    let mut out = BytesMut::with_capacity(RESPONSE_GUESS);
+    let mut out = BytesMut::with_capacity(INITIAL_CAPACITY);
     out.put_i32(0);
     encode_into(&mut out, "a request header", api.request_header_version(version), &header)?;
     encode_into(&mut out, api.name, version, body)?;
@@ -153,8 +153,8 @@ pub fn correlation_id(frame: &[u8]) -> Option<i32> {
 /// `Malformed`, `TooManyElements`, and `UnsupportedVersion` as [`encode_request`].
 pub fn decode_response<T: KafkaRequest>(frame: Bytes, version: i16) -> Result<(i32, T::Response), WireError> {
     const WHAT: &str = "a response header";
-    let cut = || WireError::Malformed { what: WHAT, reason: "shorter than four bytes".to_owned() };
-    let correlation_id = correlation_id(&frame).ok_or_else(cut)?;
+    let truncated = || WireError::Malformed { what: WHAT, reason: "shorter than four bytes".to_owned() };
+    let correlation_id = correlation_id(&frame).ok_or_else(truncated)?;
     let api = known::<T>(version, correlation_id)?;
     let mut guarded = GuardedBytes::new(frame, false, REQUEST_FIELDS);
     messages::ResponseHeader::decode(&mut guarded, api.response_header_version(version))
@@ -162,12 +162,12 @@ pub fn decode_response<T: KafkaRequest>(frame: Bytes, version: i16) -> Result<(i
     let body = guarded.into_rest();
     // A broker that doesn't know our version of ApiVersions responds in version 0 (KIP-511), as does a
     // listener that requires TLS.
-    let refused = api.key == ApiKey::ApiVersions
+    let is_rejected = api.key == ApiKey::ApiVersions
         && matches!(
             error_code_in_front(&body),
             Some(ErrorCode::UNSUPPORTED_VERSION | ErrorCode::SASL_AUTHENTICATION_FAILED)
         );
-    let version = if refused { 0 } else { version };
+    let version = if is_rejected { 0 } else { version };
     let response = decode_guarded(api.name, &body, version, api.is_flexible(version), RESPONSE_FIELDS)?;
     Ok((correlation_id, response))
 }

@@ -285,8 +285,8 @@ mod tests {
 
     #[test]
     fn codes_are_dense_and_named_once() {
-        for (place, code) in ErrorCode::ALL.iter().enumerate() {
-            assert_eq!(code.raw(), place as i16 - 1);
+        for (index, code) in ErrorCode::ALL.iter().enumerate() {
+            assert_eq!(code.raw(), index as i16 - 1);
             assert_eq!(Some(code.to_string().as_str()), code.name());
         }
         assert_eq!(ErrorCode::new(999).to_string(), "error code 999");

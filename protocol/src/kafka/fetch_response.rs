@@ -140,15 +140,15 @@ impl<R: Records> Parts<R> {
 ///
 /// # Panics
 /// If the response is 2 GiB or longer; a fetch is bounded far below that.
-pub fn encode_fetch<R: Records>(header: &RequestHeader, answer: FetchAnswer<R>) -> Vec<Part<R>> {
-    encode_fetch_with_transactions(header, answer, Vec::new())
+pub fn encode_fetch<R: Records>(header: &RequestHeader, response: FetchAnswer<R>) -> Vec<Part<R>> {
+    encode_fetch_with_transactions(header, response, Vec::new())
 }
 
 /// As [`encode_fetch`], with the `transactions` of the partitions in their order. Partitions beyond the list
 /// have none.
 pub fn encode_fetch_with_transactions<R: Records>(
     header: &RequestHeader,
-    answer: FetchAnswer<R>,
+    response: FetchAnswer<R>,
     transactions: Vec<Transactions>,
 ) -> Vec<Part<R>> {
     let mut transactions = transactions.into_iter();
@@ -157,11 +157,11 @@ pub fn encode_fetch_with_transactions<R: Records>(
     let mut out = Parts { done: Vec::new(), buffer: begin_response(header), len: 0, flexible };
     out.buffer.put_i32(0);
     if version >= 7 {
-        out.buffer.put_i16(answer.error.raw());
-        out.buffer.put_i32(answer.session_id);
+        out.buffer.put_i16(response.error.raw());
+        out.buffer.put_i32(response.session_id);
     }
-    out.count(answer.topics.len());
-    for topic in answer.topics {
+    out.count(response.topics.len());
+    for topic in response.topics {
         if version >= TOPIC_IDS {
             out.buffer.put_slice(&topic.id.to_bytes());
         } else {
@@ -180,8 +180,8 @@ pub fn encode_fetch_with_transactions<R: Records>(
         }
         out.no_tags();
     }
-    if version >= ENDPOINTS && !answer.endpoints.is_empty() {
-        put_endpoints(&mut out, &answer.endpoints);
+    if version >= ENDPOINTS && !response.endpoints.is_empty() {
+        put_endpoints(&mut out, &response.endpoints);
     } else {
         out.no_tags();
     }
@@ -283,7 +283,7 @@ mod tests {
     use crate::kafka::messages::{self, FetchResponse};
     use crate::kafka::{ApiKey, StrBytes, api, encode_response};
 
-    fn answer(version: i16) -> (FetchAnswer<Bytes>, FetchResponse) {
+    fn response(version: i16) -> (FetchAnswer<Bytes>, FetchResponse) {
         let topic = TopicId::from_bytes([9; 16]);
         let partition = |number: i32, records: &'static [u8]| FetchedPartition {
             partition: PartitionId::new(number),
@@ -349,7 +349,7 @@ mod tests {
         let api = api::find(ApiKey::Fetch as i16).expect("known");
         for version in api.versions.min..=api.versions.max {
             let header = RequestHeader { api, version, correlation_id: 42, client_id: None };
-            let (ours, theirs) = answer(version);
+            let (ours, theirs) = response(version);
             let expected = encode_response(&header, &theirs).expect("can be said");
             let mut found = Vec::new();
             for part in encode_fetch(&header, ours) {

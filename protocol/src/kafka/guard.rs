@@ -43,15 +43,15 @@ pub(super) struct GuardedBytes {
     /// How many more fields may be read.
     fields_left: usize,
     /// The last number, if it was capped.
-    doubted: Option<Doubt>,
+    capped: Option<Capped>,
     altered: bool,
     excessive: bool,
     varint: Varint,
 }
 
 #[derive(Clone, Copy)]
-struct Doubt {
-    told: usize,
+struct Capped {
+    announced: usize,
     served: usize,
     /// Whether the elements, if it's an array's length, may not run out of bytes.
     fatal: bool,
@@ -71,7 +71,7 @@ impl GuardedBytes {
             rest: bytes,
             flexible,
             fields_left: fields,
-            doubted: None,
+            capped: None,
             altered: false,
             excessive: false,
             varint: Varint::default(),
@@ -85,7 +85,7 @@ impl GuardedBytes {
 
     /// Call this once the decoder is done, whether it succeeded or not.
     pub(super) fn verdict(mut self) -> Verdict {
-        self.settle_doubt();
+        self.resolve_capped();
         // Compact lengths can't be mistaken for integers: what was altered there was an array's length.
         if self.excessive || (self.altered && self.flexible) {
             Verdict::Excessive
@@ -97,16 +97,16 @@ impl GuardedBytes {
     }
 
     /// Something other than bytes was read after a capped number, so it wasn't a length of bytes.
-    fn settle_doubt(&mut self) {
-        if let Some(doubt) = self.doubted.take() {
+    fn resolve_capped(&mut self) {
+        if let Some(capped) = self.capped.take() {
             self.altered = true;
-            self.excessive |= doubt.fatal;
+            self.excessive |= capped.fatal;
         }
     }
 
     /// Counts a field. Fails after too many fields or a false length, which ends the decoder's loops.
     fn count(&mut self) -> Result<(), TryGetError> {
-        self.settle_doubt();
+        self.resolve_capped();
         if self.fields_left == 0 {
             self.excessive = true;
         }
@@ -119,13 +119,13 @@ impl GuardedBytes {
     }
 
     /// The number to return for `announced`, which may be a length.
-    fn doubt(&mut self, told: usize) -> usize {
+    fn cap(&mut self, announced: usize) -> usize {
         let left = self.rest.len();
-        if told <= HARMLESS.max(left.min(ELEMENTS_LIMIT)) {
-            return told;
+        if announced <= HARMLESS.max(left.min(ELEMENTS_LIMIT)) {
+            return announced;
         }
         let served = (left + 1).clamp(HARMLESS, ELEMENTS_LIMIT);
-        self.doubted = Some(Doubt { told, served, fatal: served <= left });
+        self.capped = Some(Capped { announced, served, fatal: served <= left });
         served
     }
 
@@ -142,10 +142,10 @@ impl GuardedBytes {
 
     fn begin_varint(&mut self) -> Result<(), TryGetError> {
         self.count()?;
-        let (told, length) = peek_varint(&self.rest)?;
+        let (announced, length) = peek_varint(&self.rest)?;
         self.rest.advance(length);
         // Compact lengths count from 1, so that 0 can say null.
-        let served = if told == 0 { 0 } else { self.doubt(told as usize - 1) as u32 + 1 };
+        let served = if announced == 0 { 0 } else { self.cap(announced as usize - 1) as u32 + 1 };
         let bits = 32 - (served | 1).leading_zeros();
         self.varint = Varint { value: served, left: bits.div_ceil(7) as u8 };
         Ok(())
@@ -153,11 +153,11 @@ impl GuardedBytes {
 
     /// The true length for a read of `size` bytes, if that was capped.
     fn true_size(&mut self, size: usize) -> usize {
-        match self.doubted.take() {
-            Some(doubt) if doubt.served == size => doubt.told,
+        match self.capped.take() {
+            Some(capped) if capped.served == size => capped.announced,
             other => {
-                self.doubted = other;
-                self.settle_doubt();
+                self.capped = other;
+                self.resolve_capped();
                 size
             }
         }
@@ -235,10 +235,10 @@ impl Buf for GuardedBytes {
 
     fn try_get_i32(&mut self) -> Result<i32, TryGetError> {
         self.count()?;
-        let told = self.rest.try_get_i32()?;
-        match usize::try_from(told) {
-            Ok(length) if !self.flexible => Ok(self.doubt(length) as i32),
-            _ => Ok(told),
+        let announced = self.rest.try_get_i32()?;
+        match usize::try_from(announced) {
+            Ok(length) if !self.flexible => Ok(self.cap(length) as i32),
+            _ => Ok(announced),
         }
     }
 }
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn an_array_of_two_thousand_million_topics_is_refused_without_the_memory() {
+    fn an_array_of_two_billion_topics_is_rejected_without_allocating() {
         let mut old = i32::MAX.to_be_bytes().to_vec();
         old.extend([0; 64]);
         assert!(!metadata(&old, 1).0);
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn the_truth_about_a_long_array_is_served() {
+    fn a_valid_long_array_is_decoded() {
         let mut flexible = vec![0xd1, 0x0f];
         flexible.extend([2, b't', 0].repeat(2000));
         flexible.extend([1, 0, 0, 0]);
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_integer_of_an_old_version_asks_for_a_second_pass() {
+    fn a_plain_integer_of_an_old_version_needs_a_second_pass() {
         // No topics; a timeout of 60,000 ms, more than the bytes left; validate_only.
         let old = [0, 0, 0, 0, 0, 0, 0xea, 0x60, 0];
         let mut guarded = GuardedBytes::new(Bytes::copy_from_slice(&old), false, REQUEST_FIELDS);
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_fields_are_too_many() {
+    fn the_number_of_fields_is_bounded() {
         let mut guarded = GuardedBytes::new(Bytes::from_static(&[0; 64]), false, 3);
         assert!(
             guarded.try_get_i16().is_ok() && guarded.try_get_i64().is_ok() && guarded.try_get_i8().is_ok()

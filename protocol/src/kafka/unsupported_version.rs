@@ -21,16 +21,16 @@ const ENTRIES_LIMIT: i32 = 100_000;
 pub fn refuse(frame: &Bytes, error: &WireError) -> Option<Bytes> {
     let WireError::UnsupportedVersion { key, version, correlation_id } = *error else { return None };
     if key == ApiKey::ApiVersions as i16 {
-        return Some(refuse_api_versions(correlation_id));
+        return Some(reject_api_versions(correlation_id));
     }
     if key == ApiKey::Produce as i16 && (0..3).contains(&version) {
-        return refuse_produce(frame, version, correlation_id);
+        return reject_produce(frame, version, correlation_id);
     }
     None
 }
 
 /// Version 0: the code, and the one key whose range the client needs now.
-fn refuse_api_versions(correlation_id: i32) -> Bytes {
+fn reject_api_versions(correlation_id: i32) -> Bytes {
     let known = api::of(ApiKey::ApiVersions).expect("ApiVersions is in the table");
     let mut out = BytesMut::with_capacity(24);
     out.put_i32(0);
@@ -44,7 +44,7 @@ fn refuse_api_versions(correlation_id: i32) -> Bytes {
 }
 
 /// Versions 0 to 2, which the message structs no longer have: each partition of the request with the code.
-fn refuse_produce(frame: &Bytes, version: i16, correlation_id: i32) -> Option<Bytes> {
+fn reject_produce(frame: &Bytes, version: i16, correlation_id: i32) -> Option<Bytes> {
     let mut request = frame.clone();
     request.try_advance(8)?;
     request.take_text()?;
@@ -113,31 +113,31 @@ mod tests {
     use crate::kafka::messages::ApiVersionsRequest;
 
     #[test]
-    fn an_unknown_version_of_api_versions_is_answered_in_version_0() {
+    fn an_unknown_version_of_api_versions_gets_a_response_in_version_0() {
         let frame = Bytes::from_static(&[0, 18, 0, 99, 0, 0, 0, 7, 0, 0]);
         let error = decode_request(frame.clone()).expect_err("there is no version 99");
-        let mut answer = refuse(&frame, &error).expect("ApiVersions is always answered");
-        answer.advance(4);
+        let mut reply = refuse(&frame, &error).expect("ApiVersions always gets a response");
+        reply.advance(4);
         let (correlation_id, response) =
-            decode_response::<ApiVersionsRequest>(answer, 4).expect("a client in version 4 understands");
+            decode_response::<ApiVersionsRequest>(reply, 4).expect("a client in version 4 understands");
         assert_eq!((correlation_id, response.error_code), (7, 35));
         assert_eq!(response.api_keys[0].max_version, 4);
     }
 
     #[test]
-    fn an_old_produce_is_told_partition_by_partition() {
+    fn an_old_produce_gets_an_error_per_partition() {
         let mut frame = vec![0, 0, 0, 2, 0, 0, 0, 9, 0, 1, b'c', 0, 1, 0, 0, 0, 100];
         frame.extend([0, 0, 0, 1, 0, 1, b't', 0, 0, 0, 1, 0, 0, 0, 5, 0, 0, 0, 3, 1, 2, 3]);
         let frame = Bytes::from(frame);
         let error = decode_request(frame.clone()).expect_err("version 2 is not served");
-        let answer = refuse(&frame, &error).expect("told");
+        let reply = refuse(&frame, &error).expect("a response");
         let mut expected =
             vec![0, 0, 0, 41, 0, 0, 0, 9, 0, 0, 0, 1, 0, 1, b't', 0, 0, 0, 1, 0, 0, 0, 5, 0, 35];
         expected.extend([0xff; 16]);
         expected.extend([0; 4]);
-        assert_eq!(answer.to_vec(), expected);
-        for cut in 8..frame.len() {
-            assert_eq!(refuse(&frame.slice(..cut), &error), None);
+        assert_eq!(reply.to_vec(), expected);
+        for len in 8..frame.len() {
+            assert_eq!(refuse(&frame.slice(..len), &error), None);
         }
     }
 

@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_without_bytes_behind_it_is_refused_before_anything_is_allocated() {
+    fn a_count_without_bytes_behind_it_is_rejected_before_anything_is_allocated() {
         let mut reader = Reader::new(Bytes::from_static(&[0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0]));
         assert!(matches!(reader.strings(), Err(JuteError::Truncated { .. })));
         let mut reader = Reader::new(Bytes::from_static(&[0xff, 0xff, 0xff, 0xfe]));

@@ -10,6 +10,18 @@ use kafka_protocol::protocol::buf::ByteBuf;
 use kafka_protocol::protocol::{StrBytes, VersionRange};
 use uuid::Uuid;
 
+/// An optional part of a field's declaration.
+macro_rules! or_default {
+    () => {
+        Default::default()
+    };
+    ($value:expr) => {
+        $value
+    };
+}
+
+pub(super) use or_default;
+
 /// The version in which a message is read or written.
 #[derive(Clone, Copy)]
 pub(super) struct Format {

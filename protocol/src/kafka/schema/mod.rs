@@ -43,8 +43,7 @@ macro_rules! message {
             use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
             use kafka_protocol::protocol::{Decodable, Encodable, Message, VersionRange};
 
-            use $crate::kafka::schema::field::{Field, Format, StructWriter};
-            use $crate::kafka::schema::or_default;
+            use $crate::kafka::schema::field::{Field, Format, StructWriter, or_default};
 
             impl $name {
                 $(
@@ -129,15 +128,6 @@ macro_rules! message {
     )+};
 }
 
-macro_rules! or_default {
-    () => {
-        Default::default()
-    };
-    ($value:expr) => {
-        $value
-    };
-}
-
 /// Pairs each request with its key and its response.
 macro_rules! requests {
     ($($key:ident: $request:ty => $response:ty;)+) => {$(
@@ -160,7 +150,7 @@ macro_rules! requests {
     )+};
 }
 
-use {message, or_default};
+use message;
 
 requests! {
     WriteTxnMarkers: write_txn_markers_request::WriteTxnMarkersRequest

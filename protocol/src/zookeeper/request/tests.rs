@@ -94,18 +94,18 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn requests_survive_their_bytes_and_every_cut_keeps_the_header(
+    fn requests_round_trip_and_a_truncated_one_keeps_its_header(
         request in request(),
         xid: i32,
-        cut in 8usize..200,
+        len in 8usize..200,
     ) {
         let mut out = BytesMut::new();
         request.encode(xid, &mut out);
         let whole = out.freeze();
         let header = RequestHeader { xid, op: request.op() };
         prop_assert_eq!(Request::decode(whole.clone()), Ok((header, Ok(request))));
-        if cut < whole.len() {
-            let (found, body) = Request::decode(whole.slice(..cut)).expect("the header is whole");
+        if len < whole.len() {
+            let (found, body) = Request::decode(whole.slice(..len)).expect("the header is whole");
             prop_assert_eq!(found, header);
             prop_assert!(body.is_err());
         }
@@ -142,7 +142,7 @@ fn a_connect_request_without_the_read_only_byte_is_44_bytes() {
 }
 
 #[test]
-fn a_read_in_a_multi_of_writes_is_refused() {
+fn a_read_in_a_multi_of_writes_is_rejected() {
     let mixed = Request::Multi(vec![Request::GetData { path: "/a".to_owned(), watch: false }]);
     let mut out = BytesMut::new();
     mixed.encode(1, &mut out);
