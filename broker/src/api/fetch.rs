@@ -1,4 +1,4 @@
-//! Fetch: collects slices of segment files until there are enough bytes or the wait has ended. Walk 2 of
+//! Fetch: updates the client's session, applies its quota and builds the response. Walk 2 of
 //! docs/ARCHITECTURE.md.
 
 use std::collections::BTreeMap;
@@ -19,6 +19,7 @@ use loggos_protocol::quota::QuotaType;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::fetch_read::{FetchResult, Limits, collect, keep_whole_batches, look_up, verify_slices};
 use super::fetch_session::{CachedPartition, FetchPartition, FetchSessions, PartitionKey, Session};
 use super::guard::{Check, Verdict};
 use super::{
@@ -26,10 +27,9 @@ use super::{
     throttling,
 };
 use crate::log::LogSlice;
-use crate::partition::{self, Asker, Partition};
+use crate::partition::Asker;
 use crate::rejection_log::{self, Kind, Reason};
-use crate::security::Principal;
-use crate::security::{Access, Throttle};
+use crate::security::{Principal, Throttle};
 
 /// The first version that names topics by their ids.
 const TOPIC_IDS: i16 = 13;
@@ -51,31 +51,18 @@ const OPEN_FILES_SHARE: usize = 4;
 /// written all.
 const FOLLOWER_SLICES_MAX: usize = 1000;
 
-/// The result of a fetch for one partition.
-struct FetchResult {
-    partition: PartitionId,
-    error: ErrorCode,
-    high_watermark: Offset,
-    log_start: Offset,
-    transactions: Transactions,
-    diverging: Option<(LeaderEpoch, Offset)>,
-    leader: Option<(BrokerId, LeaderEpoch)>,
-    preferred: Option<BrokerId>,
-    records: Option<LogSlice>,
-}
-
 /// Only reports denials. A session outlives the request that names its topics, so each read is authorized
 /// separately.
-pub(super) fn guard(request: &FetchRequest, verify_slices: &mut Check<'_>) -> Verdict<FetchResponse> {
+pub(super) fn guard(request: &FetchRequest, check: &mut Check<'_>) -> Verdict<FetchResponse> {
     if request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0 {
-        verify_slices.deny(ClusterAction, Resource::CLUSTER);
+        check.deny(ClusterAction, Resource::CLUSTER);
         return Verdict::Pass;
     }
     for topic in &request.topics {
-        if verify_slices.version < TOPIC_IDS {
-            verify_slices.deny_topic(Read, &topic.topic);
-        } else if let Some(name) = verify_slices.topic_name(topic.topic_id) {
-            verify_slices.deny_topic(Read, name.as_str());
+        if check.version < TOPIC_IDS {
+            check.deny_topic(Read, &topic.topic);
+        } else if let Some(name) = check.topic_name(topic.topic_id) {
+            check.deny_topic(Read, name.as_str());
         }
     }
     Verdict::Pass
@@ -173,27 +160,6 @@ async fn handle(context: &RequestContext, body: FetchRequest, arrived: Instant) 
     reply(header, FetchAnswer { error, session_id, topics, endpoints }, transactions)
 }
 
-/// What decides the content of a response.
-struct Limits {
-    /// The most partitions with records.
-    max_slices: usize,
-    max_bytes: usize,
-    min_bytes: usize,
-    asker: Asker,
-    read_committed: bool,
-    /// The consumer's rack, for fetching from the nearest replica (KIP-392).
-    rack: Option<String>,
-    /// Whether a new high watermark ends a follower's wait, because consumers that fetch from it wait for
-    /// that.
-    sends_high_watermark: bool,
-    /// Whether the response has every partition, or only those that changed.
-    is_full: bool,
-    avoids_empty_pairs: bool,
-    /// Whether the client is throttled, and so gets no records.
-    is_over_quota: bool,
-    access: Access,
-}
-
 async fn session_for(
     sessions: &FetchSessions,
     header: &RequestHeader,
@@ -256,12 +222,6 @@ fn update(context: &Context, header: &RequestHeader, body: &FetchRequest, sessio
     }
 }
 
-/// Binds a session's partition to the current local replica, if there is one.
-fn look_up(context: &Context, session: &mut Session, requested: FetchPartition) {
-    let partition = context.replica(requested.topic(), requested.partition).ok();
-    session.set(requested, partition);
-}
-
 /// A replica's fetch reads past the high watermark and advances it, so only a broker may send one. The
 /// exception is a live broker of an older release, which can't authenticate.
 fn check_replica(context: &RequestContext, body: &FetchRequest) -> Result<(), ErrorCode> {
@@ -297,266 +257,6 @@ fn origin_of(header: &RequestHeader, body: &FetchRequest, has_rack: bool) -> Ask
         _ if has_rack => Asker::NearConsumer,
         _ => Asker::Consumer,
     }
-}
-
-/// The records that a response has so far.
-#[derive(Default)]
-struct Size {
-    bytes: usize,
-    slices: usize,
-}
-
-/// Reads the due partitions until there is enough data, or until `deadline`.
-async fn collect(
-    context: &Context,
-    session: &mut Session,
-    limits: &Limits,
-    deadline: Instant,
-) -> BTreeMap<PartitionKey, FetchResult> {
-    let mut results: BTreeMap<PartitionKey, FetchResult> = BTreeMap::new();
-    let mut size = Size::default();
-    loop {
-        let must_respond = read_due(context, session, limits, &mut results, &mut size);
-        if must_respond
-            || size.bytes >= limits.min_bytes
-            || size.slices >= limits.max_slices
-            || Instant::now() >= deadline
-        {
-            break;
-        }
-        let watch = Arc::clone(&session.watch);
-        if tokio::time::timeout_at(deadline, watch.moved()).await.is_err() {
-            break;
-        }
-        session.take_moved();
-    }
-    if !limits.is_full {
-        // An incremental response omits unchanged partitions.
-        results.retain(|key, result| {
-            let last_sent = session.partitions.get(key).and_then(|cached| cached.last_sent);
-            let has_news =
-                result.records.is_some() || result.diverging.is_some() || result.preferred.is_some();
-            has_news || !result.error.is_none() || last_sent != Some(offsets(result))
-        });
-    }
-    for (key, result) in &results {
-        if let Some(cached) = session.partitions.get_mut(key) {
-            cached.last_sent = Some(offsets(result));
-        }
-    }
-    results
-}
-
-/// The offsets that can change without new records. The last stable offset moves only with one of them.
-const fn offsets(result: &FetchResult) -> (Offset, Offset) {
-    (result.high_watermark, result.log_start)
-}
-
-/// Reads the due partitions once. Returns whether the response must be sent at once, as for an error.
-fn read_due(
-    context: &Context,
-    session: &mut Session,
-    limits: &Limits,
-    results: &mut BTreeMap<PartitionKey, FetchResult>,
-    Size { bytes, slices }: &mut Size,
-) -> bool {
-    session.take_moved();
-    let mut must_respond = false;
-    let is_follower = matches!(limits.asker, Asker::Follower(..));
-    let mut due = session.take_due();
-    while let Some(key) =
-        (*slices < limits.max_slices).then(|| session.next_deferred()).flatten().or_else(|| due.next())
-    {
-        let Some(mut cached) = session.partitions.get(&key) else { continue };
-        let is_closed = cached.partition.as_deref().is_some_and(Partition::is_closed);
-        if is_closed {
-            look_up(context, session, cached.requested.clone());
-            cached = &session.partitions[&key];
-        }
-        if let Some(FetchResult { records: Some(slice), high_watermark, .. }) = results.get(&key) {
-            let end = cached.partition.as_deref().map(Partition::high_watermark);
-            if !is_closed && end == Some(*high_watermark) {
-                session.due.insert(key);
-                continue;
-            }
-            // The response is still too small and this partition has grown, so a longer slice replaces this
-            // one.
-            *bytes -= slice.len();
-            *slices -= 1;
-        }
-        let has_slot = *slices < limits.max_slices;
-        let left = if has_slot { limits.max_bytes.saturating_sub(*bytes) } else { 0 };
-        let throttled = match (limits.asker, &cached.partition) {
-            (Asker::Follower(follower, _), Some(partition)) => {
-                partition.is_throttled_for(context.me, follower)
-            }
-            _ => false,
-        };
-        // A consumer's response has at least one batch, however large. A follower gets one of each partition,
-        // so that busy partitions can't keep the others out of sync.
-        let at_least_one = *bytes == 0 && !limits.is_over_quota || is_follower && left > 0;
-        let budget = if throttled && !context.table.may_give() { (0, false) } else { (left, at_least_one) };
-        let mut result = read(context, cached, budget, limits);
-        if throttled {
-            context.table.gave(result.records.as_ref().map_or(0, LogSlice::len));
-        }
-        if let (Some(rack), Some(partition)) = (&limits.rack, &cached.partition)
-            && result.error.is_none()
-            && let Some(replica) = context.preferred_replica(partition, cached.requested.offset, rack)
-        {
-            (result.preferred, result.records) = (Some(replica), None);
-        }
-        must_respond |= !result.error.is_none() || result.diverging.is_some() || result.preferred.is_some();
-        // Waiting would not make this slice any longer.
-        must_respond |= result.records.as_ref().is_some_and(LogSlice::has_more);
-        must_respond |= limits.sends_high_watermark && cached.last_sent != Some(offsets(&result));
-        let len = result.records.as_ref().map_or(0, LogSlice::len);
-        if *bytes == 0 && len > 0 {
-            session.served_first(key.clone());
-        }
-        *bytes += len;
-        *slices += usize::from(result.records.is_some());
-        if !has_slot {
-            session.defer(&key);
-        } else if len > 0 || budget.0 == 0 {
-            // The partition may have more records.
-            session.due.insert(key.clone());
-        }
-        if !result.error.is_none() {
-            session.due.insert(key.clone());
-        }
-        results.insert(key, result);
-    }
-    must_respond
-}
-
-fn read(
-    context: &Context,
-    CachedPartition { partition, requested, .. }: &CachedPartition,
-    (left, at_least_one): (usize, bool),
-    limits: &Limits,
-) -> FetchResult {
-    let none = Offset::new(-1);
-    let mut result = FetchResult {
-        partition: requested.partition,
-        error: ErrorCode::NONE,
-        high_watermark: none,
-        log_start: none,
-        transactions: Transactions { last_stable_offset: none, aborted: None },
-        diverging: None,
-        leader: None,
-        preferred: None,
-        records: None,
-    };
-    if !may_read(context, requested, partition.as_deref(), limits) {
-        result.error = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
-        return result;
-    }
-    let Some(partition) = partition else {
-        let absent = context.absent(requested.topic(), requested.partition);
-        (result.error, result.leader) = (absent.code, absent.leader);
-        return result;
-    };
-    let read_request = partition::Wanted {
-        offset: requested.offset,
-        last_epoch: requested.last_fetched_epoch,
-        log_start: requested.log_start,
-        max_bytes: requested.max_bytes.min(left),
-        at_least_one,
-        asker: limits.asker,
-        read_committed: limits.read_committed,
-    };
-    match partition.read(read_request, requested.current_leader_epoch) {
-        Ok(read) => {
-            result.high_watermark = read.high_watermark;
-            result.log_start = read.log_start;
-            result.diverging = read.diverging;
-            result.records = read.slice;
-            result
-                .records
-                .iter_mut()
-                .filter(|_| limits.avoids_empty_pairs)
-                .for_each(LogSlice::avoid_empty_pairs);
-            let aborted = read.aborted.iter().map(|aborted| (aborted.producer_id, aborted.first_offset));
-            result.transactions.aborted = limits.read_committed.then(|| aborted.collect());
-            result.transactions.last_stable_offset = read.last_stable_offset;
-        }
-        Err(code) => {
-            result.error = code;
-            if code == ErrorCode::OFFSET_OUT_OF_RANGE {
-                result.log_start = partition.log().log_start();
-                result.transactions.last_stable_offset = partition.last_stable_offset();
-                result.high_watermark = partition.high_watermark();
-            } else if code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
-                result.leader = leader_hints::successor(partition, context.me);
-            } else if code == ErrorCode::FENCED_LEADER_EPOCH {
-                // This broker leads, in an epoch that the client doesn't know yet.
-                result.leader = Some(partition.leader());
-            }
-        }
-    }
-    result
-}
-
-/// Drops partial batches, which a client would discard and be charged for again. Returns the remaining bytes.
-fn keep_whole_batches(session: &Session, results: &mut BTreeMap<PartitionKey, FetchResult>) -> usize {
-    let mut bytes = 0;
-    for (key, result) in results {
-        let Some(slice) = &mut result.records else { continue };
-        if let Some(partition) = session.partitions.get(key).and_then(|cached| cached.partition.as_ref()) {
-            partition.log().drop_partial_batch(slice);
-        }
-        bytes += slice.len();
-    }
-    bytes
-}
-
-/// Authorizes one read, so that a revoked ACL also stops a session or a fetch that is waiting.
-fn may_read(
-    context: &Context,
-    requested: &FetchPartition,
-    partition: Option<&Partition>,
-    limits: &Limits,
-) -> bool {
-    let allows = |topic: &TopicName| limits.access.allows(Read, Resource::topic(topic.as_str()));
-    match (limits.asker, partition) {
-        (Asker::Follower(..) | Asker::Repairer, _) => limits.access.allows(ClusterAction, Resource::CLUSTER),
-        (_, Some(partition)) => allows(partition.topic()),
-        _ if requested.topic_id == TopicId::NONE => allows(&requested.topic),
-        _ => context.metadata.view().names.get(&requested.topic_id).is_none_or(allows),
-    }
-}
-
-/// Verifies unchecked slices, on a blocking thread.
-async fn verify_slices(
-    context: &Context,
-    session: &Session,
-    limits: &Limits,
-    results: &mut BTreeMap<PartitionKey, FetchResult>,
-) -> Result<(), Outcome> {
-    let interrupted = |_| Outcome::Close("a read was interrupted".to_owned());
-    for (key, result) in results {
-        if result.error.is_none() && result.records.as_ref().is_none_or(LogSlice::is_checked) {
-            continue;
-        }
-        let Some(cached @ CachedPartition { partition: Some(partition), .. }) = session.partitions.get(key)
-        else {
-            continue;
-        };
-        if !result.error.is_none() && partition.log().needs_survey() {
-            // The batch may be intact, after corruption that its lookup could not pass.
-            let log = Arc::clone(partition.log());
-            let _ = tokio::task::spawn_blocking(move || log.survey()).await.map_err(interrupted)?;
-            *result = read(context, cached, (1, true), limits);
-        }
-        let (Some(mut slice), partition) = (result.records.take(), Arc::clone(partition)) else { continue };
-        let checked = tokio::task::spawn_blocking(move || partition.check(&mut slice).map(|()| slice));
-        match checked.await.map_err(interrupted)? {
-            Ok(slice) => result.records = Some(slice),
-            Err(code) => result.error = code,
-        }
-    }
-    Ok(())
 }
 
 fn count_traffic(session: &Session, results: &BTreeMap<PartitionKey, FetchResult>) {
