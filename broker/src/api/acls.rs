@@ -169,7 +169,7 @@ pub(super) async fn delete(context: &RequestContext, request: DeleteAclsRequest)
     let mut selections = Vec::new();
     for filter in &request.filters {
         let timed_out =
-            || Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "The coordinator doesn't answer."));
+            || Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "The coordinator doesn't respond."));
         let mut selected = if is_current { select(context, filter) } else { timed_out() };
         if let Ok(acls) = &mut selected {
             // An ACL is reported for the first filter that selects it.

@@ -52,15 +52,19 @@ pub(super) async fn handle(
             context.log_error(code, format_args!("a member of group {:?} ({message})", group.as_str()));
             failure((code, message))
         }
-        Ok(_) => failure((ErrorCode::UNKNOWN_SERVER_ERROR, "The group answered something else.".to_owned())),
+        Ok(_) => {
+            failure((ErrorCode::UNKNOWN_SERVER_ERROR, "The group returned an unexpected reply.".to_owned()))
+        }
         Err(code) => failure((code, error_message(code))),
     }
 }
 
 fn error_message(code: ErrorCode) -> String {
     let text = match code {
-        ErrorCode::INCONSISTENT_GROUP_PROTOCOL => "The group's members run it themselves, on the registry.",
-        ErrorCode::NOT_COORDINATOR => "Another broker runs this group.",
+        ErrorCode::INCONSISTENT_GROUP_PROTOCOL => {
+            "The group's members coordinate it themselves, on the registry."
+        }
+        ErrorCode::NOT_COORDINATOR => "Another broker coordinates this group.",
         _ => "The group can't be reached.",
     };
     text.to_owned()

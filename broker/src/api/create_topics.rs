@@ -79,7 +79,8 @@ pub(super) async fn handle(context: &RequestContext, request: CreateTopicsReques
     if !created.is_empty() && !context.wait_for_view(admin_timeout(request.timeout_ms), all).await {
         for result in results.iter_mut().filter(|result| result.error_code == 0) {
             result.error_code = ErrorCode::REQUEST_TIMED_OUT.raw();
-            result.error_message = Some(names::text("The topic is made, but not known to this broker yet."));
+            result.error_message =
+                Some(names::text("The topic was created, but is not known to this broker yet."));
         }
     }
     CreateTopicsResponse::default().with_topics(results)

@@ -50,7 +50,7 @@ fn describe(context: &RequestContext, request: DescribeClusterRequest) -> Descri
     if request.endpoint_type != BROKERS {
         return response
             .with_error_code(ErrorCode::UNSUPPORTED_ENDPOINT_TYPE.raw())
-            .with_error_message(Some(names::text("There are no endpoints but those of brokers.")));
+            .with_error_message(Some(names::text("Only broker endpoints are supported.")));
     }
     let brokers = view
         .brokers

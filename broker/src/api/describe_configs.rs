@@ -151,9 +151,9 @@ fn describe(
 /// The error message for resource types that have no configs here.
 pub(super) fn without_configs(resource_type: i8) -> String {
     match resource_type {
-        BROKER_LOGGER => "What a broker logs is said by its option --log.".to_owned(),
+        BROKER_LOGGER => "A broker's log levels are set by its option --log.".to_owned(),
         CLIENT_METRICS => "Use IncrementalAlterConfigs for client metrics subscriptions.".to_owned(),
-        GROUP => "Groups have no configs of their own here: group.consumer.* of the brokers hold for all."
+        GROUP => "Groups have no configs of their own here: group.consumer.* of the brokers apply to all."
             .to_owned(),
         other => format!("Unsupported resource type: {other}"),
     }

@@ -39,7 +39,7 @@ const fn remedy(code: ErrorCode) -> Option<&'static str> {
              and message.timestamp.after.max.ms"
         }
         ErrorCode::NOT_ENOUGH_REPLICAS => {
-            "start the brokers that are away, or lower the topic's min.insync.replicas"
+            "start the brokers that are down, or lower the topic's min.insync.replicas"
         }
         ErrorCode::CORRUPT_MESSAGE | ErrorCode::INVALID_RECORD | ErrorCode::UNSUPPORTED_COMPRESSION_TYPE => {
             "the batch is not valid; check the client's version and what lies between it and the broker"
@@ -48,7 +48,7 @@ const fn remedy(code: ErrorCode) -> Option<&'static str> {
             "use a client that writes message format 2 (Kafka 0.11 or newer)"
         }
         ErrorCode::KAFKA_STORAGE_ERROR => {
-            "make room on the broker's disk, and check that the partition's folder can be written"
+            "free space on the broker's disk, and check that the partition's directory is writable"
         }
         ErrorCode::INVALID_REQUIRED_ACKS => "set acks to 0, 1 or all",
         ErrorCode::INVALID_TXN_STATE => {
@@ -72,9 +72,7 @@ const fn remedy(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::UNSUPPORTED_ASSIGNOR => "set group.remote.assignor to uniform or range",
         ErrorCode::INVALID_REGULAR_EXPRESSION => "subscribe with a pattern in RE2's syntax",
         ErrorCode::OFFSET_METADATA_TOO_LARGE => "commit less metadata, or raise offset.metadata.max.bytes",
-        ErrorCode::INVALID_COMMIT_OFFSET_SIZE => {
-            "delete groups that nobody uses, or raise loggos.group.offsets.max"
-        }
+        ErrorCode::INVALID_COMMIT_OFFSET_SIZE => "delete unused groups, or raise loggos.group.offsets.max",
         _ => return None,
     })
 }

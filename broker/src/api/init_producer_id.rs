@@ -59,7 +59,7 @@ async fn init(context: &RequestContext, request: &InitProducerIdRequest) -> Resu
 /// A producer that resets its sequence numbers gets a new id, so its old one needs no fencing.
 async fn idempotent(context: &Context) -> Result<Producer, ErrorCode> {
     let id = context.admin.next_producer_id().await.map_err(|error| {
-        tracing::warn!(%error, "can't allocate a producer id; the producer is told to retry");
+        tracing::warn!(%error, "can't allocate a producer id; the producer will retry");
         ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
     })?;
     Ok(Producer::new(id.raw(), 0))

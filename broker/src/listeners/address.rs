@@ -17,17 +17,17 @@ enum Problem {
     Scheme { scheme: String, rest: String },
     #[error("has a blank in it")]
     Whitespace,
-    #[error("names several addresses, and one is told")]
+    #[error("names several addresses, but only one can be advertised")]
     List,
     #[error("has a path")]
     Path,
     #[error("has no port")]
     NoPort,
-    #[error("has port 0, which nobody can dial")]
+    #[error("has port 0, which clients can't connect to")]
     PortZero,
     #[error("has no port from 1 to 65535")]
     Port,
-    #[error("means all addresses of this machine, and nobody can dial that")]
+    #[error("means all addresses of this machine, which clients can't connect to")]
     Unspecified,
     #[error("is no single machine")]
     Multicast,

@@ -53,16 +53,16 @@ pub(super) fn request(frame: &[u8], error: &WireError) -> Reason {
             let name =
                 ApiKey::try_from(*key).map_or_else(|_| format!("API key {key}"), |key| format!("{key:?}"));
             let remedy = "let it use what ApiVersions offers";
-            Reason::new(Kind::Request, format_args!("it asks for {name}, which isn't served"), remedy)
+            Reason::new(Kind::Request, format_args!("it requests {name}, which isn't served"), remedy)
         }
         WireError::UnsupportedVersion { key, version, .. } => {
             let Some(api) = api::find(*key) else { return malformed(error) };
             let (min, max) = (api.versions.min, api.versions.max);
-            let what = format!("it asks for {} in version {version}, served are {min} to {max}", api.name);
+            let what = format!("it requests {} in version {version}, served are {min} to {max}", api.name);
             let remedy = if *version < min {
-                "the client is older than Kafka 2.1, or told to be: update it"
+                "the client is older than Kafka 2.1, or configured as such: update it"
             } else {
-                "let it ask which versions are served (api.version.request), or tell it an older one"
+                "let it negotiate versions (api.version.request), or configure an older one"
             };
             Reason::new(Kind::Version, what, remedy)
         }

@@ -235,7 +235,7 @@ async fn write(stream: &Stream, mut queue: mpsc::Receiver<InFlight>) -> Result<(
             Outcome::Close(reason) => {
                 output.flush().await?;
                 let name = stats.map_or_else(|| "a request".to_owned(), |(key, ..)| format!("{key:?}"));
-                let remedy = "closing is the only answer that there is";
+                let remedy = "the protocol has no response for this error";
                 return Err(End::Rejected(Reason::new(
                     Kind::Request,
                     format_args!("{name} failed, {reason}"),

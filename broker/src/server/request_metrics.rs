@@ -8,13 +8,13 @@ use loggos_protocol::kafka::{ApiKey, api};
 
 loggos_metrics::declare! {
     REQUESTS_TOTAL: Counter(Count) = "loggos_requests_total",
-        "Requests of Kafka clients and other brokers that were answered";
+        "Requests of Kafka clients and other brokers that were completed";
     REQUEST_BYTES_TOTAL: Counter(Bytes) = "loggos_request_bytes_total",
         "Bytes of requests of Kafka clients and other brokers";
     RESPONSE_BYTES_TOTAL: Counter(Bytes) = "loggos_response_bytes_total",
-        "Bytes of answers to Kafka clients and other brokers";
+        "Bytes of responses to Kafka clients and other brokers";
     REQUEST_SECONDS: Histogram(Seconds) = "loggos_request_seconds",
-        "From a request's arrival to its answer; fetches, which wait for records, aren't in it";
+        "From a request's arrival to its response; fetches, which wait for records, aren't in it";
 }
 
 /// More than Kafka has keys.
