@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use loggos_broker::BrokerOptions;
 use loggos_broker::listeners::ListenerSpec;
+use loggos_runtime::data_dir::ADDRESSES_FILE;
 use loggos_trust::{Mode, Trust};
 use serde::Serialize;
 
 use crate::endpoints::shown;
 
-/// The file in the data directory.
-pub const FILE: &str = "addresses.json";
 /// Another, for a port that was free instead of the usual one.
 const PEER_FILE: &str = "peer-address";
 /// Environment variables of other brokers' images, each with our equivalent.
@@ -54,7 +53,7 @@ impl Addresses {
     /// # Errors
     /// A sentence.
     pub fn keep(&self, dir: &Path) -> Result<(), String> {
-        let path: PathBuf = dir.join(FILE);
+        let path: PathBuf = dir.join(ADDRESSES_FILE);
         let aside = dir.join("addresses.json.new");
         let text = serde_json::to_string_pretty(self).map_err(|error| error.to_string())?;
         std::fs::write(&aside, text + "\n")

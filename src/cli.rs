@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use loggos_tools::{ClientTool, OperatorTool};
 
+use crate::access_tools::AccessTool;
 use crate::config::{self, CoordinatorRoleOptions, RoleOptions, ServeOptions};
-use crate::tools::Tool;
-use crate::{agent, console, load, mirror};
 
 /// A partitioned log broker that speaks Kafka's protocol, kept in order by a Paxos ensemble that speaks
 /// ZooKeeper's. Without a command it serves on its defaults.
@@ -35,13 +35,13 @@ enum Asked {
     #[command(after_help = COORDINATOR_EXAMPLES)]
     Coordinator(CoordinatorAsked),
     /// Serve the web console for a Loggos or Apache Kafka cluster
-    Console(Box<console::standalone::Options>),
+    Console(Box<loggos_console::standalone::Options>),
     /// Ship log files, syslog, the journal and this machine's metrics to a topic
-    Agent(Box<agent::Options>),
+    Agent(Box<loggos_agent::Options>),
     /// Copy topics of another cluster, record by record at the same offsets
-    Mirror(Box<mirror::Options>),
+    Mirror(Box<loggos_mirror::Options>),
     /// Drain a topic into Parquet, JSON lines or raw files, each record once
-    Load(Box<load::Options>),
+    Load(Box<loggos_load::Options>),
     /// List the metrics that /metrics can show, with their meanings
     Metrics,
     /// Write shell completions, man pages, a configuration file, alerts or a dashboard
@@ -51,12 +51,23 @@ enum Asked {
     Tool(Tool),
 }
 
+/// A short-lived command.
+#[derive(Subcommand)]
+pub enum Tool {
+    #[command(flatten)]
+    Client(ClientTool),
+    #[command(flatten)]
+    Access(AccessTool),
+    #[command(flatten)]
+    Operator(OperatorTool),
+}
+
 /// A coordination server to run, or a question for one.
 #[derive(Args)]
 #[command(args_conflicts_with_subcommands = true)]
 struct CoordinatorAsked {
     #[command(subcommand)]
-    tool: Option<crate::tools::cell::Command>,
+    tool: Option<loggos_tools::cell::Command>,
 
     #[command(flatten)]
     role: Role<CoordinatorRoleOptions>,
@@ -92,13 +103,13 @@ pub enum Command {
     /// Run a coordinator alone.
     Coordinator(Box<CoordinatorRoleOptions>),
     /// Serve the console alone.
-    Console(Box<console::standalone::Options>),
+    Console(Box<loggos_console::standalone::Options>),
     /// Ship what this machine writes.
-    Agent(Box<agent::Options>),
+    Agent(Box<loggos_agent::Options>),
     /// Copy another cluster's topics.
-    Mirror(Box<mirror::Options>),
+    Mirror(Box<loggos_mirror::Options>),
     /// Drain a topic into files.
-    Load(Box<load::Options>),
+    Load(Box<loggos_load::Options>),
     /// Write a file for another program.
     Generate(crate::generate::Artifact),
     /// Print this text and end.
@@ -132,7 +143,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
     match cli.asked {
         Some(Asked::Serve(role)) => settle(role, role_matches, |options| Command::Serve(Box::new(options))),
         Some(Asked::Coordinator(CoordinatorAsked { tool: Some(tool), .. })) => {
-            Ok(Command::Tool(Tool::Cell(tool)))
+            Ok(Command::Tool(Tool::Operator(OperatorTool::Cell(tool))))
         }
         Some(Asked::Coordinator(CoordinatorAsked { tool: None, role })) => {
             settle(role, role_matches, |options| Command::Coordinator(Box::new(options)))
@@ -141,7 +152,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, E
         Some(Asked::Console(options)) => Ok(Command::Console(options)),
         Some(Asked::Load(options)) => Ok(Command::Load(options)),
         Some(Asked::Agent(options)) => Ok(Command::Agent(options)),
-        Some(Asked::Metrics) => Ok(Command::Print(crate::http::metrics::list())),
+        Some(Asked::Metrics) => Ok(Command::Print(loggos_runtime::http::metrics::list())),
         Some(Asked::Generate(artifact)) => Ok(Command::Generate(artifact)),
         Some(Asked::Tool(tool)) => Ok(Command::Tool(tool)),
         None => Err(Exit::Usage(Cli::command().error(

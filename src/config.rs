@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use clap::builder::FalseyValueParser;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args};
+use loggos_runtime::config_file::{self, Error, Node};
+use loggos_runtime::telemetry;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
-use crate::config_file::{self, Error, Node};
 use crate::endpoints::listen;
-use crate::telemetry;
 
 /// Options of `loggos serve`.
 #[derive(Args, Clone, Debug, Serialize, Deserialize)]
@@ -104,7 +104,7 @@ pub struct ServeOptions {
 
     #[command(flatten)]
     #[serde(flatten)]
-    pub console: crate::console::Options,
+    pub console: loggos_console::Options,
 }
 
 /// Options of `loggos coordinator`.

@@ -2,7 +2,8 @@
 
 use loggos_broker::BrokerOptions;
 use loggos_broker::listeners::ListenerSpec;
-pub use loggos_broker::listeners::address::{dialable, listen, shown};
+pub use loggos_broker::listeners::address::{dialable, shown};
+pub use loggos_trust::listen_address::parse as listen;
 
 /// Kafka's configs that are options here, with what to give instead.
 const OPTIONS: &[(&str, &str)] = &[

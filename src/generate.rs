@@ -5,8 +5,7 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Command, Subcommand};
 use clap_complete::Shell;
-
-use crate::exit::Failure;
+use loggos_runtime::exit::Failure;
 
 const ALERTS: &str = include_str!("../packaging/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../packaging/monitoring/dashboard.json");

@@ -1,37 +1,25 @@
 //! The one binary: reads the command line, hands over to a role or a tool, and turns what comes back into an
 //! exit code (0 done, 1 failed, 2 invalid usage).
 
-mod agent;
+mod access_tools;
 mod banner;
 mod cli;
-mod client_config;
 mod config;
-mod config_file;
-mod console;
+mod embedded_console;
 mod endpoints;
-mod exit;
 mod generate;
 mod host_address;
-mod http;
-mod inspect;
-mod json_log;
-mod load;
-mod mirror;
+mod http_login;
 mod monitor;
-mod progress;
-mod records;
 mod roles;
 mod security_options;
 mod settings;
-mod signals;
 mod supervisor;
-mod systemd;
-mod telemetry;
-mod terminal;
-mod tools;
 
 use std::io::Write;
 use std::process::ExitCode;
+
+use loggos_runtime::{exit, signals};
 
 fn main() -> ExitCode {
     signals::handle_as_pid_1();
@@ -49,22 +37,17 @@ fn main() -> ExitCode {
             let origins = options.common.origins.clone();
             roles::coordinate(*options).map_err(|refusal| origins.annotate(&refusal))
         }
-        cli::Command::Mirror(options) => mirror::run(&options),
-        cli::Command::Load(options) => load::run(&options),
-        cli::Command::Agent(options) => agent::run(&options),
-        cli::Command::Console(options) => Ok(exit::run(
-            &mut tokio::runtime::Builder::new_multi_thread(),
-            console::standalone::run(*options),
-        )),
+        cli::Command::Mirror(options) => loggos_mirror::run(&options),
+        cli::Command::Load(options) => loggos_load::run(&options),
+        cli::Command::Agent(options) => loggos_agent::run(&options),
         cli::Command::Generate(artifact) => Ok(exit::code(generate::run(&artifact, cli::definition()))),
         cli::Command::Print(text) => {
             Ok(exit::code(std::io::stdout().write_all(text.as_bytes()).map_err(Into::into)))
         }
-        cli::Command::Tool(tool) => {
-            telemetry::start_for_tool();
-            // Tools are short-lived: one worker thread beside the caller's is plenty for all but `perf`.
-            Ok(exit::run(tokio::runtime::Builder::new_multi_thread().worker_threads(2), tools::run(tool)))
-        }
+        cli::Command::Console(options) => Ok(loggos_console::standalone::run(*options)),
+        cli::Command::Tool(cli::Tool::Client(tool)) => Ok(tool.run()),
+        cli::Command::Tool(cli::Tool::Access(tool)) => Ok(tool.run()),
+        cli::Command::Tool(cli::Tool::Operator(tool)) => Ok(tool.run()),
     };
     outcome.unwrap_or_else(|refusal| exit::Failure::Refused(refusal).report())
 }

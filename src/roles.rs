@@ -1,10 +1,10 @@
 //! The long-running roles: what starts in which order, what is printed, and how it all ends. Decides nothing about
 //! records or votes. An error is one sentence that names the option and the fix.
 
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_broker::listeners::ListenerSpec;
@@ -12,17 +12,19 @@ use loggos_broker::{Beside, Broker, BrokerOptions};
 use loggos_coordinator::config::descriptor_limit;
 use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions};
 use loggos_protocol::ids::BrokerId;
-use loggos_storage::disk::{Disk, FsDisk};
+use loggos_runtime::data_dir;
+use loggos_runtime::http::{self, Names, Port};
+use loggos_runtime::signals::Shutdown;
+use loggos_runtime::telemetry;
 use loggos_trust::Trust;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::banner;
 use crate::config::{CellOptions, CommonOptions, CoordinatorRoleOptions, ServeOptions};
-use crate::http::{Names, Port};
+use crate::http_login::Guard;
 use crate::security_options::{self, Reach};
-use crate::signals::Shutdown;
 use crate::supervisor::{BrokerPart, CoordinatorPart, Parts, StartCoordinator};
-use crate::{endpoints, host_address, telemetry};
+use crate::{endpoints, host_address};
 
 /// How long a stopping server may take to flush and say goodbye before the process ends regardless.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
@@ -49,7 +51,7 @@ pub fn serve(options: ServeOptions) -> Result<ExitCode, String> {
             "--coordinator-config is for an external ZooKeeper: name it with --coordinator".to_owned()
         );
     }
-    let _lock = claim_data_dir(&options.common.data_dir)?;
+    let _lock = data_dir::claim(&options.common.data_dir)?;
     banner::name_foreign_variables();
     live(thread_pool(options.common.threads), started, bring_up(options, broker_options))
 }
@@ -86,7 +88,7 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
         &options.coordinator_config,
     )?;
     let advertised: Vec<_> = endpoints::advertised_hosts(&broker_options.listeners()?).collect();
-    let port = open_http(&options.common, &options.cell, advertised, &trust).await?;
+    let (port, guard) = open_http(&options.common, &options.cell, advertised, &trust).await?;
     let policy = options.console.policy()?;
     let coordinator = if external {
         tracing::info!(
@@ -132,23 +134,23 @@ async fn bring_up(options: ServeOptions, broker_options: BrokerOptions) -> Resul
             .for_each(|one| warn_of_itself(&given, one));
     }
     let broker = Some(BrokerPart::new(broker, given, policy));
-    Ok(Parts { data_dir: options.common.data_dir, trust, port, coordinator, broker })
+    Ok(Parts { data_dir: options.common.data_dir, trust, port, guard, coordinator, broker })
 }
 
 /// Runs `loggos coordinator` until a signal ends it.
 pub fn coordinate(options: CoordinatorRoleOptions) -> Result<ExitCode, String> {
     let started = Instant::now();
     telemetry::start_for_server(&options.common.lines())?;
-    let _lock = claim_data_dir(&options.common.data_dir)?;
+    let _lock = data_dir::claim(&options.common.data_dir)?;
     let common = &options.common;
     let starting = async {
         let trust = security_options::open(&options.common, reach(&options.cell, None)?, "")?;
-        let port = open_http(&options.common, &options.cell, None, &trust).await?;
+        let (port, guard) = open_http(&options.common, &options.cell, None, &trust).await?;
         port.readiness().wait("the coordination servers (--servers, --join) haven't formed a cell yet");
         let part = if options.witness { Part::Witness } else { Part::Alone };
         let coordinator = start_coordinator(&options.common.data_dir, &options.cell, part, &trust).await?;
         let coordinator = Some(supervised(coordinator, &common.data_dir, options.cell.clone(), part, &trust));
-        Ok(Parts { data_dir: common.data_dir.clone(), trust, port, coordinator, broker: None })
+        Ok(Parts { data_dir: common.data_dir.clone(), trust, port, guard, coordinator, broker: None })
     };
     // All decisions are one task's: a second thread mostly hands it to and fro.
     let builder =
@@ -188,12 +190,13 @@ async fn open_http(
     cell: &CellOptions,
     advertised: impl IntoIterator<Item = String>,
     trust: &Trust,
-) -> Result<Port, String> {
+) -> Result<(Port, Arc<Guard>), String> {
     let servers = server_hosts(cell);
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let own = servers.chain(advertised).chain([machine]).collect();
     let names = Names { own, given: common.http_host.clone() };
-    Port::open(common.http_listen, names, common.data_dir.clone(), trust.clone()).await
+    let (listener, guard) = (http::bind(common.http_listen).await?, Arc::new(Guard::new(trust.clone())));
+    Ok((Port::open(listener, names, common.data_dir.clone(), trust.clone(), guard.clone())?, guard))
 }
 
 /// After start-up: prints the banner, waits for a signal, and stops in reverse order.
@@ -463,17 +466,4 @@ fn thread_pool(threads: usize) -> Builder {
 fn runtime(mut builder: Builder) -> Result<Runtime, String> {
     raise_descriptor_limit();
     builder.enable_all().build().map_err(|error| format!("can't start the runtime: {error}"))
-}
-
-/// Makes the data directory and locks it against a second process.
-pub fn claim_data_dir(dir: &Path) -> Result<Box<dyn fmt::Debug + Send + Sync>, String> {
-    let disk = FsDisk;
-    disk.create_dir_all(dir).map_err(|error| format!("--data-dir: can't make {}: {error}", dir.display()))?;
-    disk.lock(&dir.join("lock")).map_err(|error| match error.kind() {
-        std::io::ErrorKind::WouldBlock => format!(
-            "--data-dir: {} is in use by another process; stop it, or name another directory",
-            dir.display()
-        ),
-        _ => format!("--data-dir: {} is not writable: {error}", dir.display()),
-    })
 }

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use loggos_runtime::data_dir;
 use loggos_trust::{Trust, TrustOptions};
 use rustls::pki_types::ServerName;
 
 use crate::config::CommonOptions;
-use crate::{banner, host_address};
+use crate::host_address;
 
 /// How a server is reached.
 #[derive(Default)]
@@ -47,7 +48,7 @@ pub fn open(common: &CommonOptions, mut reach: Reach, coordinator_config: &str) 
         secret_file: (!common.secret.is_empty()).then(|| common.secret.clone().into()),
         coordinator_config: (!coordinator_config.is_empty()).then(|| coordinator_config.into()),
         secure: common.secure,
-        is_unused: !common.data_dir.join(banner::FILE).exists(),
+        is_unused: !common.data_dir.join(data_dir::ADDRESSES_FILE).exists(),
         is_exposed,
         names: names.into_iter().collect(),
     };

@@ -2,16 +2,19 @@
 //! through a normal start once the disk works again (docs/decisions/0029). Called by `roles`.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use loggos_broker::disk_health::Backoff;
 use loggos_broker::disk_health::DISK_FAULT;
 use loggos_broker::{Broker, BrokerHandle, BrokerOptions};
+use loggos_console::{Cell, Policy, coordinator_routes};
 use loggos_coordinator::{CoordinatorHandle, DriverError, LedgerError};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_registry::clock;
 use loggos_registry::lease::Moment;
+use loggos_runtime::http::{NotReady, Port};
 use loggos_storage::disk::FsDisk;
 use loggos_storage::probe;
 use loggos_trust::Trust;
@@ -19,9 +22,8 @@ use tokio::task::JoinHandle;
 
 use crate::banner::Addresses;
 use crate::config::CellOptions;
-use crate::console::embedded::{Cell, Embedded};
-use crate::console::options::Policy;
-use crate::http::{NotReady, Port, coordinator_routes};
+use crate::embedded_console::Embedded;
+use crate::http_login::Guard;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// How often a failed disk is tried.
@@ -145,6 +147,7 @@ pub struct Parts {
     pub data_dir: PathBuf,
     pub trust: Trust,
     pub port: Port,
+    pub guard: Arc<Guard>,
     pub coordinator: Option<CoordinatorPart>,
     pub broker: Option<BrokerPart>,
 }
@@ -167,14 +170,15 @@ impl Parts {
                 part.console = Some(Embedded::start(broker, &self.port, part.policy, &self.data_dir, cell));
                 if part.options.configs.keys().any(|name| name.ends_with(".location")) {
                     let authentication = broker.authentication();
-                    let reloading = crate::signals::on_hangup(move || authentication.reload_certificates());
+                    let reloading =
+                        loggos_runtime::signals::on_hangup(move || authentication.reload_certificates());
                     part.reloading = Some(reloading.map_err(|error| error.to_string())?);
                 }
             }
         }
         let broker = self.broker.as_ref().and_then(|part| part.handle.as_ref());
         if broker.is_some() == self.broker.is_some() {
-            self.port.guard().started(broker);
+            self.guard.started(broker);
         }
         if let Some(broker) = broker {
             let (id, health) = (broker.broker_id(), broker.disk_health());
@@ -290,7 +294,7 @@ impl Parts {
             return false;
         }
         tracing::info!("the disk works again; the broker restarts to recover its logs");
-        self.port.guard().stopping();
+        self.guard.stopping();
         part.stop().await;
         let started = Broker::start_with(part.options.clone(), self.trust.clone()).await;
         part.handle = part.restart.started("broker", started.map_err(|error| error.to_string()));
@@ -300,7 +304,7 @@ impl Parts {
     /// Stops the parts, in the reverse order of their start.
     pub async fn stop(&mut self) {
         self.port.readiness().wait("stopping");
-        self.port.guard().stopping();
+        self.guard.stopping();
         if let Some(broker) = &mut self.broker {
             broker.stop().await;
         }

@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 
 use loggos_broker::client_metrics::Values;
 use loggos_broker::facts::{TopicTotals, Totals};
+use loggos_inspect::model::group::Group;
+use loggos_inspect::model::stuck;
 use loggos_protocol::facts::ClientFacts;
-
-use super::exposition::Exposition;
-use crate::inspect::model::group::Group;
-use crate::inspect::model::stuck;
+use loggos_runtime::exposition::Exposition;
 
 loggos_metrics::declare! {
     RECORDS_IN_TOTAL: Counter(Count) = "loggos_records_in_total",

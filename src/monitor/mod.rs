@@ -4,11 +4,7 @@
 //! |---|---|
 //! | `sampler` | measures the lag of a broker's groups at intervals, for its metrics and its history |
 //! | `families` | the `loggos_*` families of topics, groups and clients (pure) |
-//! | `exporter` | `/metrics/kafka`: the whole cluster under kafka_exporter's names |
-//! | `exposition` | Prometheus' text format (pure) |
 
-pub mod exporter;
-mod exposition;
 mod families;
 mod sampler;
 

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use loggos_broker::facts::{Collector, Lag};
 use loggos_client::Cluster;
+use loggos_inspect::model::group::Group;
+use loggos_inspect::{Inspector, Scope, SeenCommits};
 use loggos_protocol::ids::{BrokerId, Timestamp};
 use loggos_registry::clock;
+use loggos_runtime::exposition::Exposition;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::exposition::Exposition;
 use super::families;
-use crate::inspect::model::group::Group;
-use crate::inspect::{Inspector, Scope, SeenCommits};
 
 /// How long a sample waits for a slow broker.
 const BROKER_PATIENCE: Duration = Duration::from_secs(3);

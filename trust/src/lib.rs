@@ -6,6 +6,7 @@ pub mod issuer;
 pub mod jaas;
 pub mod jwt;
 pub mod keystore;
+pub mod listen_address;
 pub mod password;
 pub mod principal;
 pub mod sasl;

@@ -1,6 +1,6 @@
 //! Parses listen and advertised addresses from options and configs. Pure.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// An advertised address that clients can't connect to.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -99,26 +99,6 @@ fn check_host_name(host: &str) -> Result<(), Problem> {
         return Err(Problem::Numeric);
     }
     Ok(())
-}
-
-/// An address that can't be listened on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "it must be an address of this machine and a port, as in 127.0.0.1:9092, or 0.0.0.0:9092 for all of them; \
-     names are for --advertise"
-)]
-pub struct InvalidListenAddress;
-
-/// Parses an address to listen on. `:PORT` and `*:PORT` mean all interfaces.
-pub fn listen(text: &str) -> Result<SocketAddr, InvalidListenAddress> {
-    if let Ok(address) = text.parse() {
-        return Ok(address);
-    }
-    match text.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?))) {
-        Some(("" | "*", port)) => Ok((Ipv4Addr::UNSPECIFIED, port).into()),
-        Some(("localhost", port)) => Ok((Ipv4Addr::LOCALHOST, port).into()),
-        _ => Err(InvalidListenAddress),
-    }
 }
 
 /// `HOST:PORT`, with brackets where they are needed.

@@ -165,7 +165,7 @@ fn named(name: String, given: &str, protocols: &BTreeMap<String, &str>) -> Resul
     let protocol = Protocol::from_name(protocols.get(&name).copied().unwrap_or(&name))
         .ok_or_else(|| Problem::NoProtocol(name.clone()))?;
     let resolve = || given.to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6);
-    let listen = address::listen(given).ok().or_else(resolve);
+    let listen = loggos_trust::listen_address::parse(given).ok().or_else(resolve);
     let listen = listen.ok_or_else(|| Problem::Address { name: name.clone(), address: given.to_owned() })?;
     // As in Kafka, a host name to listen on is also advertised.
     let advertise =

@@ -1,0 +1,300 @@
+//! The saved state of followed files: an append-only file of JSON lines, so that a commit costs what has changed and
+//! not what exists. The line with the highest version counts for each path and part; the file is compacted when it has
+//! doubled. Called by `position`.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
+
+use crate::tail::{Archived, Cursor, Saved};
+
+const FILE: &str = "files.checkpoints";
+/// The file may grow by this much beyond twice its live size.
+const SLACK: u64 = 1 << 20;
+/// This many checkpoints are written out without waiting for the commit.
+const PENDING_LIMIT: usize = 2_048;
+/// The file holds unfinished lines of logs, so only its owner may read it.
+const MODE: u32 = 0o600;
+/// Characters of the checksum and the space that begin each line.
+const PREFIX: usize = 9;
+
+/// The state that one line saves.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum State<C = Cursor, A = Archived> {
+    /// The files beside a log that need no reading.
+    Archive(Vec<A>),
+    /// How far a log was read; `None` if it is forgotten.
+    Cursor(Option<C>),
+    /// The very first scan is complete.
+    Scanned,
+}
+
+/// Archives sort first. After a torn write a cursor may then be older than its archive, which only repeats lines.
+type Key = (u8, Arc<str>);
+
+impl<C, A> State<C, A> {
+    const fn part(&self) -> u8 {
+        match self {
+            Self::Archive(_) => 0,
+            Self::Cursor(_) => 1,
+            Self::Scanned => 2,
+        }
+    }
+
+    const fn is_empty(&self) -> bool {
+        matches!(self, Self::Cursor(None)) || matches!(self, Self::Archive(archive) if archive.is_empty())
+    }
+}
+
+/// One encoded line.
+#[derive(Clone, Debug)]
+pub struct Checkpoint {
+    key: Key,
+    version: u64,
+    line: String,
+}
+
+impl Checkpoint {
+    /// Encodes the state of the log at `path`.
+    pub fn new(version: u64, path: Arc<str>, state: &State) -> Self {
+        let json =
+            serde_json::to_string(&(version, &path, state)).expect("the state has no maps and no floats");
+        Self {
+            key: (state.part(), path),
+            version,
+            line: format!("{:08x} {json}\n", crc32fast::hash(json.as_bytes())),
+        }
+    }
+}
+
+/// The state saved by earlier runs.
+#[derive(Debug, Default)]
+pub struct Restored {
+    /// The logs by path.
+    pub logs: BTreeMap<Arc<str>, Saved>,
+    /// Whether a run has completed its first scan.
+    pub has_scanned: bool,
+    /// The highest version.
+    pub version: u64,
+}
+
+/// The file, and what is yet to be appended.
+#[derive(Debug)]
+pub struct Checkpoints {
+    dir: PathBuf,
+    pending: BTreeMap<Key, Checkpoint>,
+    /// The file, while it has writes that aren't synced.
+    unsynced: Option<File>,
+    is_name_durable: bool,
+    live_bytes: u64,
+}
+
+/// The lines that count.
+#[derive(Default)]
+struct Index {
+    /// Their numbers, sorted.
+    lines: Vec<usize>,
+    bytes: u64,
+    version: u64,
+    damaged: usize,
+}
+
+impl Checkpoints {
+    /// Reads the file in `dir`, if there is one.
+    pub fn open(dir: &Path) -> io::Result<(Self, Restored)> {
+        let path = dir.join(FILE);
+        let index = index(&path)?;
+        if index.damaged > 0 {
+            tracing::warn!(path = %path.display(), lines = index.damaged, "damaged checkpoints are ignored; some lines may be sent again");
+        }
+
+        let mut restored = Restored { version: index.version, ..Restored::default() };
+        for_each_line(&path, |number, line| {
+            if index.lines.binary_search(&number).is_ok() {
+                let unknown =
+                    || io::Error::other(format!("line {} of {FILE} is of a newer release", number + 1));
+                match decode::<State>(line).ok_or_else(unknown)? {
+                    (_, path, State::Archive(archive)) => {
+                        restored.logs.entry(path).or_default().archive = archive
+                    }
+                    (_, path, State::Cursor(cursor)) => {
+                        restored.logs.entry(path).or_default().cursor = cursor.unwrap_or_default().shrink()
+                    }
+                    (_, _, State::Scanned) => restored.has_scanned = true,
+                }
+            }
+            Ok(())
+        })?;
+        let (dir, pending) = (dir.to_owned(), BTreeMap::new());
+        Ok((Self { dir, pending, unsynced: None, is_name_durable: false, live_bytes: index.bytes }, restored))
+    }
+
+    /// Takes a checkpoint whose records have arrived. Those that went through the spool can arrive late or twice.
+    pub fn add(&mut self, checkpoint: Checkpoint) {
+        if self.pending.get(&checkpoint.key).is_some_and(|newer| newer.version >= checkpoint.version) {
+            return;
+        }
+        if self.pending.insert(checkpoint.key.clone(), checkpoint).is_none()
+            && self.pending.len() == PENDING_LIMIT
+        {
+            // After an error they stay pending, and `save` reports it.
+            let _ = self.append();
+        }
+    }
+
+    /// Whether something has changed since the last `save`.
+    pub fn is_dirty(&self) -> bool {
+        !self.pending.is_empty() || self.unsynced.is_some()
+    }
+
+    /// Makes all checkpoints durable.
+    pub fn save(&mut self) -> io::Result<()> {
+        if !self.pending.is_empty() {
+            self.append()?;
+        }
+        let Some(file) = self.unsynced.take() else { return Ok(()) };
+        file.sync_data()?;
+        if file.metadata()?.len() > 2 * self.live_bytes + SLACK {
+            self.compact()?;
+        }
+        if !self.is_name_durable {
+            File::open(&self.dir)?.sync_all()?;
+            self.is_name_durable = true;
+        }
+        Ok(())
+    }
+
+    fn append(&mut self) -> io::Result<()> {
+        let mut file = File::options().create(true).append(true).mode(MODE).open(self.dir.join(FILE))?;
+        // The empty line ends whatever a crash or a full disk has left unfinished.
+        let text: String =
+            ["\n"].into_iter().chain(self.pending.values().map(|entry| entry.line.as_str())).collect();
+        file.write_all(text.as_bytes())?;
+        self.pending.clear();
+        self.unsynced = Some(file);
+        Ok(())
+    }
+
+    fn compact(&mut self) -> io::Result<()> {
+        let (path, aside) = (self.dir.join(FILE), self.dir.join(format!("{FILE}.new")));
+        let index = index(&path)?;
+        if fs::metadata(&path)?.len() > index.bytes + index.bytes / 2 {
+            let mut file = BufWriter::new(
+                File::options().create(true).write(true).truncate(true).mode(MODE).open(&aside)?,
+            );
+            for_each_line(&path, |number, line| {
+                index.lines.binary_search(&number).map_or(Ok(()), |_| file.write_all(line))
+            })
+            .and_then(|()| file.into_inner()?.sync_all())
+            .inspect_err(|_| _ = fs::remove_file(&aside))?;
+            fs::rename(&aside, &path)?;
+            self.is_name_durable = false;
+        }
+        self.live_bytes = index.bytes;
+        Ok(())
+    }
+}
+
+/// When the last checkpoint was written. The very first start creates the file, so that its time stands in if the agent is
+/// killed before any checkpoint.
+pub fn last_written(dir: &Path) -> io::Result<SystemTime> {
+    if let Ok(file) = File::options().create_new(true).write(true).mode(MODE).open(dir.join(FILE)) {
+        // The kernel's own timestamp lags by up to a tick, and would include files written just before.
+        file.set_modified(SystemTime::now())?;
+        file.sync_all()?;
+    }
+    fs::metadata(dir.join(FILE))?.modified()
+}
+
+fn index(path: &Path) -> io::Result<Index> {
+    let (mut index, mut newest) = (Index::default(), BTreeMap::<Key, _>::new());
+    for_each_line(path, |number, line| {
+        if let Some((version, path, state)) = decode::<State<IgnoredAny, IgnoredAny>>(line) {
+            let entry = (version, number, if state.is_empty() { 0 } else { line.len() as u64 });
+            newest
+                .entry((state.part(), path))
+                .and_modify(|known| *known = entry.max(*known))
+                .or_insert(entry);
+            index.version = index.version.max(version);
+        } else if line != b"\n" {
+            index.damaged += 1;
+        }
+        Ok(())
+    })?;
+    for (_, number, bytes) in newest.into_values().filter(|(_, _, bytes)| *bytes > 0) {
+        index.lines.push(number);
+        index.bytes += bytes;
+    }
+    index.lines.sort_unstable();
+    Ok(index)
+}
+
+fn for_each_line(path: &Path, mut take: impl FnMut(usize, &[u8]) -> io::Result<()>) -> io::Result<()> {
+    let mut file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        file => BufReader::new(file?),
+    };
+    let (mut line, mut number) = (Vec::new(), 0);
+    while file.read_until(b'\n', &mut line)? > 0 {
+        take(number, &line)?;
+        line.clear();
+        number += 1;
+    }
+    Ok(())
+}
+
+fn decode<S: DeserializeOwned>(line: &[u8]) -> Option<(u64, Arc<str>, S)> {
+    let (checksum, json) = str::from_utf8(line).ok()?.trim_end().split_at_checked(PREFIX)?;
+    let is_whole = u32::from_str_radix(checksum.trim_end(), 16) == Ok(crc32fast::hash(json.as_bytes()));
+    is_whole.then(|| serde_json::from_str(json).ok())?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn checkpoint(version: u64, path: &str, exists: bool) -> Checkpoint {
+        Checkpoint::new(version, path.into(), &State::Cursor(exists.then(Cursor::default)))
+    }
+
+    fn paths(dir: &Path) -> Vec<String> {
+        Checkpoints::open(dir).unwrap().1.logs.keys().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn the_highest_version_counts_and_a_torn_line_costs_only_itself() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut file, _) = Checkpoints::open(dir.path()).unwrap();
+        for (version, path, exists) in [(3, "a", false), (1, "a", true), (2, "b", true), (4, "torn", true)] {
+            file.add(checkpoint(version, path, exists));
+            file.save().unwrap();
+        }
+        let bytes = fs::read(dir.path().join(FILE)).unwrap();
+        fs::write(dir.path().join(FILE), &bytes[..bytes.len() - 5]).unwrap();
+        file.add(checkpoint(5, "c", true));
+        file.save().unwrap();
+        assert_eq!(paths(dir.path()), ["b", "c"]);
+    }
+
+    #[test]
+    fn compaction_drops_forgotten_logs() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut file, _) = Checkpoints::open(dir.path()).unwrap();
+        file.add(checkpoint(1, "kept", true));
+        for exists in [true, false] {
+            (0..3_000)
+                .for_each(|n| file.add(checkpoint(3 - u64::from(exists), &format!("{n:0150}"), exists)));
+            file.save().unwrap();
+        }
+        assert_eq!(paths(dir.path()), ["kept"]);
+        assert!(fs::metadata(dir.path().join(FILE)).unwrap().len() < 1_000);
+    }
+}

@@ -1,0 +1,276 @@
+//! Listings of directories, and which of their entries may have changed. inotify keeps them current where it works.
+//! A sweep at a fixed rate finds the rest: changes on network file systems, through hard links, or through `mmap`.
+//! Used by `files` and `file_system`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::MaybeUninit;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::{fs, io};
+
+use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+
+use crate::file_identity::FileId;
+use crate::pattern::{join, split};
+
+/// A directory can change again within this time and keep its timestamps.
+const TIME_GRANULARITY: Duration = Duration::from_secs(2);
+/// Without inotify, a directory up to this size is listed anew for each search; a larger one once per poll.
+const SMALL_DIRECTORY: usize = 256;
+const EVENT_BUFFER: usize = 16 * 1024;
+/// Events taken in one go: the default length of the kernel's queue.
+const EVENT_LIMIT: usize = 16_384;
+/// File systems on which inotify sees every write: ext2 to ext4, XFS, btrfs, tmpfs, overlayfs, ZFS, F2FS.
+const LOCAL_FILE_SYSTEMS: [u32; 7] =
+    [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994, 0x794c_7630, 0x2fc1_2fc1, 0xf2f5_2010];
+
+struct Directory {
+    id: FileId,
+    /// Its change time at the last listing, and when that was first seen.
+    ctime: ((i64, i64), Instant),
+    listed: Instant,
+    watch: Option<i32>,
+    /// inotify reports its changes.
+    is_watched: bool,
+    /// The full paths of its entries.
+    paths: BTreeSet<Arc<str>>,
+}
+
+/// The directories that patterns, links and rotation lead to.
+pub struct Directories {
+    inotify: Option<OwnedFd>,
+    listings: BTreeMap<Arc<str>, Directory>,
+    /// Links can give one directory several paths.
+    watches: BTreeMap<i32, Vec<Arc<str>>>,
+    changed: BTreeSet<Arc<str>>,
+    /// The directory and path at which the sweeps of unwatched and of watched directories have stopped.
+    sweeps: [Option<(Arc<str>, Arc<str>)>; 2],
+    polled: Instant,
+    has_warned: bool,
+}
+
+impl Directories {
+    /// Nothing is listed yet.
+    pub fn new() -> Self {
+        Self {
+            inotify: inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok(),
+            listings: BTreeMap::new(),
+            watches: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            sweeps: [None, None],
+            polled: Instant::now(),
+            has_warned: false,
+        }
+    }
+
+    /// Lists a directory and keeps its listing current from now on. Its entries count as changed.
+    pub fn add(&mut self, path: &str) -> io::Result<()> {
+        let outcome = self.refresh(path, false);
+        if outcome.is_err() {
+            self.remove(path);
+        }
+        outcome
+    }
+
+    /// Whether a directory is listed.
+    pub fn contains(&self, path: &str) -> bool {
+        self.listings.contains_key(path)
+    }
+
+    /// Whether a path is a link back to a directory above it.
+    pub fn is_loop(&self, path: &str, id: FileId) -> bool {
+        let mut above =
+            std::iter::successors(Some(path), |path| Some(split(path).0).filter(|up| up != path)).skip(1);
+        above.any(|path| self.listings.get(path).is_some_and(|directory| directory.id == id))
+    }
+
+    /// The names that a directory holds at this moment and that begin with one of `prefixes`.
+    pub fn names(&mut self, path: &str, prefixes: &[String]) -> Vec<String> {
+        self.read_events();
+        let Some(directory) = self.add(path).ok().and_then(|()| self.listings.get(path)) else {
+            return Vec::new();
+        };
+        let mut names = Vec::new();
+        for prefix in prefixes.iter().map(|prefix| join(path, prefix)) {
+            let from = directory.paths.range::<str, _>((Included(prefix.as_str()), Unbounded));
+            names.extend(
+                from.take_while(|path| path.starts_with(&prefix)).map(|path| split(path).1.to_owned()),
+            );
+        }
+        names
+    }
+
+    /// The entries of the listed directories that `filter` accepts.
+    pub fn paths(&self, filter: impl Fn(&str) -> bool) -> impl Iterator<Item = &Arc<str>> {
+        self.listings.iter().filter(move |(path, _)| filter(path)).flat_map(|(_, directory)| &directory.paths)
+    }
+
+    /// Takes the paths that may have changed.
+    pub fn take_changed(&mut self) -> BTreeSet<Arc<str>> {
+        self.polled = Instant::now();
+        self.read_events();
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Counts the next `budget` entries of the watched or of the unwatched directories as changed.
+    pub fn sweep(&mut self, watched: bool, mut budget: usize) {
+        let mut at = self.sweeps[usize::from(watched)].take();
+        while budget > 0 {
+            if let Some((path, last)) = &mut at
+                && let Some(directory) = self.listings.get(path)
+                && let Some(next) = directory.paths.range::<str, _>((Excluded(&**last), Unbounded)).next()
+            {
+                self.changed.insert(Arc::clone(next));
+                *last = Arc::clone(next);
+            } else {
+                let from = at.as_ref().map_or(Unbounded, |(path, _)| Excluded(&**path));
+                let mut later = self.listings.range::<str, _>((from, Unbounded));
+                let Some((path, _)) = later.find(|(_, directory)| directory.is_watched == watched) else {
+                    return;
+                };
+                let path = Arc::clone(path);
+                if self.refresh(&path, true).is_err() {
+                    self.remove(&path);
+                }
+                at = Some((path, Arc::default()));
+            }
+            budget -= 1;
+        }
+        self.sweeps[usize::from(watched)] = at;
+    }
+
+    /// Lists a directory if its listing may be out of date. `verify` distrusts inotify.
+    fn refresh(&mut self, path: &str, verify: bool) -> io::Result<()> {
+        let metadata = fs::metadata(or_dot(path))?;
+        if !metadata.is_dir() {
+            return Err(io::ErrorKind::NotADirectory.into());
+        }
+        let (id, ctime, now) =
+            (file_id(&metadata), (metadata.ctime(), metadata.ctime_nsec()), Instant::now());
+        match self.listings.get_mut(path).filter(|directory| directory.id == id) {
+            Some(directory) if directory.is_watched && !verify => return Ok(()),
+            Some(directory) if directory.ctime.0 == ctime => {
+                let is_settled =
+                    directory.is_watched || directory.listed > directory.ctime.1 + TIME_GRANULARITY;
+                if is_settled || (directory.paths.len() > SMALL_DIRECTORY && directory.listed > self.polled) {
+                    return Ok(());
+                }
+            }
+            Some(directory) => directory.ctime = (ctime, now),
+            None => {
+                self.remove(path);
+                let watch = self.watch(path);
+                let is_local = rustix::fs::statfs(or_dot(path))
+                    .is_ok_and(|fs| LOCAL_FILE_SYSTEMS.contains(&(fs.f_type as u32)));
+                let (is_watched, paths) = (watch.is_some() && is_local, BTreeSet::new());
+                self.listings.insert(
+                    path.into(),
+                    Directory { id, ctime: (ctime, now), listed: now, watch, is_watched, paths },
+                );
+            }
+        }
+        self.list(path)
+    }
+
+    fn list(&mut self, path: &str) -> io::Result<()> {
+        let Some(directory) = self.listings.get_mut(path) else { return Ok(()) };
+        directory.listed = Instant::now();
+        let paths = fs::read_dir(or_dot(path))?.map(|entry| {
+            let path = join(path, &entry?.file_name().to_string_lossy());
+            Ok(directory.paths.get(&*path).cloned().unwrap_or_else(|| path.into()))
+        });
+        let paths = paths.collect::<io::Result<BTreeSet<Arc<str>>>>()?;
+        self.changed.extend(paths.symmetric_difference(&directory.paths).cloned());
+        directory.paths = paths;
+        Ok(())
+    }
+
+    fn watch(&mut self, path: &str) -> Option<i32> {
+        let flags = WatchFlags::CREATE
+            | WatchFlags::DELETE
+            | WatchFlags::MOVE
+            | WatchFlags::MODIFY
+            | WatchFlags::ATTRIB;
+        match self.inotify.as_ref().map(|inotify| inotify::add_watch(inotify, or_dot(path), flags)) {
+            Some(Ok(watch)) => {
+                self.watches.entry(watch).or_default().push(path.into());
+                return Some(watch);
+            }
+            None | Some(Err(rustix::io::Errno::NOSPC)) if !self.has_warned => {
+                self.has_warned = true;
+                tracing::warn!(
+                    path,
+                    "a limit under fs.inotify is reached; further directories are polled instead"
+                );
+            }
+            _ => {}
+        }
+        None
+    }
+
+    fn remove(&mut self, path: &str) {
+        let Some(directory) = self.listings.remove(path) else { return };
+        self.changed.extend(directory.paths);
+        let (Some(watch), Some(inotify)) = (directory.watch, &self.inotify) else { return };
+        let Some(paths) = self.watches.get_mut(&watch) else { return };
+        paths.retain(|other| **other != *path);
+        if paths.is_empty() {
+            self.watches.remove(&watch);
+            // The kernel has already removed the watch of a deleted directory.
+            let _ = inotify::remove_watch(inotify, watch);
+        }
+    }
+
+    fn read_events(&mut self) {
+        let Some(inotify) = &self.inotify else { return };
+        let mut buffer = [MaybeUninit::uninit(); EVENT_BUFFER];
+        let mut reader = inotify::Reader::new(inotify, &mut buffer);
+        let (mut count, mut outdated) = (0, Vec::new());
+        while (count <= EVENT_LIMIT || !reader.is_buffer_empty())
+            && let Ok(event) = reader.next()
+        {
+            count += 1;
+            if event.events().contains(ReadFlags::QUEUE_OVERFLOW) {
+                outdated.extend(self.listings.keys().cloned());
+            }
+            for path in self.watches.get(&event.wd()).into_iter().flatten() {
+                // An event without a name is about the directory itself: it was deleted, or its permissions changed.
+                let (Some(name), Some(directory)) = (event.file_name(), self.listings.get_mut(path)) else {
+                    outdated.push(Arc::clone(path));
+                    continue;
+                };
+                let entry = join(path, &name.to_string_lossy());
+                let entry = directory.paths.get(&*entry).cloned().unwrap_or_else(|| entry.into());
+                if event.events().intersects(ReadFlags::CREATE | ReadFlags::MOVED_TO) {
+                    directory.paths.insert(Arc::clone(&entry));
+                } else if event.events().intersects(ReadFlags::DELETE | ReadFlags::MOVED_FROM) {
+                    directory.paths.remove(&entry);
+                }
+                self.changed.insert(entry);
+            }
+        }
+        for path in outdated {
+            self.remove(&path);
+            // A directory that can't be listed any more is reported when `files` adds it again.
+            let _ = self.add(&path);
+        }
+    }
+}
+
+/// A file's identity. The standard library gets the birth time from `statx`.
+pub fn file_id(metadata: &fs::Metadata) -> FileId {
+    FileId { dev: metadata.dev(), ino: metadata.ino(), birth: nanoseconds(metadata.created()) }
+}
+
+/// A time in nanoseconds since 1970; 0 if it is unknown.
+pub fn nanoseconds(time: io::Result<SystemTime>) -> u64 {
+    time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map_or(0, |since| since.as_nanos() as u64)
+}
+
+/// A directory's path as the system wants it.
+pub const fn or_dot(directory: &str) -> &str {
+    if directory.is_empty() { "." } else { directory }
+}

@@ -1,0 +1,130 @@
+//! Expands the patterns: lists the directories that they reach, and reports those that can't be listed and patterns
+//! that match nothing. Called by `files`.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+use crate::directories::{Directories, file_id, or_dot};
+use crate::file_identity::FileId;
+use crate::input::Input;
+use crate::pattern::{Pattern, split};
+use crate::status::Status;
+use crate::unread::Reason;
+
+/// The patterns of all inputs.
+pub struct Discovery {
+    /// Each pattern, and a path that it matches.
+    patterns: Vec<(Pattern, Option<Arc<str>>)>,
+    /// The directories where the search begins.
+    roots: BTreeSet<String>,
+    /// The paths of the patterns without wildcards. They can be read even if their directory can't be listed.
+    literals: Vec<Arc<str>>,
+    state_dir: Option<FileId>,
+    status: Arc<Status>,
+}
+
+impl Discovery {
+    /// Wildcards never lead into `state_dir`: the agent would ship its own positions without end.
+    pub fn new(inputs: &[Arc<Input>], state_dir: &Path, status: Arc<Status>) -> Self {
+        let patterns = || inputs.iter().flat_map(|input| &input.patterns);
+        Self {
+            patterns: patterns().map(|pattern| (pattern.clone(), None)).collect(),
+            roots: patterns().filter(|pattern| !pattern.is_literal()).map(Pattern::prefix).collect(),
+            literals: patterns()
+                .filter(|pattern| pattern.is_literal())
+                .map(|pattern| pattern.prefix().into())
+                .collect(),
+            state_dir: fs::metadata(state_dir).ok().as_ref().map(file_id),
+            status,
+        }
+    }
+
+    /// The paths that may have appeared, changed or gone, including everything in new directories.
+    pub fn changed(&mut self, directories: &mut Directories) -> BTreeSet<Arc<str>> {
+        self.roots.iter().for_each(|root| self.enter(root, directories));
+        let mut all: BTreeSet<_> = self.literals.iter().cloned().collect();
+        loop {
+            let mut changed = directories.take_changed();
+            let mut has_entered = false;
+            for path in &changed {
+                let is_listed = directories.contains(path);
+                if is_listed || self.leads_into(path, directories) {
+                    self.enter(path, directories);
+                    has_entered |= is_listed != directories.contains(path);
+                }
+            }
+            all.append(&mut changed);
+            if !has_entered {
+                break;
+            }
+        }
+        self.check_patterns(&all, directories);
+        all.retain(|path| !self.has_invalid_name(path, directories));
+        all
+    }
+
+    fn leads_into(&self, path: &str, directories: &Directories) -> bool {
+        if !self.patterns.iter().any(|(pattern, _)| !pattern.is_literal() && pattern.reaches_into(path)) {
+            return false;
+        }
+        fs::metadata(path).map_or(true, |metadata| {
+            let id = file_id(&metadata);
+            metadata.is_dir() && Some(id) != self.state_dir && !directories.is_loop(path, id)
+        })
+    }
+
+    fn enter(&self, path: &str, directories: &mut Directories) {
+        let shown = format!("{}/", or_dot(path));
+        match directories.add(path) {
+            Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                self.status.unread.report(&shown.into(), Reason::Unreadable, &error.to_string());
+            }
+            _ => self.status.unread.resolve(&shown, None),
+        }
+    }
+
+    fn check_patterns(&mut self, changed: &BTreeSet<Arc<str>>, directories: &Directories) {
+        for (pattern, example) in &mut self.patterns {
+            let is_match = |path: &&Arc<str>| {
+                pattern.matches(path)
+                    && fs::metadata(&***path).map_or_else(
+                        |error| error.kind() == io::ErrorKind::PermissionDenied,
+                        |found| !found.is_dir(),
+                    )
+            };
+            *example = match &*example {
+                Some(path) if !changed.contains(path) || is_match(&path) => continue,
+                Some(_) => {
+                    directories.paths(|directory| pattern.reaches_into(directory)).find(is_match).cloned()
+                }
+                None => changed.iter().find(is_match).cloned(),
+            };
+            if example.is_some() {
+                self.status.unread.resolve_pattern(pattern.text());
+                continue;
+            }
+            let is_directory = pattern.is_literal() && Path::new(pattern.text()).is_dir();
+            let detail = if is_directory {
+                "it is a directory; add /* for its files"
+            } else {
+                "there is no such file"
+            };
+            self.status.unread.report(&pattern.text().into(), Reason::NoMatch, detail);
+        }
+    }
+
+    /// Reports a listed name that isn't UTF-8. The listing holds it with replacement characters.
+    fn has_invalid_name(&self, path: &Arc<str>, directories: &mut Directories) -> bool {
+        let (directory, name) = split(path);
+        let is_invalid = name.contains(char::REPLACEMENT_CHARACTER)
+            && self.patterns.iter().any(|(pattern, _)| pattern.matches(path) || pattern.reaches_into(path))
+            && fs::symlink_metadata(&**path).is_err()
+            && !directories.names(directory, &[name.to_owned()]).is_empty();
+        if is_invalid {
+            self.status.unread.report(path, Reason::Unreadable, "its name is not UTF-8");
+        }
+        is_invalid
+    }
+}

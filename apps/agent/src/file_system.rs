@@ -1,0 +1,267 @@
+//! The real file system behind [`Disk`]. It keeps a bounded number of files open, closing the least recently used, and
+//! reads compressed files through a decompressor. Called by `tail`.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata};
+use std::io::{self, BufReader, Read, Seek};
+use std::os::unix::fs::{DirEntryExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::sync::Arc;
+
+use rustix::io::Errno;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::directories::{Directories, file_id, nanoseconds, or_dot};
+use crate::file_identity::{Disk, FileId, FileStat};
+use crate::pattern::{join, split};
+
+/// The most files that are kept open, however high the system's limit is.
+const OPEN_LIMIT: u64 = 4_096;
+/// A renamed file is also searched for in a directory's subdirectories, if there are at most so many.
+const SUBDIRECTORY_LIMIT: usize = 16;
+/// Bytes read at a time in search of the end of a hole.
+const SCAN_BLOCK: usize = 4_096;
+
+/// The file system.
+pub struct FileSystem {
+    /// The listings of its directories.
+    pub directories: Directories,
+    open: BTreeMap<FileId, Open>,
+    limit: usize,
+    uses: u64,
+    /// The paths in and below a directory by inode number, kept for one poll.
+    inodes: BTreeMap<String, BTreeMap<u64, Arc<str>>>,
+}
+
+struct Open {
+    file: Arc<File>,
+    last_use: u64,
+    /// A decompressor, and how many bytes it has given.
+    stream: Option<(Box<dyn Read + Send>, u64)>,
+}
+
+/// Raises the limit of descriptors as far as allowed. Returns how many files may be open; sockets need the rest.
+pub fn descriptor_budget() -> usize {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        tracing::warn!(%error, "can't raise the limit of open files (ulimit -n); continuing with the current one");
+    }
+    getrlimit(Resource::Nofile).current.map_or(OPEN_LIMIT, |limit| (limit / 2).clamp(1, OPEN_LIMIT)) as usize
+}
+
+impl FileSystem {
+    /// Keeps at most `limit` files open.
+    pub fn new(limit: usize) -> Self {
+        Self {
+            directories: Directories::new(),
+            open: BTreeMap::new(),
+            limit,
+            uses: 0,
+            inodes: BTreeMap::new(),
+        }
+    }
+
+    /// How many files are open.
+    pub fn open_count(&self) -> usize {
+        self.open.len()
+    }
+
+    /// Drops what was kept for one poll.
+    pub fn next_poll(&mut self) {
+        self.inodes.clear();
+    }
+
+    fn open(&mut self, at: &FileStat) -> io::Result<&mut Open> {
+        if !self.open.contains_key(&at.id) {
+            if self.open.len() >= self.limit {
+                self.evict();
+            }
+            // The path may have become a pipe, whose opening would block.
+            let open = || {
+                File::options()
+                    .read(true)
+                    .custom_flags(rustix::fs::OFlags::NONBLOCK.bits() as i32)
+                    .open(&*at.path)
+            };
+            let file = open().or_else(|error| match Errno::from_io_error(&error) {
+                Some(Errno::MFILE | Errno::NFILE) => {
+                    self.evict();
+                    open()
+                }
+                _ => Err(error),
+            })?;
+            if file_id(&file.metadata()?) == at.id {
+                self.open.insert(at.id, Open { file: Arc::new(file), last_use: 0, stream: None });
+            }
+        }
+        let open = self.open.get_mut(&at.id).ok_or(io::ErrorKind::NotFound)?;
+        self.uses += 1;
+        open.last_use = self.uses;
+        Ok(open)
+    }
+
+    /// Closes the least recently used quarter. Deleted files go last, because they can't be opened again.
+    fn evict(&mut self) {
+        let mut by_use: Vec<_> = self.open.iter().map(|(id, open)| (open.last_use, *id)).collect();
+        by_use.sort_unstable();
+        let ids = by_use.iter().map(|(_, id)| *id);
+        let named =
+            ids.clone().filter(|id| !self.open[id].file.metadata().is_ok_and(|file| file.nlink() == 0));
+        let victims: Vec<_> = named.chain(ids).take(by_use.len().div_ceil(4)).collect();
+        victims.into_iter().for_each(|id| self.close(id));
+    }
+}
+
+impl Open {
+    /// Takes the decompressor, advanced to `offset` or to the end, with its position.
+    fn stream_at(&mut self, path: &str, offset: u64) -> io::Result<(Box<dyn Read + Send>, u64)> {
+        let (mut stream, position) = match self.stream.take().filter(|(_, position)| *position <= offset) {
+            Some(stream) => stream,
+            None => {
+                self.file.rewind()?;
+                let file = BufReader::new(Arc::clone(&self.file));
+                let stream: Box<dyn Read + Send> = match path.rsplit('.').next() {
+                    Some("zst") => Box::new(zstd::Decoder::with_buffer(file)?),
+                    Some("xz") => Box::new(lzma_rust2::XzReader::new(file, true)),
+                    Some("bz2") => Box::new(bzip2::bufread::MultiBzDecoder::new(file)),
+                    _ => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
+                };
+                (stream, 0)
+            }
+        };
+        let skipped =
+            io::copy(&mut stream.by_ref().take(offset - position), &mut io::sink()).map_err(damaged)?;
+        Ok((stream, position + skipped))
+    }
+}
+
+impl Disk for FileSystem {
+    fn stat(&mut self, path: &Arc<str>) -> io::Result<FileStat> {
+        match fs::metadata(&**path)? {
+            metadata if metadata.is_file() => Ok(sighting(path, &metadata)),
+            metadata if metadata.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
+            _ => Err(io::ErrorKind::InvalidInput.into()),
+        }
+    }
+
+    fn link_target(&mut self, path: &str) -> Option<String> {
+        let next = std::path::Path::new(or_dot(split(path).0)).join(fs::read_link(path).ok()?);
+        let dangling = || Some(fs::canonicalize(next.parent()?).ok()?.join(next.file_name()?));
+        fs::canonicalize(path).ok().or_else(dangling).unwrap_or(next).into_os_string().into_string().ok()
+    }
+
+    fn device(&mut self, directory: &str) -> Option<u64> {
+        fs::metadata(or_dot(directory)).ok().map(|metadata| metadata.dev())
+    }
+
+    fn names(&mut self, directory: &str, prefixes: &[String]) -> Vec<String> {
+        self.directories.names(directory, prefixes)
+    }
+
+    fn find(&mut self, directory: &str, id: FileId) -> Option<FileStat> {
+        if self.open.get(&id).is_some_and(|open| open.file.metadata().is_ok_and(|file| file.nlink() == 0)) {
+            return None;
+        }
+        let inodes = self.inodes.entry(directory.to_owned()).or_insert_with(|| {
+            let mut inodes = BTreeMap::new();
+            let below = list_inodes(directory, &mut inodes);
+            for subdirectory in below.iter().filter(|_| below.len() <= SUBDIRECTORY_LIMIT) {
+                list_inodes(subdirectory, &mut inodes);
+            }
+            inodes
+        });
+        let path = inodes.get(&id.ino).cloned()?;
+        self.stat(&path).ok().filter(|at| at.id.is(id))
+    }
+
+    fn restat(&mut self, file: &FileStat) -> io::Result<FileStat> {
+        Ok(sighting(&file.path, &self.open(file)?.file.metadata()?))
+    }
+
+    fn read(&mut self, file: &FileStat, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let open = self.open(file)?;
+        if !file.is_compressed() {
+            // Once the known length is reached, no further call is spent on finding the end.
+            let enough = usize::try_from(file.len.saturating_sub(offset)).unwrap_or(usize::MAX).max(1);
+            return fill(buffer, enough, |rest, done| open.file.read_at(rest, offset + done));
+        }
+        let (mut stream, position) = open.stream_at(&file.path, offset)?;
+        let count = fill(buffer, usize::MAX, |rest, _| stream.read(rest)).map_err(damaged)?;
+        open.stream = Some((stream, position + count as u64));
+        Ok(count)
+    }
+
+    fn length(&mut self, file: &FileStat) -> io::Result<u64> {
+        if file.is_compressed() {
+            Ok(self.open(file)?.stream_at(&file.path, u64::MAX)?.1)
+        } else {
+            Ok(file.len)
+        }
+    }
+
+    fn next_data(&mut self, file: &FileStat, mut offset: u64) -> io::Result<Option<u64>> {
+        let mut block = [0; SCAN_BLOCK];
+        loop {
+            let count = self.read(file, offset, &mut block)?;
+            let found = block[..count].iter().position(|byte| *byte != 0);
+            if found.is_some() || count < block.len() {
+                return Ok(found.map(|at| offset + at as u64));
+            }
+            offset += count as u64;
+            if !file.is_compressed() {
+                match rustix::fs::seek(&self.open(file)?.file, rustix::fs::SeekFrom::Data(offset)) {
+                    Err(Errno::NXIO) => return Ok(None),
+                    data => offset = data.unwrap_or(offset),
+                }
+            }
+        }
+    }
+
+    fn close(&mut self, id: FileId) {
+        self.open.remove(&id);
+    }
+}
+
+/// Reads until the buffer is full, `enough` bytes have come, or the source ends.
+fn fill(
+    buffer: &mut [u8],
+    enough: usize,
+    mut read: impl FnMut(&mut [u8], u64) -> io::Result<usize>,
+) -> io::Result<usize> {
+    let mut done = 0;
+    while done < buffer.len().min(enough) {
+        match read(&mut buffer[done..], done as u64) {
+            Ok(0) => break,
+            Ok(count) => done += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(done)
+}
+
+fn damaged(error: io::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("it can't be decompressed: {error}"))
+}
+
+/// Adds the files of a directory to `inodes`. Returns its subdirectories.
+fn list_inodes(directory: &str, inodes: &mut BTreeMap<u64, Arc<str>>) -> Vec<String> {
+    let mut below = Vec::new();
+    for entry in fs::read_dir(or_dot(directory)).into_iter().flatten().flatten() {
+        let path = join(directory, &entry.file_name().to_string_lossy());
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            below.push(path);
+        } else {
+            inodes.insert(entry.ino(), path.into());
+        }
+    }
+    below
+}
+
+fn sighting(path: &Arc<str>, metadata: &Metadata) -> FileStat {
+    FileStat {
+        path: Arc::clone(path),
+        id: file_id(metadata),
+        len: metadata.len(),
+        mtime: nanoseconds(metadata.modified()),
+    }
+}

@@ -1,0 +1,295 @@
+//! The thread that follows files. It tells the [`Tail`] which paths have changed, and turns its output into batches for
+//! a bounded channel; when that is full, reading waits. Called by `mod`.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use crate::checkpoints::{Checkpoint, Restored, State, last_written};
+use crate::config::Config;
+use crate::directories::nanoseconds;
+use crate::discovery::Discovery;
+use crate::file_system::FileSystem;
+use crate::input::{self, Input};
+use crate::item::{Item, ItemBatch, Origin, Stamp, wall_clock};
+use crate::status::{Status, add, set};
+use crate::tail::{Output, Tail};
+use crate::text::{Record, Records};
+use crate::unread::Reason;
+
+/// Paths a second that are checked although inotify hasn't reported them.
+const WATCHED_SWEEP_RATE: usize = 500;
+/// Paths a second that are checked in directories where inotify doesn't work.
+const UNWATCHED_SWEEP_RATE: u64 = 10_000;
+/// How often the positions of deleted files are looked through.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
+/// A batch is sent when it has this many items, or this many bytes were read for it.
+const BATCH_ITEMS: usize = 512;
+const BATCH_BYTES: u64 = 32 * 1024;
+/// `--once` waits at most so long for files that keep moving or lines without an end.
+const ONCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Truncations and long lines are each logged at most once in this time.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How to run.
+#[derive(Debug)]
+pub struct Run {
+    /// End when everything that is there has been read.
+    pub once: bool,
+    /// End when this is set.
+    pub stop: Arc<AtomicBool>,
+    /// How many files may be open.
+    pub descriptors: usize,
+}
+
+/// Nobody takes batches any more.
+struct Stopped;
+
+/// Follows files.
+pub struct Follower {
+    tail: Tail<FileSystem>,
+    discovery: Discovery,
+    /// Paths that the tail is yet to be told about.
+    changed: VecDeque<Arc<str>>,
+    batch: ItemBatch,
+    parcel_bytes: u64,
+    batches: mpsc::Sender<ItemBatch>,
+    /// The version of the last checkpoint.
+    version: u64,
+    host: String,
+    status: Arc<Status>,
+    run: Run,
+    poll_ms: u64,
+    started: Instant,
+    polls: Interval,
+    sweeps: Interval,
+    cleanups: Interval,
+    truncation_log: Interval,
+    long_line_log: Interval,
+}
+
+/// Something that is due at once, and then again after each period.
+struct Interval {
+    period: Duration,
+    next: Instant,
+}
+
+impl Interval {
+    fn new(period: Duration) -> Self {
+        Self { period, next: Instant::now() }
+    }
+
+    fn tick(&mut self) -> bool {
+        let now = Instant::now();
+        let is_due = now >= self.next;
+        if is_due {
+            self.next = now + self.period;
+        }
+        is_due
+    }
+}
+
+impl Follower {
+    /// Checks the patterns; the error is a sentence.
+    pub fn new(
+        config: &Config,
+        host: &str,
+        restored: Restored,
+        batches: mpsc::Sender<ItemBatch>,
+        status: Arc<Status>,
+        run: Run,
+    ) -> Result<Self, String> {
+        let inputs = input::compile(config)?;
+        let discovery = Discovery::new(&inputs, &config.state_dir, Arc::clone(&status));
+        let rotated_wait = Duration::from_millis(config.rotated_wait_ms);
+        let mut tail = Tail::new(FileSystem::new(run.descriptors), inputs, rotated_wait, restored.logs);
+        tail.is_first_scan = !restored.has_scanned;
+        tail.unseen_since =
+            nanoseconds(Ok(last_written(&config.state_dir).unwrap_or_else(|_| SystemTime::now())));
+        Ok(Self {
+            tail,
+            discovery,
+            changed: VecDeque::new(),
+            batch: ItemBatch::new(),
+            parcel_bytes: 0,
+            batches,
+            version: restored.version,
+            host: host.to_owned(),
+            status,
+            run,
+            poll_ms: config.poll_ms,
+            started: Instant::now(),
+            polls: Interval::new(Duration::from_millis(config.poll_ms)),
+            sweeps: Interval::new(Duration::from_secs(1)),
+            cleanups: Interval::new(CLEANUP_INTERVAL),
+            truncation_log: Interval::new(LOG_INTERVAL),
+            long_line_log: Interval::new(LOG_INTERVAL),
+        })
+    }
+
+    /// Follows until it is told to stop, or with `--once` until everything has been read.
+    pub fn run(mut self) {
+        let (Ok(()) | Err(Stopped)) = self.follow();
+    }
+
+    fn follow(&mut self) -> Result<(), Stopped> {
+        self.collect_output()?;
+        // Saved logs find their files first, so that no moved file is taken for a new one.
+        for _ in 0..self.tail.log_count() {
+            self.tail.step();
+            self.collect_output()?;
+        }
+        self.discover();
+        let mut caught_up_at = None;
+        loop {
+            let path = self.changed.pop_front();
+            if let Some(path) = &path {
+                self.tail.notice(path);
+            }
+            let is_busy = self.tail.step() || path.is_some();
+            self.collect_output()?;
+            if self.changed.is_empty() && std::mem::take(&mut self.tail.is_first_scan) {
+                self.checkpoint(Arc::default(), &State::Scanned);
+            }
+            if !is_busy && self.run.once {
+                let since = *caught_up_at.get_or_insert(self.started.elapsed());
+                if !self.tail.is_waiting(since) || self.started.elapsed() > since + ONCE_TIMEOUT {
+                    self.tail.forget_deleted();
+                    self.tail.flush_records();
+                    self.collect_output()?;
+                    return self.send();
+                }
+            }
+            if !is_busy {
+                self.send()?;
+                std::thread::sleep(self.polls.next.saturating_duration_since(Instant::now()));
+            }
+            if self.polls.tick() {
+                self.poll()?;
+            }
+        }
+    }
+
+    fn poll(&mut self) -> Result<(), Stopped> {
+        self.collect_output()?;
+        self.send()?;
+        self.tail.poll();
+        if !self.changed.is_empty() {
+            return Ok(());
+        }
+        self.tail.disk.next_poll();
+        if !self.run.once {
+            if self.cleanups.tick() {
+                self.tail.forget_deleted();
+            }
+            let directories = &mut self.tail.disk.directories;
+            directories.sweep(false, (UNWATCHED_SWEEP_RATE * self.poll_ms / 1_000) as usize);
+            if self.sweeps.tick() {
+                directories.sweep(true, WATCHED_SWEEP_RATE);
+            }
+            self.discover();
+        }
+        self.changed.extend(self.tail.held());
+        Ok(())
+    }
+
+    /// Collects the changed paths. Those of known logs come first, since new paths may hold their files.
+    fn discover(&mut self) {
+        let changed = self.discovery.changed(&mut self.tail.disk.directories);
+        let (known, new): (VecDeque<_>, _) = changed.into_iter().partition(|path| self.tail.follows(path));
+        self.changed = known;
+        self.changed.extend(new);
+    }
+
+    /// Takes the tail's output, sends the batch if it is full, and tells the tail the time.
+    fn collect_output(&mut self) -> Result<(), Stopped> {
+        for output in self.tail.take_output() {
+            match output {
+                Output::Records { path, input, records, bytes } => {
+                    self.add_records(&path, &input, records, bytes)
+                }
+                Output::Cursor(path, cursor) => self.checkpoint(path, &State::Cursor(cursor)),
+                Output::Archive(path, archive) => self.checkpoint(path, &State::Archive(archive)),
+                Output::Unread(path, reason, detail) => {
+                    self.status.unread.resolve(&path, Some(reason));
+                    self.status.unread.report(&path, reason, &detail);
+                }
+                Output::Resolved(path) => self.status.unread.resolve(&path, None),
+                Output::Truncated(path) => {
+                    add(&self.status.files_truncated, 1);
+                    if self.truncation_log.tick() {
+                        tracing::info!(
+                            path = &*path,
+                            "the file was truncated; its copy, if there is one, is read first"
+                        );
+                    }
+                }
+                Output::Lost(path, position) => {
+                    add(&self.status.files_lost, 1);
+                    self.status.unread.report(
+                        &path,
+                        Reason::Lost,
+                        &format!("it was read up to byte {position}"),
+                    );
+                }
+            }
+        }
+        if self.batch.len() >= BATCH_ITEMS || self.parcel_bytes >= BATCH_BYTES {
+            self.send()?;
+        }
+        self.tail.set_time(self.started.elapsed(), UNIX_EPOCH.elapsed().unwrap_or_default());
+        if self.run.stop.load(Ordering::Acquire) { Err(Stopped) } else { Ok(()) }
+    }
+
+    fn add_records(&mut self, path: &str, input: &Input, records: Records, bytes: u64) {
+        add(&self.status.records_read, records.list.len() as u64);
+        add(&self.status.bytes_read, bytes);
+        add(&self.status.lines_too_long, records.too_long);
+        if records.too_long > 0 && self.long_line_log.tick() {
+            let action = input.rules.long_lines;
+            tracing::warn!(
+                path,
+                ?action,
+                "a line is longer than max-record-bytes; lines_too_long counts such lines"
+            );
+        }
+        let (stamp, time) = (Stamp::new(input.topic.clone(), &self.host, path, input.key), wall_clock());
+        self.parcel_bytes += bytes;
+        self.batch.reserve(records.list.len() + 1);
+        self.batch.extend(records.list.into_iter().map(|Record { text, offset, flag, envelope }| {
+            let flag = flag.map(|flag| (flag.header(), Bytes::from_static(b"1")));
+            match envelope {
+                None => stamp.item(text, offset, time, flag, Origin::None),
+                Some(envelope) => {
+                    stamp.item(text, offset, time, envelope.headers().chain(flag), Origin::None)
+                }
+            }
+        }));
+    }
+
+    fn checkpoint(&mut self, path: Arc<str>, state: &State) {
+        self.version += 1;
+        let origin = Origin::File(Box::new(Checkpoint::new(self.version, path, state)));
+        match self.batch.last_mut() {
+            Some(last) if matches!(last.origin, Origin::None) => last.origin = origin,
+            _ => self.batch.push(Item { record: None, origin, in_spool: false }),
+        }
+    }
+
+    fn send(&mut self) -> Result<(), Stopped> {
+        let (failed, skipped) = self.status.unread.counts();
+        set(&self.status.files_failing, failed);
+        set(&self.status.files_skipped, skipped);
+        set(&self.status.files_followed, self.tail.log_count() as u64);
+        set(&self.status.open_files, self.tail.disk.open_count() as u64);
+        self.parcel_bytes = 0;
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        self.batches.blocking_send(std::mem::take(&mut self.batch)).map_err(|_| Stopped)
+    }
+}

@@ -1,0 +1,104 @@
+//! A record on its way from an input to the brokers, and what its arrival moves. Named by every file of the room.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use loggos_client::Message;
+use loggos_protocol::batch::RecordHeader;
+use loggos_protocol::ids::{Timestamp, TopicName};
+
+use crate::checkpoints::Checkpoint;
+use crate::config::Key;
+use crate::spool::Cursor;
+
+/// Something on its way, in the order of its input.
+#[derive(Clone, Debug)]
+pub struct Item {
+    /// A record and its topic; absent where there is only something to be moved in its turn.
+    pub record: Option<(TopicName, Message)>,
+    /// The position that its delivery advances.
+    pub origin: Origin,
+    /// Whether the spool holds it.
+    pub in_spool: bool,
+}
+
+/// A batch of an input's items, in order.
+pub type ItemBatch = Vec<Item>;
+
+/// The position that a delivery advances.
+#[derive(Clone, Debug, Default)]
+pub enum Origin {
+    /// Nothing: it can't be read twice, or what comes behind it in the same batch moves it too.
+    #[default]
+    None,
+    /// A file's position.
+    File(Box<Checkpoint>),
+    /// A journal's cursor.
+    Journal {
+        /// Which journal.
+        input: Arc<str>,
+        /// Its own word for the place.
+        cursor: Arc<str>,
+    },
+    /// The spool's beginning.
+    Spool(Cursor),
+}
+
+/// The topic, key and headers that all records of one source share.
+#[derive(Clone, Debug)]
+pub struct Stamp {
+    topic: TopicName,
+    host: Bytes,
+    path: Bytes,
+    key: Key,
+}
+
+impl Stamp {
+    /// For records from `path` (a file, a socket, a unit) on `host`.
+    pub fn new(topic: TopicName, host: &str, path: &str, key: Key) -> Self {
+        let (host, path) = (Bytes::copy_from_slice(host.as_bytes()), Bytes::copy_from_slice(path.as_bytes()));
+        Self { topic, host, path, key }
+    }
+
+    /// A record, with the headers that each has, and `more` of its own.
+    pub fn item(
+        &self,
+        text: Bytes,
+        offset: u64,
+        time: Timestamp,
+        more: impl IntoIterator<Item = (&'static str, Bytes)>,
+        origin: Origin,
+    ) -> Item {
+        let header =
+            |(name, value): (&'static str, Bytes)| RecordHeader { key: name.into(), value: Some(value) };
+        let mut headers = Vec::with_capacity(5);
+        headers.push(header(("host", self.host.clone())));
+        headers.push(header(("path", self.path.clone())));
+        headers.push(header(("offset", offset.to_string().into())));
+        headers.push(header(("time", time.raw().to_string().into())));
+        headers.extend(more.into_iter().map(header));
+        let key = match self.key {
+            Key::Path => Some(self.path.clone()),
+            Key::Host => Some(self.host.clone()),
+            Key::None => None,
+        };
+        let message = Message { key, value: Some(text), headers, timestamp: Some(time) };
+        Item { record: Some((self.topic.clone(), message)), origin, in_spool: false }
+    }
+}
+
+/// Bytes that a record takes in memory, about.
+pub fn weight(message: &Message) -> usize {
+    let text = message.value.as_ref().map_or(0, Bytes::len) + message.key.as_ref().map_or(0, Bytes::len);
+    let header = |header: &RecordHeader| header.key.len() + header.value.as_ref().map_or(0, Bytes::len);
+    text + message.headers.iter().map(header).sum::<usize>() + ITEM_ROOM
+}
+
+/// A record's memory overhead.
+const ITEM_ROOM: usize = 256;
+
+/// The time of day.
+pub fn wall_clock() -> Timestamp {
+    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    Timestamp::new(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
+}

@@ -1,0 +1,201 @@
+//! systemd's journal, through `journalctl -o json`: each entry is a record, its cursor the position. Whenever the
+//! program ends, it is started again after the last cursor. Called by `mod`.
+
+use std::io;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use loggos_protocol::ids::{Timestamp, TopicName};
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::process::{ChildStderr, ChildStdout, Command};
+use tokio::sync::mpsc;
+
+use crate::config::{Journal, Key};
+use crate::framing;
+use crate::item::{Item, ItemBatch, Origin, Stamp, wall_clock};
+use crate::status::{Status, add};
+
+/// Before `journalctl` is started again.
+const PAUSE: Duration = Duration::from_secs(2);
+/// A `journalctl` that has run this long has recovered, even if no entry has come.
+const RECOVERED_AFTER: Duration = Duration::from_secs(5);
+/// Bytes read at a time; the entries in them go on together.
+const CHUNK: usize = 64 * 1024;
+/// The longest entry, as JSON. Only core dumps are longer.
+const ENTRY_LIMIT: u64 = 64 * 1024 * 1024;
+/// Bytes of `journalctl`'s stderr that are kept.
+const STDERR_LIMIT: usize = 1_024;
+/// How long its stderr must be quiet before it is reported. A failure ends the program sooner, and is reported as such.
+const STDERR_QUIET: Duration = Duration::from_millis(500);
+
+/// One `[[journal]]`.
+#[derive(Debug)]
+pub struct Follower {
+    /// Its options.
+    pub options: Journal,
+    /// The key of its saved position.
+    pub input: Arc<str>,
+    /// The topic.
+    pub topic: TopicName,
+    /// This machine.
+    pub host: String,
+    /// Where records go: a journal can be read again, as files can.
+    pub batches: mpsc::Sender<ItemBatch>,
+    /// Where they are counted.
+    pub status: Arc<Status>,
+    /// The longest text of a record.
+    pub limit: usize,
+}
+
+impl Follower {
+    /// Follows from behind `cursor`; with `once`, to the end.
+    pub async fn run(self, mut cursor: Option<String>, once: bool) {
+        loop {
+            if let Err(error) = self.read(&mut cursor, once).await {
+                let next = if once { "" } else { "; it will be started again" };
+                self.status.faults.report(&self.input, format!("journalctl failed: {error}{next}"));
+            }
+            if once || self.batches.is_closed() {
+                return;
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    fn command(&self, cursor: Option<&str>, once: bool) -> Command {
+        let mut command = Command::new("journalctl");
+        command.args(["--output=json", "--all", "--quiet", "--no-pager"]).env("SYSTEMD_COLORS", "0");
+        if !once {
+            command.args(["--follow", "--no-tail"]);
+        }
+        for file in &self.options.files {
+            command.arg(format!("--file={}", file.display()));
+        }
+        if let Some(directory) = &self.options.directory {
+            command.arg(format!("--directory={}", directory.display()));
+        }
+        if let Some(cursor) = cursor {
+            command.arg(format!("--after-cursor={cursor}"));
+        }
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+        command
+    }
+
+    /// Runs `journalctl` until it ends or the sender stops.
+    async fn read(&self, cursor: &mut Option<String>, once: bool) -> io::Result<()> {
+        let mut child = self.command(cursor.as_deref(), once).spawn()?;
+        let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
+        let said = tokio::select! {
+            outcome = async { tokio::try_join!(self.entries(stdout, cursor), self.warnings(stderr)) } => outcome?.1,
+            () = self.batches.closed() => return Ok(()),
+        };
+        let exit = child.wait().await?;
+        if exit.success() {
+            self.report_warnings(&said);
+            self.report_if_empty(cursor.as_deref());
+            return Ok(());
+        }
+        if said.contains("seek to cursor: Invalid argument") && !once {
+            tracing::warn!(input = %self.input, "the saved cursor is invalid; the journal is read from its start");
+            *cursor = None;
+        }
+        Err(io::Error::other(format!("{said} ({exit})").trim_start().to_owned()))
+    }
+
+    async fn entries(&self, stdout: ChildStdout, cursor: &mut Option<String>) -> io::Result<()> {
+        let mut stdout = BufReader::with_capacity(CHUNK, stdout);
+        if tokio::time::timeout(RECOVERED_AFTER, stdout.fill_buf()).await.is_err() {
+            self.report_if_empty(cursor.as_deref());
+        }
+        let mut items = Vec::new();
+        loop {
+            let mut line = Vec::new();
+            let length = (&mut stdout).take(ENTRY_LIMIT).read_until(b'\n', &mut line).await?;
+            if length == 0 {
+                return Ok(());
+            }
+            if length as u64 == ENTRY_LIMIT && line.starts_with(b"{") {
+                add(&self.status.records_refused, 1);
+                let reason = format!("an entry of more than {ENTRY_LIMIT} bytes was left out");
+                self.status.faults.report(&format!("{} entries", self.input), reason);
+            }
+            line.pop_if(|byte| *byte == b'\n');
+            self.take(line, cursor, &mut items);
+            if !items.is_empty() && !stdout.buffer().contains(&b'\n') {
+                self.status.faults.clear(&self.input);
+                if self.batches.send(std::mem::take(&mut items)).await.is_err() {
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    /// Reports what a running `journalctl` writes to stderr. Returns what it wrote just before it ended.
+    async fn warnings(&self, mut stderr: ChildStderr) -> io::Result<String> {
+        let (mut said, mut chunk) = (Vec::new(), [0; STDERR_LIMIT]);
+        let one_line =
+            |said: &[u8]| String::from_utf8_lossy(said).split_whitespace().collect::<Vec<_>>().join(" ");
+        loop {
+            tokio::select! {
+                count = stderr.read(&mut chunk) => match count? {
+                    0 => return Ok(one_line(&said)),
+                    count => {
+                        said.extend_from_slice(&chunk[..count]);
+                        said.drain(..said.len().saturating_sub(STDERR_LIMIT));
+                    }
+                },
+                () = tokio::time::sleep(STDERR_QUIET), if !said.is_empty() => {
+                    self.report_warnings(&one_line(&std::mem::take(&mut said)));
+                }
+            }
+        }
+    }
+
+    /// Called when `journalctl` works. With JSON output it says nothing about journals that it can't find.
+    fn report_if_empty(&self, cursor: Option<&str>) {
+        match cursor {
+            Some(_) => self.status.faults.clear(&self.input),
+            None => {
+                let reason = "journalctl finds no entry; check the path, and that this user is in the group systemd-journal";
+                self.status.faults.report(&self.input, reason);
+            }
+        }
+    }
+
+    fn report_warnings(&self, said: &str) {
+        if !said.is_empty() {
+            self.status
+                .faults
+                .report(&format!("{} warnings", self.input), format!("journalctl said: {said}"));
+        }
+    }
+
+    fn take(&self, line: Vec<u8>, cursor: &mut Option<String>, items: &mut Vec<Item>) {
+        // Other lines are notes such as "-- No entries --", or half an entry that the next run repeats.
+        let Ok(entry) = serde_json::from_str::<Value>(&String::from_utf8_lossy(&line)) else { return };
+        let text = |name: &str| entry.get(name).and_then(Value::as_str);
+        let Some(place) = text("__CURSOR") else { return };
+        *cursor = Some(place.to_owned());
+        let unit = text("_SYSTEMD_UNIT").or_else(|| text("SYSLOG_IDENTIFIER")).unwrap_or("journal");
+        let micros: Option<i64> = text("__REALTIME_TIMESTAMP").and_then(|text| text.parse().ok());
+        let time = micros.map_or_else(wall_clock, |micros| Timestamp::new(micros / 1_000));
+        let path = if self.options.key == Key::Path { unit } else { "journal" };
+        let stamp = Stamp::new(self.topic.clone(), &self.host, path, self.options.key);
+        let mut facts = vec![("unit", Bytes::copy_from_slice(unit.as_bytes()))];
+        facts.extend(
+            text("PRIORITY").map(|severity| ("severity", Bytes::copy_from_slice(severity.as_bytes()))),
+        );
+        let sequence = text("__SEQNUM").and_then(|text| text.parse().ok()).unwrap_or(0);
+        let origin = Origin::Journal { input: Arc::clone(&self.input), cursor: place.into() };
+        add(&self.status.bytes_read, line.len() as u64);
+        for frame in framing::split(line.into(), self.limit) {
+            add(&self.status.records_read, 1);
+            let headers = facts.iter().cloned().chain(frame.piece_header());
+            let origin = if frame.last { origin.clone() } else { Origin::None };
+            items.push(stamp.item(frame.text, sequence, time, headers, origin));
+        }
+    }
+}

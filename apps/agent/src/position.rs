@@ -1,0 +1,154 @@
+//! How far each input has arrived. Journals and the spool are kept in a file that is written aside, synced and renamed;
+//! followed files in `checkpoints`. Called by `sender`.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::checkpoints::{Checkpoint, Checkpoints, Restored, State};
+use crate::file_identity::{FileId, FileStat, Fingerprint, Span};
+use crate::item::Origin;
+use crate::pattern::normalize;
+use crate::spool::Cursor;
+use crate::tail;
+
+const FILE: &str = "positions.json";
+
+/// The file's content.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Saved {
+    /// Whether the agent that wrote it came to an orderly end: nothing was shipped that isn't counted here.
+    clean: bool,
+    /// Only the first release has written any.
+    files: Vec<LegacyFile>,
+    journals: BTreeMap<String, String>,
+    spool: Cursor,
+}
+
+/// The position of a file as the first release saved it.
+#[derive(Debug, Serialize, Deserialize)]
+struct LegacyFile {
+    path: String,
+    inode: FileId,
+    mtime: u64,
+    position: u64,
+    head: Vec<u8>,
+    mark: Vec<u8>,
+    done: bool,
+}
+
+/// The positions of everything that can be read twice.
+#[derive(Debug)]
+pub struct Positions {
+    dir: PathBuf,
+    files: Checkpoints,
+    restored: Restored,
+    journals: BTreeMap<String, String>,
+    spool: Cursor,
+    dirty: bool,
+}
+
+impl Positions {
+    /// Reads what is there; also whether the last end was an orderly one.
+    pub fn open(dir: &Path) -> io::Result<(Self, bool)> {
+        let saved: Saved = match fs::read(dir.join(FILE)) {
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
+                io::Error::new(io::ErrorKind::InvalidData, format!("{}: {error}", dir.join(FILE).display()))
+            })?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Saved { clean: true, ..Saved::default() }
+            }
+            Err(error) => return Err(error),
+        };
+        let (mut files, mut restored) = Checkpoints::open(dir)?;
+        import(saved.files, &mut files, &mut restored);
+        let Saved { clean, journals, spool, .. } = saved;
+        Ok((Self { dir: dir.to_owned(), files, restored, journals, spool, dirty: true }, clean))
+    }
+
+    /// Takes what earlier runs knew of files.
+    pub fn take_restored(&mut self) -> Restored {
+        std::mem::take(&mut self.restored)
+    }
+
+    /// The cursor of a journal.
+    pub fn journal(&self, input: &str) -> Option<&str> {
+        self.journals.get(input).map(String::as_str)
+    }
+
+    /// Up to where the spool's records have arrived.
+    pub const fn spool(&self) -> Cursor {
+        self.spool
+    }
+
+    /// Whether something has changed since it was saved.
+    pub fn is_dirty(&self) -> bool {
+        self.dirty || self.files.is_dirty()
+    }
+
+    /// A record has arrived.
+    pub fn arrived(&mut self, origin: Origin) {
+        match origin {
+            Origin::None => return,
+            Origin::File(checkpoint) => return self.files.add(*checkpoint),
+            Origin::Journal { input, cursor } => {
+                self.journals.insert(input.to_string(), cursor.to_string());
+            }
+            Origin::Spool(cursor) => self.spool = self.spool.max(cursor),
+        }
+        self.dirty = true;
+    }
+
+    /// Makes it durable; `clean` at an orderly end.
+    pub fn save(&mut self, clean: bool) -> io::Result<()> {
+        self.files.save()?;
+        if !self.dirty && !clean {
+            return Ok(());
+        }
+        let saved = Saved { clean, files: Vec::new(), journals: self.journals.clone(), spool: self.spool };
+        let (aside, path) = (self.dir.join("positions.json.new"), self.dir.join(FILE));
+        let mut file = File::create(&aside)?;
+        file.write_all(&serde_json::to_vec(&saved).map_err(io::Error::other)?)?;
+        file.sync_all()?;
+        fs::rename(&aside, &path)?;
+        File::open(&self.dir)?.sync_all()?;
+        self.dirty = false;
+        Ok(())
+    }
+}
+
+/// Turns the positions of the first release into checkpoints. The next save makes those durable before it drops the old ones.
+fn import(mut legacy: Vec<LegacyFile>, checkpoints: &mut Checkpoints, restored: &mut Restored) {
+    legacy.sort_by_key(|file| (!file.done, file.mtime));
+    let mut logs: BTreeMap<Arc<str>, tail::Saved> = BTreeMap::new();
+    for file in legacy {
+        let mut print =
+            Fingerprint { mark: Span::before(file.position, &file.mark), ..Fingerprint::default() };
+        print.set_head(0, &file.head);
+        if print.is_blank() {
+            // The file begins with a hole.
+            print.head = print.mark;
+        }
+        let at = FileStat {
+            path: normalize(&file.path).into(),
+            id: file.inode,
+            len: file.position,
+            mtime: file.mtime,
+        };
+        logs.entry(Arc::clone(&at.path)).or_default().import(at, print, file.done);
+    }
+    for (path, log) in logs {
+        restored.version += 1;
+        for state in [State::Archive(log.archive.clone()), State::Cursor(Some(log.cursor.clone()))] {
+            checkpoints.add(Checkpoint::new(restored.version, Arc::clone(&path), &state));
+        }
+        checkpoints.add(Checkpoint::new(restored.version, Arc::default(), &State::Scanned));
+        restored.has_scanned = true;
+        restored.logs.insert(path, log);
+    }
+}

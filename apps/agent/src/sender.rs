@@ -1,0 +1,366 @@
+//! From the inputs to the brokers: what is sent when, what goes to the spool instead, what counts as arrived.
+//!
+//! Files are their own store: while brokers take nothing, reading waits, and after `spool.after-ms` what was
+//! read goes to the spool so that rotation can't take it away. Input that can't be read twice (sockets,
+//! stdin) goes through the spool at once, so that killing the agent doesn't lose it. An input's records stay
+//! in order: what is in the spool is sent before what came later. A position moves when the brokers have
+//! acknowledged its record, or when the spool has it on the disk. Called by `mod`.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_client::{Message, Producer};
+use loggos_limits::TokenBucket;
+use loggos_protocol::ids::Timestamp;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use crate::brokers::Brokers;
+use crate::config::Config;
+use crate::in_flight::{InFlight, is_hopeless};
+use crate::item::{Item, ItemBatch, wall_clock, weight};
+use crate::position::Positions;
+use crate::spool::Spool;
+use crate::spooler::{Spooler, is_exhaustion};
+use crate::status::{Status, add, set};
+
+/// Records that are handed to the producer before anything else is looked at.
+const SEND_AT_ONCE: usize = 512;
+/// Between an attempt that failed and the next.
+const BACKOFF: Duration = Duration::from_millis(500);
+/// At the end, what is on its way is waited for so long.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// With `--once`, brokers that neither take records nor report an error for so long end the run.
+const ONCE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Records that wait this long beyond `linger-ms` are reported as a fault.
+const STALL_AFTER: Duration = Duration::from_secs(5);
+/// The sender looks at its state at least this often.
+const TICK: Duration = Duration::from_secs(1);
+/// The subject of the fault when the state directory can't be written.
+const STATE_DIR: &str = "state-dir";
+
+/// The channels from the inputs.
+#[derive(Debug)]
+pub struct Inputs {
+    /// Inputs that can be read again: files, the journal.
+    pub files: mpsc::Receiver<ItemBatch>,
+    /// Everything else.
+    pub live: mpsc::Receiver<ItemBatch>,
+}
+
+/// Sends and keeps count.
+#[derive(Debug)]
+pub struct Sender {
+    config: Arc<Config>,
+    producer: Producer,
+    brokers: Brokers,
+    positions: Positions,
+    status: Arc<Status>,
+    once: bool,
+    in_flight: InFlight,
+    spooler: Spooler,
+    /// Taken from files and not sent.
+    waiting: VecDeque<Item>,
+    rate_limit: Option<TokenBucket>,
+    not_before: Instant,
+    next_commit: Instant,
+}
+
+impl Sender {
+    /// Must be called within a runtime.
+    pub fn new(
+        config: Arc<Config>,
+        producer: Producer,
+        spool: Spool,
+        positions: Positions,
+        status: Arc<Status>,
+        once: bool,
+    ) -> Self {
+        let now = Instant::now();
+        Self {
+            brokers: Brokers::new(producer.cluster().clone(), Arc::clone(&status)),
+            producer,
+            positions,
+            once,
+            in_flight: InFlight::new(Arc::clone(&status)),
+            spooler: Spooler::new(spool, Arc::clone(&status)),
+            status,
+            waiting: VecDeque::new(),
+            rate_limit: (config.rate_limit > 0)
+                .then(|| TokenBucket::paced(config.rate_limit as f64, now.into_std())),
+            not_before: now,
+            next_commit: now + Duration::from_millis(config.commit_ms),
+            config,
+        }
+    }
+
+    /// Runs until the inputs have ended and everything has arrived, or until `stop` says so.
+    pub async fn run(mut self, mut inputs: Inputs, mut stop: watch::Receiver<bool>) -> Result<(), String> {
+        let saved = self.positions.save(false);
+        self.tolerate_full_disk(saved).map_err(|error| disk("positions", &error))?;
+        let (mut files_open, mut live_open) = (true, true);
+        loop {
+            self.settle();
+            let more = self.send_some().await.map_err(|error| disk("the spool", &error))?;
+            self.divert().map_err(|error| disk("the spool", &error))?;
+            if Instant::now() >= self.next_commit {
+                self.commit(false).map_err(|error| disk("positions", &error))?;
+            }
+            let hopeless = self.check_progress();
+            if self.once && !files_open && !live_open && self.is_empty() {
+                self.commit(true).map_err(|error| disk("positions", &error))?;
+                // A wrong address must show even if there was nothing to ship.
+                self.brokers.probe().await;
+                return self.status.faults.check();
+            }
+            if self.once && hopeless {
+                self.commit(false).map_err(|error| disk("positions", &error))?;
+                return self
+                    .status
+                    .faults
+                    .check()
+                    .and(Err(format!("{} takes no records", self.config.bootstrap)));
+            }
+            set(&self.status.spool_full, u64::from(self.spooler.is_stalled()));
+            // With the window full, sending resumes at the next outcome.
+            let now = Instant::now();
+            let wake = match (more, self.not_before > now) {
+                (true, _) => now,
+                (false, true) => self.next_commit.min(self.not_before),
+                (false, false) => self.next_commit,
+            };
+            let takes_files = self.waiting.is_empty() && files_open && !self.in_flight.has_failed();
+            let takes_live = !self.spooler.is_stalled() && live_open;
+            tokio::select! {
+                () = self.in_flight.next() => {}
+                batch = inputs.files.recv(), if takes_files => match batch {
+                    Some(batch) => self.waiting.extend(batch),
+                    None => files_open = false,
+                },
+                batch = inputs.live.recv(), if takes_live => match batch {
+                    Some(batch) => self.spooler.take(batch).map_err(|error| disk("the spool", &error))?,
+                    None => live_open = false,
+                },
+                () = sleep_until(wake.min(now + TICK)) => {}
+                () = self.brokers.looked_up() => {}
+                _ = stop.wait_for(|stop| *stop) => return self.stop(inputs).await,
+            }
+        }
+    }
+
+    /// Reports records that wait in vain. Returns whether `--once` has waited long enough for them.
+    fn check_progress(&self) -> bool {
+        let silence = self.in_flight.silence().saturating_sub(Duration::from_millis(self.config.linger_ms));
+        let retry = Duration::from_millis(self.config.once_retry_ms);
+        if silence < STALL_AFTER || self.is_empty() {
+            self.brokers.clear_stall();
+            return false;
+        }
+        let cause =
+            self.producer.last_error().or_else(|| self.in_flight.last_error().map(ToString::to_string));
+        let has_cause = self.brokers.report_stall(cause);
+        silence >= retry && (has_cause || silence >= ONCE_TIMEOUT)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.in_flight.is_empty() && self.waiting.is_empty() && self.spooler.is_empty()
+    }
+
+    /// Takes the outcomes that are there.
+    fn settle(&mut self) {
+        self.in_flight.settle().into_iter().for_each(|origin| self.positions.arrived(origin));
+    }
+
+    /// Hands to the producer what may be sent now; whether there may be more.
+    async fn send_some(&mut self) -> io::Result<bool> {
+        self.spooler.take(ItemBatch::new())?;
+        if Instant::now() < self.not_before {
+            return Ok(false);
+        }
+        let now = wall_clock();
+        if self.in_flight.is_recovering() {
+            self.repeat(now).await;
+            return Ok(false);
+        }
+        for _ in 0..SEND_AT_ONCE {
+            if let Some(item) = self.spooler.next()? {
+                if let Some(item) = self.send(item, now).await {
+                    self.spooler.put_back(item);
+                    return Ok(false);
+                }
+            } else if let Some(item) = self.waiting.pop_front() {
+                if let Some(item) = self.send(item, now).await {
+                    self.waiting.push_front(item);
+                    return Ok(false);
+                }
+            } else {
+                if self.in_flight.is_empty() {
+                    self.in_flight.reset_silence();
+                }
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Sends again what failed: behind everything that is on its way, before everything else.
+    async fn repeat(&mut self, now: Timestamp) {
+        let mut failed = self.in_flight.take_failed();
+        if !failed.is_empty() {
+            self.not_before = Instant::now() + BACKOFF;
+        }
+        while let Some(item) = failed.pop_front() {
+            if let Some(item) = self.send(item, now).await {
+                failed.push_front(item);
+                break;
+            }
+        }
+        self.in_flight.put_back(failed);
+    }
+
+    /// Hands an item to the producer, if it may go now; if not, it's given back.
+    async fn send(&mut self, item: Item, now: Timestamp) -> Option<Item> {
+        let Some((topic, message)) = &item.record else {
+            self.in_flight.pass(item.origin);
+            return None;
+        };
+        let bytes = weight(message);
+        if !self.in_flight.has_room(bytes, self.config.window_bytes)
+            || !self.brokers.is_ready(topic)
+            || !self.may_send()
+        {
+            return Some(item);
+        }
+        let choice = self.in_flight.timestamp_choice(topic);
+        let restamped = choice.replacement(message.timestamp, now).map(|timestamp| {
+            add(&self.status.timestamps_replaced, 1);
+            Message { timestamp: Some(timestamp), ..message.clone() }
+        });
+        match self.producer.queue(topic, None, restamped.as_ref().unwrap_or(message)).await {
+            Ok(delivery) => self.in_flight.push(item, bytes, choice, delivery),
+            Err(error) if is_hopeless(&error) => {
+                self.in_flight.give_up(topic, &error);
+                self.in_flight.pass(item.origin);
+            }
+            Err(error) => {
+                tracing::debug!(%error, %topic, "not sent");
+                self.not_before = Instant::now() + BACKOFF;
+                return Some(item);
+            }
+        }
+        None
+    }
+
+    fn may_send(&mut self) -> bool {
+        let Some(rate_limit) = &mut self.rate_limit else { return true };
+        let now = Instant::now();
+        match rate_limit.try_take(now.into_std()) {
+            Ok(()) => true,
+            Err(wait) => {
+                self.not_before = now + wait;
+                // Waiting for the user's own limit is not waiting for brokers.
+                self.in_flight.reset_silence();
+                false
+            }
+        }
+    }
+
+    /// While brokers are away, what files gave goes to the spool, behind what is on its way.
+    fn divert(&mut self) -> io::Result<()> {
+        let away = self.in_flight.silence() >= Duration::from_millis(self.config.spool.after_ms);
+        set(&self.status.brokers_away, u64::from(away));
+        // Records that failed are in no spool, so no position may move past them.
+        if away
+            && !self.in_flight.has_failed()
+            && !self.waiting.is_empty()
+            && !self.once
+            && self.spooler.copy(&mut self.in_flight)?
+        {
+            let waiting = self.waiting.drain(..).collect();
+            self.waiting = self.spooler.append(waiting)?.into();
+        }
+        Ok(())
+    }
+
+    /// Makes durable what has arrived.
+    fn commit(&mut self, clean: bool) -> io::Result<()> {
+        self.next_commit = Instant::now() + Duration::from_millis(self.config.commit_ms);
+        let synced = self.spooler.sync();
+        let synced =
+            synced.map(|origins| origins.into_iter().for_each(|origin| self.positions.arrived(origin)));
+        // Delivered records leave the spool first: that may be the space which the positions need.
+        self.spooler.release(self.positions.spool())?;
+        let saved = synced.and_then(|()| {
+            if self.positions.is_dirty() || clean { self.positions.save(clean) } else { Ok(()) }
+        });
+        let appended = self.spooler.take_disk_error().map_or(Ok(()), Err);
+        self.tolerate_full_disk(saved.and(appended))?;
+        self.status.record();
+        Ok(())
+    }
+
+    /// Reports a full disk as a fault and passes other errors on. The next commit tries again.
+    fn tolerate_full_disk(&self, outcome: io::Result<()>) -> io::Result<()> {
+        set(&self.status.disk_full, u64::from(outcome.is_err()));
+        match outcome {
+            Ok(()) => self.status.faults.clear(STATE_DIR),
+            Err(error) if is_exhaustion(&error) => {
+                let reason = format!(
+                    "{} can't be written: {error}; shipping goes on, but a restart will send records again",
+                    self.config.state_dir.display()
+                );
+                self.status.faults.report(STATE_DIR, reason);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    async fn stop(mut self, mut inputs: Inputs) -> Result<(), String> {
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        // Spool the records that listeners have already received.
+        inputs.live.close();
+        while let Some(batch) = inputs.live.recv().await {
+            self.spooler.take(batch).map_err(|error| disk("the spool", &error))?;
+        }
+        drop(inputs);
+        if self.spooler.unsaved() > 0 {
+            while self.send_some().await.map_err(|error| disk("the spool", &error))? {}
+        }
+        self.rate_limit = None;
+        loop {
+            self.settle();
+            while !self.in_flight.is_recovering()
+                && let Some(item) = self.spooler.next_of_batch()
+            {
+                if let Some(item) = self.send(item, wall_clock()).await {
+                    self.spooler.put_back(item);
+                    break;
+                }
+            }
+            if !self.in_flight.is_waiting() || timeout_at(deadline, self.in_flight.next()).await.is_err() {
+                break;
+            }
+        }
+        if self.in_flight.is_empty() {
+            // A file's position moves with the last record of a chunk, so the next run sends the rest from the spool.
+            self.spooler
+                .append(self.waiting.drain(..).collect())
+                .map_err(|error| disk("the spool", &error))?;
+        }
+        if self.spooler.unsaved() > 0 {
+            tracing::error!(
+                records = self.spooler.unsaved(),
+                "records are lost: the spool had no room at the stop"
+            );
+        }
+        let clean = self.in_flight.is_empty();
+        self.commit(clean).map_err(|error| disk("positions", &error))
+    }
+}
+
+fn disk(what: &str, error: &io::Error) -> String {
+    format!("{what} can't be kept: {error}")
+}

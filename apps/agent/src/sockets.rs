@@ -1,0 +1,243 @@
+//! Reads the inputs that others write to: stdin, and sockets for lines and for syslog.
+//!
+//! Records go into a bounded channel. While the spool is full, senders on streams wait; datagrams are read, dropped and
+//! counted, because an unread `/dev/log` would block every program that calls `syslog(3)`. Called by `mod`.
+
+use std::io::{self, Read};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rustix::net::RecvFlags;
+use rustix::process::{Resource, getrlimit};
+use tokio::io::{AsyncRead, AsyncReadExt, Interest};
+use tokio::net::UnixDatagram;
+use tokio::sync::{Semaphore, mpsc};
+
+use crate::framing::{self, Frame, Framer};
+use crate::item::{Item, ItemBatch, Origin, Stamp, wall_clock};
+use crate::lines::Lines;
+use crate::listener::{Format, Socket};
+use crate::status::{Status, add};
+use crate::syslog;
+
+/// The least and the most senders that one listener serves at a time; more wait to be accepted.
+const CONNECTIONS: (u64, u64) = (256, 4_096);
+/// Within these bounds, a listener may use one in this many of the process's descriptors.
+const DESCRIPTOR_SHARE: u64 = 4;
+/// An idle connection is probed after this time, so that a sender that vanished frees its place.
+const KEEPALIVE: Duration = Duration::from_secs(300);
+/// How often datagrams that wait for the sender check whether the spool is full.
+const FULL_CHECK: Duration = Duration::from_millis(50);
+/// Bytes read at a time.
+const CHUNK: usize = 16 * 1024;
+/// The largest UDP datagram. The buffer of a UNIX socket grows as needed.
+const DATAGRAM: usize = 64 * 1024;
+/// Datagrams that go on together.
+const TOGETHER: usize = 128;
+/// After an accept that failed, as when there are no descriptors left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The context that every listener needs.
+#[derive(Clone, Debug)]
+pub struct Outlet {
+    /// The source of the records.
+    pub stamp: Arc<Stamp>,
+    /// Where they go.
+    pub batches: mpsc::Sender<ItemBatch>,
+    /// Where they are counted.
+    pub status: Arc<Status>,
+    /// The longest text.
+    pub limit: usize,
+}
+
+impl Outlet {
+    fn message(&self, frame: Frame, offset: u64, peer: Option<SocketAddr>) -> Item {
+        let mut headers = if frame.first { syslog::headers(&frame.text) } else { Vec::new() };
+        headers.extend(peer.map(|peer| ("peer", peer.ip().to_canonical().to_string().into())));
+        headers.extend(frame.piece_header());
+        add(&self.status.records_read, 1);
+        add(&self.status.bytes_read, frame.text.len() as u64);
+        self.stamp.item(frame.text, offset, wall_clock(), headers, Origin::None)
+    }
+
+    /// Hands datagrams to the sender, or drops them if the spool is full. Returns whether the sender still runs.
+    async fn send_or_drop(&self, items: ItemBatch) -> bool {
+        while self.batches.capacity() > 0 || self.status.spool_full.load(Ordering::Relaxed) == 0 {
+            if let Ok(permit) = tokio::time::timeout(FULL_CHECK, self.batches.reserve()).await {
+                return permit.map(|permit| permit.send(items)).is_ok();
+            }
+        }
+        add(&self.status.records_dropped, items.len() as u64);
+        // A flood must not keep the sender, which shares this thread, from running.
+        tokio::task::yield_now().await;
+        true
+    }
+
+    fn lines(&self, lines: &mut Lines, bytes: &[u8]) -> ItemBatch {
+        let (records, time) = (lines.push(bytes), wall_clock());
+        add(&self.status.records_read, records.len() as u64);
+        add(&self.status.bytes_read, bytes.len() as u64);
+        let items = records.into_iter().map(|record| {
+            let flag = record.flag.map(|flag| (flag.header(), Bytes::from_static(b"1")));
+            self.stamp.item(record.text, record.offset, time, flag, Origin::None)
+        });
+        items.collect()
+    }
+}
+
+/// Serves until nobody takes batches any more, or the task is ended.
+pub async fn serve(socket: Socket, format: Format, outlet: Outlet) {
+    let name = socket.address();
+    match socket {
+        Socket::Tcp(listener) => {
+            let next = || async {
+                let (stream, peer) = listener.accept().await?;
+                let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE);
+                socket2::SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+                Ok((stream, Some(peer)))
+            };
+            accept(&name, format, outlet, next).await;
+        }
+        Socket::Unix(listener) => {
+            accept(&name, format, outlet, || async { Ok((listener.accept().await?.0, None)) }).await;
+        }
+        Socket::Udp(socket) => {
+            let receive =
+                |buffer: &mut Vec<u8>| socket.try_recv_from(buffer).map(|(count, peer)| (count, Some(peer)));
+            datagrams(&name, outlet, || socket.readable(), receive).await;
+        }
+        Socket::Unixgram(socket) => {
+            datagrams(
+                &name,
+                outlet,
+                || socket.readable(),
+                |buffer| Ok((receive_whole(&socket, buffer)?, None)),
+            )
+            .await;
+        }
+    }
+}
+
+/// Receives a datagram of any size: only the sender's buffer limits it.
+fn receive_whole(socket: &UnixDatagram, buffer: &mut Vec<u8>) -> io::Result<usize> {
+    let peek = || Ok(rustix::net::recv(socket, &mut [0_u8; 0], RecvFlags::PEEK | RecvFlags::TRUNC)?.1);
+    let size = socket.try_io(Interest::READABLE, peek)?;
+    buffer.resize(size.max(buffer.len()), 0);
+    socket.try_recv(buffer)
+}
+
+async fn accept<S, F>(name: &str, format: Format, outlet: Outlet, next: impl Fn() -> F)
+where
+    S: AsyncRead + Unpin + Send + 'static,
+    F: Future<Output = io::Result<(S, Option<SocketAddr>)>>,
+{
+    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let limit = (descriptors / DESCRIPTOR_SHARE).clamp(CONNECTIONS.0, CONNECTIONS.1);
+    let (places, faults) = (Arc::new(Semaphore::new(limit as usize)), &outlet.status.faults);
+    loop {
+        let (stream, peer) = match next().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                faults.report(name, format!("a connection can't be accepted: {error}; senders wait"));
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        if places.available_permits() == 0 {
+            faults.report(name, format!("all {limit} connections are in use; further senders wait"));
+        }
+        let place = Arc::clone(&places).acquire_owned().await.expect("nobody closes the semaphore");
+        faults.clear(name);
+        let outlet = outlet.clone();
+        tokio::spawn(async move {
+            let _place = place;
+            read_stream(stream, peer, format, &outlet).await;
+        });
+    }
+}
+
+async fn read_stream(
+    mut stream: impl AsyncRead + Unpin,
+    peer: Option<SocketAddr>,
+    format: Format,
+    outlet: &Outlet,
+) {
+    let mut lines = Lines::new(outlet.limit);
+    let mut messages = Framer::new(outlet.limit);
+    let mut chunk = vec![0; CHUNK];
+    let mut offset = 0;
+    loop {
+        let count = stream.read(&mut chunk).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "a sender's connection broke; what it has sent is shipped");
+            0
+        });
+        let mut items = Vec::new();
+        match format {
+            Format::Lines => items = outlet.lines(&mut lines, &chunk[..count]),
+            Format::Syslog => {
+                messages.push(&chunk[..count]);
+                while let Some(frame) = messages.next(count == 0) {
+                    let length = frame.text.len() as u64;
+                    items.push(outlet.message(frame, offset, peer));
+                    offset += length;
+                }
+            }
+        }
+        if (!items.is_empty() && outlet.batches.send(items).await.is_err()) || count == 0 {
+            return;
+        }
+    }
+}
+
+async fn datagrams<F: Future<Output = io::Result<()>>>(
+    name: &str,
+    outlet: Outlet,
+    wait: impl Fn() -> F,
+    receive: impl Fn(&mut Vec<u8>) -> io::Result<(usize, Option<SocketAddr>)>,
+) {
+    let mut buffer = vec![0; DATAGRAM];
+    let mut number = 0;
+    loop {
+        if let Err(error) = wait().await {
+            return outlet.status.faults.report(name, format!("the socket failed and is closed: {error}"));
+        }
+        let (mut items, mut bytes) = (Vec::new(), 0);
+        for _ in 0..TOGETHER {
+            let Ok((count, peer)) = receive(&mut buffer) else { break };
+            for frame in framing::split(framing::unwrap_datagram(&buffer[..count]), outlet.limit) {
+                items.push(outlet.message(frame, number, peer));
+                number += 1;
+            }
+            bytes += count;
+            if bytes >= DATAGRAM {
+                break;
+            }
+        }
+        if !outlet.send_or_drop(items).await {
+            return;
+        }
+    }
+}
+
+/// Reads stdin to its end, on a thread of its own.
+pub fn read_stdin(outlet: &Outlet) -> io::Result<()> {
+    let mut stdin = io::stdin().lock();
+    let mut lines = Lines::new(outlet.limit);
+    let mut chunk = vec![0; CHUNK];
+    loop {
+        let count = match stdin.read(&mut chunk) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            other => other?,
+        };
+        let items = outlet.lines(&mut lines, &chunk[..count]);
+        if !items.is_empty() && outlet.batches.blocking_send(items).is_err() {
+            return Ok(());
+        }
+        if count == 0 {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Routes records through the spool: those of live inputs at once, those of files while brokers are away;
+//! both are sent from there, in order. While the disk is full, live records bypass the spool. Called by
+//! `sender`, which decides when.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+
+use loggos_client::Message;
+use rustix::io::Errno;
+
+use crate::in_flight::InFlight;
+use crate::item::{Item, ItemBatch, Origin};
+use crate::spool::{Cursor, Spool};
+use crate::status::{Status, add, set};
+
+/// The subject of the fault when the spool is full.
+const SPOOL: &str = "spool";
+
+/// The spool, and the queues into and out of it.
+#[derive(Debug)]
+pub struct Spooler {
+    spool: Spool,
+    status: Arc<Status>,
+    /// Read from the spool and not sent.
+    read: VecDeque<Item>,
+    /// Taken from live inputs; the spool had no room.
+    stalled: ItemBatch,
+    /// The positions that advance when the spool is synced.
+    written: Vec<Origin>,
+    /// Stretches that hold copies of what is on its way: read only by a later run.
+    copies: VecDeque<(Cursor, Cursor)>,
+    /// Why the last append failed, if the disk had no room for it.
+    disk_error: Option<io::Error>,
+    /// Whether the last append was refused for lack of room in the spool or on the disk.
+    full: bool,
+    /// The spool's count of dropped records, as far as the status has it.
+    dropped: u64,
+}
+
+/// Whether an error ends by itself when space or descriptors are freed.
+pub fn is_exhaustion(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
+impl Spooler {
+    /// The way through `spool`.
+    pub const fn new(spool: Spool, status: Arc<Status>) -> Self {
+        Self {
+            spool,
+            status,
+            read: VecDeque::new(),
+            stalled: Vec::new(),
+            written: Vec::new(),
+            copies: VecDeque::new(),
+            disk_error: None,
+            full: false,
+            dropped: 0,
+        }
+    }
+
+    /// Whether nothing is left to be sent.
+    pub fn is_empty(&self) -> bool {
+        self.read.is_empty() && self.stalled.is_empty() && !self.spool.has_more()
+    }
+
+    /// Whether something waits for room.
+    pub const fn is_stalled(&self) -> bool {
+        !self.stalled.is_empty()
+    }
+
+    /// How many records are on their way around the spool, or wait for room in it: a stop would lose them.
+    pub fn unsaved(&self) -> usize {
+        self.stalled.len() + self.read.iter().filter(|item| !item.in_spool).count()
+    }
+
+    /// Appends what a live input gave; what has no room waits for it, and nothing more must come meanwhile.
+    pub fn take(&mut self, batch: ItemBatch) -> io::Result<()> {
+        self.stalled.extend(batch);
+        let stalled = std::mem::take(&mut self.stalled);
+        self.stalled = self.append(stalled)?;
+        Ok(())
+    }
+
+    /// The next record to be sent.
+    pub fn next(&mut self) -> io::Result<Option<Item>> {
+        while let Some((from, to)) = self.copies.front().copied()
+            && self.spool.read() >= from
+        {
+            self.spool.skip_to(to);
+            self.copies.pop_front();
+        }
+        if self.read.is_empty()
+            && let Some((topic, messages, behind)) = self.spool.next()?
+        {
+            let items = messages.into_iter().map(|message| Item {
+                record: Some((topic.clone(), message)),
+                origin: Origin::None,
+                in_spool: true,
+            });
+            self.read.extend(items);
+            if let Some(last) = self.read.back_mut() {
+                last.origin = Origin::Spool(behind);
+            }
+        }
+        if self.read.is_empty() && self.disk_error.is_some() {
+            self.read.extend(self.stalled.drain(..));
+        }
+        Ok(self.read.pop_front())
+    }
+
+    /// The next record of the batch that was read last. The spool's position moves only with whole batches.
+    pub fn next_of_batch(&mut self) -> Option<Item> {
+        self.read.pop_front()
+    }
+
+    /// Takes a record back that couldn't be sent.
+    pub fn put_back(&mut self, item: Item) {
+        self.read.push_front(item);
+    }
+
+    /// Appends to the spool; gives back what it has no room for.
+    pub fn append(&mut self, mut items: Vec<Item>) -> io::Result<Vec<Item>> {
+        let mut written = 0;
+        while let Some(first) = items.get(written) {
+            let Some((topic, _)) = &first.record else {
+                written += 1;
+                continue;
+            };
+            let of_topic = |item: &'_ Item| item.record.as_ref().is_some_and(|(other, _)| other == topic);
+            let together = items[written..].iter().take_while(|item| of_topic(item));
+            let messages: Vec<&Message> =
+                together.filter_map(|item| item.record.as_ref().map(|(_, message)| message)).collect();
+            (self.full, self.disk_error) = match self.spool.append(topic, &messages) {
+                Ok(appended) => (!appended, None),
+                Err(error) if is_exhaustion(&error) => (true, Some(error)),
+                Err(error) => return Err(error),
+            };
+            if self.full {
+                break;
+            }
+            written += messages.len();
+            add(&self.status.records_spooled, messages.len() as u64);
+        }
+        self.written.extend(items.drain(..written).map(|item| item.origin));
+        Ok(items)
+    }
+
+    /// Copies what is on its way, so that a run after a crash finds all of it in order; whether all of it had room.
+    pub fn copy(&mut self, in_flight: &mut InFlight) -> io::Result<bool> {
+        let items: Vec<Item> = in_flight.unspooled().map(|item| item.clone()).collect();
+        if items.is_empty() {
+            return Ok(true);
+        }
+        let (count, from) = (items.len(), self.spool.end());
+        let left = self.append(items)?.len();
+        let to = self.spool.end();
+        in_flight.unspooled().take(count - left).for_each(|item| item.in_spool = true);
+        if left < count {
+            self.copies.push_back((from, to));
+            in_flight.pass(Origin::Spool(to));
+        }
+        Ok(left == 0)
+    }
+
+    /// Makes durable what was appended; gives what that moves.
+    pub fn sync(&mut self) -> io::Result<Vec<Origin>> {
+        self.spool.sync()?;
+        Ok(std::mem::take(&mut self.written))
+    }
+
+    /// Lets go of what has arrived, up to there.
+    pub fn release(&mut self, arrived: Cursor) -> io::Result<()> {
+        self.spool.release(arrived)?;
+        set(&self.status.spool_bytes, self.spool.bytes());
+        let dropped = self.spool.dropped() - std::mem::replace(&mut self.dropped, self.spool.dropped());
+        add(&self.status.records_dropped, dropped);
+        if dropped > 0 {
+            self.status
+                .faults
+                .report(SPOOL, "it is full; the oldest records are dropped (see records_dropped)");
+        } else if self.is_empty() {
+            self.full = false;
+            self.status.faults.clear(SPOOL);
+        } else if self.full {
+            let cause =
+                self.disk_error.as_ref().map_or_else(|| "spool.max-bytes".to_owned(), ToString::to_string);
+            let reason =
+                format!("it is full ({cause}); inputs wait, and datagrams are dropped (see records_dropped)");
+            self.status.faults.report(SPOOL, reason);
+        }
+        Ok(())
+    }
+
+    /// Why an append has failed for lack of disk space since the last call.
+    pub const fn take_disk_error(&mut self) -> Option<io::Error> {
+        self.disk_error.take()
+    }
+}

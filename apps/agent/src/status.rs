@@ -1,0 +1,84 @@
+//! The agent's metrics: JSON at `/status`, Prometheus at `/metrics`. Written by the inputs and by `sender`,
+//! read by the HTTP port.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use serde_json::{Value, json};
+
+use crate::faults::Faults;
+use crate::unread::Unread;
+
+loggos_metrics::declare! {
+    FAULTS: Gauge(Count) = "loggos_agent_faults", "Current problems, which /status lists";
+}
+
+macro_rules! numbers {
+    ($($name:ident: $kind:ident($unit:ident) = $help:literal;)*) => {
+        /// Counters since the start, and a few levels.
+        #[derive(Debug, Default)]
+        pub struct Status {
+            $(#[doc = $help] pub $name: AtomicU64,)*
+            /// The faults that keep the agent from shipping.
+            pub faults: Faults,
+            /// The files that aren't read.
+            pub unread: Unread,
+        }
+
+        impl Status {
+            /// As JSON.
+            pub fn to_json(&self) -> Value {
+                json!({
+                    $(stringify!($name): self.$name.load(Ordering::Relaxed),)*
+                    "faults": self.faults.current(),
+                    "unread_files": self.unread.to_json(),
+                })
+            }
+
+            /// Publishes the values as metrics.
+            pub fn record(&self) {
+                FAULTS.set(self.faults.current().len() as f64);
+                $({
+                    loggos_metrics::declare! {
+                        METRIC: $kind($unit) = concat!("loggos_agent_", stringify!($name)), $help;
+                    }
+                    METRIC.set(self.$name.load(Ordering::Relaxed) as _);
+                })*
+            }
+        }
+    };
+}
+
+numbers! {
+    records_read: Counter(Count) = "Records that inputs gave";
+    bytes_read: Counter(Bytes) = "Bytes of the records that inputs gave";
+    records_acknowledged: Counter(Count) = "Records that brokers have acknowledged";
+    records_sent_again: Counter(Count) =
+        "Records sent again because it wasn't known whether they had arrived";
+    records_refused: Counter(Count) = "Records that no broker takes";
+    records_spooled: Counter(Count) = "Records that went through the spool";
+    records_dropped: Counter(Count) = "Records that a full spool dropped";
+    timestamps_replaced: Counter(Count) = "Times that a record was sent with another timestamp than its own";
+    spool_full: Gauge(Number) = "1 while records of sockets or stdin wait for space in the spool";
+    disk_full: Gauge(Number) = "1 while the state directory has no space";
+    in_flight_records: Gauge(Count) = "Records on their way";
+    spool_bytes: Gauge(Bytes) = "Bytes in the spool";
+    open_files: Gauge(Count) = "Files that are open";
+    files_followed: Gauge(Count) = "Paths that have a position";
+    files_failing: Gauge(Count) = "Paths and patterns that should be read and can't be";
+    files_skipped: Gauge(Count) = "Files that are left out on purpose";
+    lines_too_long: Counter(Count) = "Lines of files that were longer than max-record-bytes";
+    files_lost: Counter(Count) = "Files whose rest was nowhere to be found";
+    files_truncated: Counter(Count) = "Files that were cut while they were read";
+    brokers_away: Gauge(Number) = "1 while brokers take nothing";
+    unclean_start: Gauge(Number) = "1 when the run before this one was killed";
+}
+
+/// Adds to a counter.
+pub fn add(counter: &AtomicU64, count: u64) {
+    counter.fetch_add(count, Ordering::Relaxed);
+}
+
+/// Sets a level.
+pub fn set(level: &AtomicU64, value: u64) {
+    level.store(value, Ordering::Relaxed);
+}

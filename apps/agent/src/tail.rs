@@ -1,0 +1,365 @@
+//! Follows logs through rotation. A *log* is a selected path with the input that found it; its *generations* are
+//! the files that have stood at that path, which are read oldest first. Decision 0016 gives the reasons.
+//! Pure.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `log` | the state of one log |
+//! | `names`, `survey` | where rotated files may be |
+//! | `locating`, `rotation` | which file is which after a change |
+//! | `ownership` | which log reads a file that has several names |
+//! | `reading` | reads in order, and retires finished files |
+//!
+//! The caller says which paths may have changed; a log that nobody mentions costs no time. The file system is reached
+//! through [`Disk`] and the time is passed in, so the tests run all of this on a simulation. Called by `files`.
+
+mod locating;
+mod log;
+mod names;
+mod ownership;
+mod reading;
+mod rotation;
+mod survey;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use self::log::{Archived, Cursor, Saved};
+use self::log::{Log, Place};
+use self::reading::{Outcome, Turn};
+use crate::file_identity::{Disk, Span, has_compressed_name};
+use crate::input::{Input, Selection, select};
+use crate::text::Records;
+use crate::unread::Reason;
+
+/// Bytes read from one log before the next has its turn.
+const CHUNK: usize = 64 * 1024;
+
+/// Results for the caller to send, save or report, in this order.
+#[derive(Debug)]
+pub enum Output {
+    /// Records of a log, and the bytes that were read for them.
+    Records { path: Arc<str>, input: Arc<Input>, records: Records, bytes: u64 },
+    /// A log's cursor, to be saved when the records before it have arrived; `None` if the log is forgotten.
+    Cursor(Arc<str>, Option<Cursor>),
+    /// A log's archive, likewise.
+    Archive(Arc<str>, Vec<Archived>),
+    /// A path isn't read, with the reason and details.
+    Unread(Arc<str>, Reason, String),
+    /// A path that couldn't be read is readable again.
+    Resolved(Arc<str>),
+    /// The file at this path was truncated.
+    Truncated(Arc<str>),
+    /// A file of this log has gone, and may have had lines behind this offset.
+    Lost(Arc<str>, u64),
+}
+
+/// How much of a log's state has to be saved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Change {
+    Cursor,
+    /// The archive and the cursor.
+    Archive,
+}
+
+/// All logs.
+pub struct Tail<D> {
+    /// The file system.
+    pub disk: D,
+    /// Whether this is the first scan of the very first run, to which `from = "end"` applies.
+    pub is_first_scan: bool,
+    /// The rotated files of a new log are read if they were written after this time, in nanoseconds.
+    pub unseen_since: u64,
+    inputs: Vec<Arc<Input>>,
+    rotated_wait: Duration,
+    logs: BTreeMap<Arc<str>, Box<Log>>,
+    /// Logs by the inode numbers of their files.
+    owners: BTreeSet<(u64, Arc<str>)>,
+    /// Logs by the targets of their symbolic links.
+    links: BTreeSet<(Arc<str>, Arc<str>)>,
+    /// Logs without a file at their path, by their first line.
+    departed: BTreeSet<(Span, Arc<str>)>,
+    /// Logs that have more to read, each at most once.
+    queue: VecDeque<Arc<str>>,
+    /// Logs that get a turn at the next poll.
+    polled: BTreeSet<Arc<str>>,
+    /// Paths that may hold a copy of a log, and since when.
+    held: BTreeMap<Arc<str>, Duration>,
+    changes: BTreeMap<Arc<str>, Change>,
+    output: Vec<Output>,
+    buffer: Vec<u8>,
+    now: Duration,
+    time_of_day: Duration,
+}
+
+impl<D: Disk> Tail<D> {
+    /// A tail that goes on from saved state. Saved logs are queued, so they come before any new path.
+    pub fn new(
+        disk: D,
+        inputs: Vec<Arc<Input>>,
+        rotated_wait: Duration,
+        saved: BTreeMap<Arc<str>, Saved>,
+    ) -> Self {
+        let mut tail = Self {
+            disk,
+            is_first_scan: false,
+            unseen_since: u64::MAX,
+            inputs,
+            rotated_wait,
+            logs: BTreeMap::new(),
+            owners: BTreeSet::new(),
+            links: BTreeSet::new(),
+            departed: BTreeSet::new(),
+            queue: VecDeque::new(),
+            polled: BTreeSet::new(),
+            held: BTreeMap::new(),
+            changes: BTreeMap::new(),
+            output: Vec::new(),
+            buffer: vec![0; CHUNK],
+            now: Duration::ZERO,
+            time_of_day: Duration::ZERO,
+        };
+        for (path, saved) in saved {
+            let input = match select(&tail.inputs, &path) {
+                Selection::By(input) => Some(input),
+                _ => None,
+            };
+            tail.logs.insert(Arc::clone(&path), Box::new(Log::new(Arc::clone(&path), input, saved)));
+            tail.index(&path, true);
+            tail.enqueue(&path);
+        }
+        tail
+    }
+
+    /// Sets the monotonic time since the start, and the time of day. The latter only decides about ages.
+    pub const fn set_time(&mut self, now: Duration, time_of_day: Duration) {
+        (self.now, self.time_of_day) = (now, time_of_day);
+    }
+
+    /// Looks at a path that may have appeared, changed or gone.
+    pub fn notice(&mut self, path: &Arc<str>) {
+        let links = self.links.range((Arc::clone(path), Arc::default())..).take_while(|(to, _)| to == path);
+        let links: Vec<_> = links.map(|(_, link)| Arc::clone(link)).collect();
+        links.iter().for_each(|link| self.enqueue(link));
+        if let Some(log) = self.logs.get(path).filter(|log| log.input.is_some()) {
+            if !log.is_queued {
+                self.turn(&Arc::clone(&log.path));
+            }
+            return;
+        }
+        match (select(&self.inputs, path), self.disk.stat(path)) {
+            (Selection::By(_), Ok(_)) if has_compressed_name(path) => {
+                self.report(path, Reason::Compressed, String::new())
+            }
+            (Selection::By(input), seen) => {
+                if let Err(error) = seen.and_then(|at| self.start_log(&at, input)) {
+                    self.held.remove(path);
+                    self.report_error(path, &error);
+                }
+            }
+            (selection, Ok(at)) => {
+                if let Some((owner, _)) = self.owner(&at, path).filter(|_| links.is_empty()) {
+                    self.point_out(&owner, &at);
+                    self.output.push(Output::Resolved(Arc::clone(path)));
+                } else if matches!(selection, Selection::Excluded) {
+                    self.report(path, Reason::Excluded, String::new());
+                }
+            }
+            (_, Err(error)) if error.kind() == io::ErrorKind::IsADirectory => {}
+            (_, Err(_)) => self.output.push(Output::Resolved(Arc::clone(path))),
+        }
+    }
+
+    /// Queues the logs that wait for a time or follow rotated files.
+    pub fn poll(&mut self) {
+        std::mem::take(&mut self.polled).iter().for_each(|path| self.enqueue(path));
+    }
+
+    /// The paths that may hold a copy of a log. They must be noticed again at each poll.
+    pub fn held(&mut self) -> Vec<Arc<str>> {
+        self.held.retain(|path, _| self.disk.stat(path).is_ok());
+        self.held.keys().cloned().collect()
+    }
+
+    /// Gives the next queued log its turn; false if there is none.
+    pub fn step(&mut self) -> bool {
+        let Some(path) = self.queue.pop_front() else { return false };
+        if let Some(log) = self.logs.get_mut(&path) {
+            log.is_queued = false;
+            self.turn(&path);
+        }
+        true
+    }
+
+    /// Whether a path has a log.
+    pub fn follows(&self, path: &str) -> bool {
+        self.logs.contains_key(path)
+    }
+
+    /// How many logs there are.
+    pub fn log_count(&self) -> usize {
+        self.logs.len()
+    }
+
+    /// Whether lines that exist now will only be sent after a wait. Lines that were begun after `deadline` don't count.
+    pub fn is_waiting(&self, deadline: Duration) -> bool {
+        let mut logs =
+            self.polled.iter().filter_map(|path| self.logs.get(path)).filter(|log| !log.has_failed);
+        !self.held.is_empty()
+            || logs.any(|log| {
+                let files = &log.cursor.files;
+                log.is_searching()
+                    || files.iter().any(|file| !file.at_end)
+                    || (log.awaits_newline() && files.iter().all(|file| file.grown <= deadline))
+            })
+    }
+
+    /// Sends the multi-line records that wait for another line.
+    pub fn flush_records(&mut self) {
+        for path in std::mem::take(&mut self.polled) {
+            let Some(log) = self.logs.get_mut(&path) else { continue };
+            let Some(input) = log.input.clone() else { continue };
+            let mut records = Records::default();
+            log.cursor.assembler.flush_records(&mut records);
+            self.note(&path, Change::Cursor);
+            self.output.push(Output::Records { path, input, records, bytes: 0 });
+        }
+    }
+
+    /// Takes what has come of the calls so far.
+    pub fn take_output(&mut self) -> Vec<Output> {
+        for (path, change) in std::mem::take(&mut self.changes) {
+            let log = self.logs.get(&path);
+            if change == Change::Archive {
+                let archive = log.map(|log| log.archive.clone()).unwrap_or_default();
+                self.output.push(Output::Archive(Arc::clone(&path), archive));
+            }
+            self.output.push(Output::Cursor(path, log.map(|log| log.cursor.clone())));
+        }
+        std::mem::take(&mut self.output)
+    }
+
+    /// Locates a log's files if they may have moved, and reads one chunk.
+    fn turn(&mut self, path: &Arc<str>) {
+        let Some(log) = self.logs.get_mut(path) else { return };
+        let Some(input) = log.input.clone() else {
+            self.polled.remove(path);
+            return;
+        };
+        let is_in_place = match (self.disk.stat(path), log.cursor.files.last_mut()) {
+            (Ok(at), Some(file)) if file.place == Place::Live && file.at.id == at.id => {
+                // A short file can be truncated and written again without a trace in its fingerprint.
+                let is_sure = file.at == at || (file.print.is_distinctive() && at.len >= file.at.len);
+                if is_sure {
+                    file.move_to(&at, Place::Live, self.now);
+                } else {
+                    file.grown = self.now;
+                }
+                is_sure
+            }
+            _ => false,
+        };
+        if !is_in_place || log.is_searching() || log.has_failed {
+            self.locate(path);
+        }
+        if self.logs.get(path).is_some_and(|log| !log.is_stale && !log.has_failed) {
+            self.read(path, input);
+        }
+        if self.logs.get(path).is_some_and(|log| log.needs_polling()) {
+            self.polled.insert(Arc::clone(path));
+        }
+    }
+
+    fn read(&mut self, path: &Arc<str>, input: Arc<Input>) {
+        let Some(log) = self.logs.get_mut(path) else { return };
+        let (cursor, disk, records) = (&mut log.cursor, &mut self.disk, Records::default());
+        let mut turn = Turn { cursor, input: &input, disk, now: self.now, records, bytes: 0 };
+        let outcome = turn.read(&mut self.buffer);
+        let may_retire = matches!(outcome, Ok(Outcome::CaughtUp | Outcome::Blocked | Outcome::More));
+        let retired: Vec<_> =
+            std::iter::from_fn(|| may_retire.then(|| turn.retire(self.rotated_wait))?).collect();
+        let Turn { records, bytes, .. } = turn;
+        let has_retired = !retired.is_empty();
+        for (old, is_lost) in retired {
+            if is_lost {
+                self.output.push(Output::Lost(Arc::clone(path), old.print.position()));
+            }
+            if !log.reads(old.at.id) {
+                self.disk.close(old.at.id);
+            }
+            log.archive.reserve_exact(1);
+            log.archive.push(old);
+            log.cursor.files.shrink_to_fit();
+        }
+        if bytes > 0 {
+            (log.cursor.too_old, log.cursor.gone_since) = (false, None);
+        }
+        match outcome {
+            Ok(Outcome::Changed) => log.is_stale = true,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => log.is_stale = true,
+            Err(error) => {
+                log.has_failed = true;
+                self.report_error(path, &error);
+            }
+            Ok(_) if log.cursor.too_old && log.cursor.live().is_some() => {
+                self.report(path, Reason::TooOld, String::new())
+            }
+            Ok(outcome) => {
+                self.output.extend(log.cursor.live().map(|_| Output::Resolved(Arc::clone(path))));
+                if outcome == Outcome::More || has_retired {
+                    self.enqueue(path);
+                }
+            }
+        }
+        if has_retired {
+            self.note(path, Change::Archive);
+        }
+        if bytes > 0 || !records.list.is_empty() || records.too_long > 0 {
+            self.note(path, Change::Cursor);
+            self.output.push(Output::Records { path: Arc::clone(path), input, records, bytes });
+        }
+    }
+
+    fn enqueue(&mut self, path: &str) {
+        let Some(log) = self.logs.get_mut(path).filter(|log| !log.is_queued) else { return };
+        log.is_queued = true;
+        // A decompressor takes memory and can't be reopened cheaply, so its file is read without giving way.
+        let next = log.cursor.files.iter().find(|file| !file.at_end);
+        if next.is_some_and(|file| file.at.is_compressed()) {
+            self.queue.push_front(Arc::clone(&log.path));
+        } else {
+            self.queue.push_back(Arc::clone(&log.path));
+        }
+    }
+
+    fn note(&mut self, path: &Arc<str>, change: Change) {
+        let noted = self.changes.entry(Arc::clone(path)).or_insert(change);
+        *noted = change.max(*noted);
+    }
+
+    fn report(&mut self, path: &Arc<str>, reason: Reason, detail: String) {
+        self.output.push(Output::Unread(Arc::clone(path), reason, detail));
+    }
+
+    fn report_error(&mut self, path: &Arc<str>, error: &io::Error) {
+        use io::ErrorKind::{InvalidInput, IsADirectory, NotADirectory, NotFound};
+        match (error.kind(), self.disk.link_target(path)) {
+            (NotFound, Some(target)) => {
+                self.report(path, Reason::Absent, format!("it is a link to {target}"))
+            }
+            (NotFound | NotADirectory, _) => self.output.push(Output::Resolved(Arc::clone(path))),
+            // `directories` reports a directory that can't be listed.
+            (IsADirectory, _) => {}
+            (InvalidInput, _) => {
+                self.report(path, Reason::NotAFile, "it is a pipe, socket or device".to_owned())
+            }
+            _ => self.report(path, Reason::Unreadable, error.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "tail_tests.rs"]
+mod tests;

@@ -1,0 +1,210 @@
+//! Starts a log, locates its files after a change, and forgets it when they have gone (P).
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::log::{Cursor, Log, Place, Saved};
+use super::names::Stamp;
+use super::ownership::Claim;
+use super::rotation::{Findings, Search};
+use super::{Change, Output, Tail, survey};
+use crate::file_identity::{Disk, FileId, FileStat, Fingerprint, uncompressed_name};
+use crate::input::Input;
+use crate::pattern::split;
+use crate::unread::Reason;
+
+/// A log whose files were deleted is forgotten after this time.
+const DELETED_RETENTION: Duration = Duration::from_secs(60);
+/// The same if its directory has gone too, which may be a volume that isn't mounted.
+const UNMOUNTED_RETENTION: Duration = Duration::from_secs(24 * 3_600);
+const GZIP_MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
+
+impl<D: Disk> Tail<D> {
+    /// Starts a log for the file at a selected path, unless the file is another log's.
+    pub(super) fn start_log(&mut self, at: &FileStat, input: Arc<Input>) -> io::Result<()> {
+        let mut cursor = Cursor { cutoff: Some(u64::MAX), ..Cursor::default() };
+        match self.claim(at, &input) {
+            Claim::Taken => return Ok(()),
+            Claim::Moved(print, framer) => {
+                cursor.add(at.clone(), print, Place::Live, self.now).framer = framer
+            }
+            Claim::Free => {
+                let mut magic = [0; GZIP_MAGIC.len()];
+                if self.disk.read(at, 0, &mut magic).is_ok() && magic == GZIP_MAGIC {
+                    self.disk.close(at.id);
+                    self.report(&at.path, Reason::Compressed, String::new());
+                    return Ok(());
+                }
+                let age = self.time_of_day.saturating_sub(Duration::from_nanos(at.mtime));
+                cursor.too_old = at.len > 0 && input.ignore_older.is_some_and(|limit| age > limit);
+                if cursor.too_old || (input.from_end && self.is_first_scan) {
+                    let print = Fingerprint::take(at, at.len, &mut self.disk)?;
+                    cursor.add(at.clone(), print, Place::Live, self.now);
+                } else {
+                    cursor.add(at.clone(), Fingerprint::default(), Place::Live, self.now);
+                    cursor.cutoff = Some(self.unseen_since);
+                }
+            }
+        }
+        let log = Log::new(Arc::clone(&at.path), Some(input), Saved { cursor, archive: Vec::new() });
+        self.logs.insert(Arc::clone(&at.path), Box::new(log));
+        self.index(&at.path, true);
+        self.note(&at.path, Change::Cursor);
+        self.turn(&at.path);
+        Ok(())
+    }
+
+    /// Finds out where a log's files are. If they moved during the search, the log stays stale and is searched again.
+    pub(super) fn locate(&mut self, path: &Arc<str>) {
+        let Some(input) = self.logs.get(path).and_then(|log| log.input.clone()) else { return };
+        let seen = self.disk.stat(path);
+        let seen_id = seen.as_ref().ok().map(|at| at.id);
+        let live = match seen.and_then(|at| self.claim_live(at, &input)) {
+            Ok(live) => live,
+            Err(error) => {
+                self.report_error(path, &error);
+                let Some(log) = self.logs.get_mut(path) else { return };
+                let is_gone = matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound
+                        | io::ErrorKind::NotADirectory
+                        | io::ErrorKind::IsADirectory
+                        | io::ErrorKind::InvalidInput
+                );
+                // A file that can't be read at present keeps its position.
+                if log.cursor.live().is_some_and(|file| seen_id.map_or(!is_gone, |id| id.is(file.at.id))) {
+                    log.is_stale = is_gone;
+                    log.has_failed = true;
+                    return;
+                }
+                None
+            }
+        };
+        let Some(before) = self.logs.get_mut(path) else { return };
+        (before.is_stale, before.has_failed) = (true, false);
+        let mut log = before.clone();
+        let mut touched: Vec<FileId> = log.owned().map(|(at, _)| at.id).collect();
+        touched.extend(live.as_ref().map(|(at, _)| at.id));
+        if let Some(findings) = self.search(&mut log, live.as_ref(), seen_id, &mut touched) {
+            if findings.truncated {
+                self.output.push(Output::Truncated(Arc::clone(path)));
+            }
+            findings.unreadable.iter().for_each(|(path, error)| self.report_error(path, error));
+            self.replace(log);
+        }
+        if let Some(log) = self.logs.get(path) {
+            touched.into_iter().filter(|id| !log.reads(*id)).for_each(|id| self.disk.close(id));
+        }
+    }
+
+    /// The file at a log's path with its fingerprint at its end, unless it is another log's.
+    fn claim_live(
+        &mut self,
+        at: FileStat,
+        input: &Arc<Input>,
+    ) -> io::Result<Option<(FileStat, Fingerprint)>> {
+        if self.logs.get(&at.path).is_some_and(|log| !log.reads(at.id)) {
+            match (self.claim(&at, input), self.logs.get_mut(&at.path)) {
+                (Claim::Taken, _) => return Ok(None),
+                (Claim::Moved(print, framer), Some(log)) => {
+                    log.cursor.add(at.clone(), print, Place::Rotated, self.now).framer = framer;
+                }
+                _ => {}
+            }
+        }
+        let whole = Fingerprint::take(&at, at.len, &mut self.disk)?;
+        Ok(Some((at, whole)))
+    }
+
+    /// Runs a search on a copy of a log. Returns `None` if files were rotated meanwhile.
+    fn search(
+        &mut self,
+        log: &mut Log,
+        live: Option<&(FileStat, Fingerprint)>,
+        seen: Option<FileId>,
+        touched: &mut Vec<FileId>,
+    ) -> Option<Findings> {
+        let target = self.disk.link_target(&log.path);
+        let locations = survey::locations(log, target.as_deref());
+        let scheme = log.cursor.scheme;
+        let mut siblings = survey::siblings(&log.path, scheme, &locations, &self.inputs, &mut self.disk);
+        let is_new = log.cursor.cutoff.is_some() && log.cursor.live().is_some();
+        for sibling in &mut siblings {
+            // If `app.log.2` is followed too, `app.log.2.gz` may hold any file of `app.log`.
+            if uncompressed_name(&sibling.at.path) == Some(&log.path)
+                && !self.origins_of(&log.path).is_empty()
+            {
+                sibling.name.scheme.stamp = Stamp::Other;
+            }
+            sibling.is_foreign =
+                (is_new && sibling.is_selected) || self.owner(&sibling.at, &log.path).is_some();
+            touched.extend((!sibling.is_foreign).then_some(sibling.at.id));
+        }
+        let (disk, findings) = (&mut self.disk, Findings::default());
+        let findings =
+            Search { log, disk, now: self.now, locations: &locations, live, findings }.run(&siblings).ok()?;
+        if target.is_some() || seen.is_some() {
+            log.cursor.target = target.map(Arc::from);
+        }
+        let is_stable =
+            survey::agree(&siblings, &survey::siblings(&log.path, scheme, &locations, &self.inputs, disk))
+                && disk.stat(&log.path).ok().map(|at| at.id) == seen
+                && live.is_none_or(|(at, whole)| match whole.is_blank() {
+                    true => disk.restat(at).is_ok_and(|now| now == *at),
+                    false => whole.position() == at.len && whole.matches(at, disk),
+                });
+        // This scheme makes more names count as siblings.
+        log.is_stale =
+            log.cursor.scheme != scheme && log.cursor.scheme.is_some_and(|new| new.stamp == Stamp::Instance);
+        is_stable.then_some(findings)
+    }
+
+    fn replace(&mut self, mut log: Box<Log>) {
+        log.archive.shrink_to_fit();
+        let path = Arc::clone(&log.path);
+        match self.logs.get(&path) {
+            Some(before) if before.archive != log.archive => self.note(&path, Change::Archive),
+            Some(before) if before.cursor != log.cursor => self.note(&path, Change::Cursor),
+            _ => {}
+        }
+        self.index(&path, false);
+        self.logs.insert(Arc::clone(&path), log);
+        self.index(&path, true);
+    }
+
+    /// Forgets the logs whose files have been gone for long enough.
+    pub fn forget_deleted(&mut self) {
+        let idle = self.logs.values().filter(|log| log.cursor.files.is_empty() || log.input.is_none());
+        let paths: Vec<_> = idle.map(|log| Arc::clone(&log.path)).collect();
+        for path in paths {
+            self.turn(&path);
+            let Some(log) = self.logs.get_mut(&path).filter(|_| !self.polled.contains(&path)) else {
+                continue;
+            };
+            let mut known =
+                log.archive.iter().map(|old| &old.at).chain(log.cursor.files.iter().map(|file| &file.at));
+            if known.any(|at| self.disk.stat(&at.path).is_ok_and(|there| there.id.is(at.id))) {
+                log.cursor.gone_since = None;
+                continue;
+            }
+            let device = self.disk.device(split(&path).0);
+            let is_mounted = log.owned().all(|(at, _)| Some(at.id.dev) == device);
+            let retention = if is_mounted { DELETED_RETENTION } else { UNMOUNTED_RETENTION };
+            let today = self.time_of_day.as_secs();
+            match log.cursor.gone_since.and_then(|since| today.checked_sub(since)) {
+                Some(age) if age < retention.as_secs() => {}
+                Some(_) => {
+                    self.index(&path, false);
+                    self.logs.remove(&path);
+                    self.note(&path, Change::Archive);
+                }
+                None => {
+                    log.cursor.gone_since = Some(today);
+                    self.note(&path, Change::Cursor);
+                }
+            }
+        }
+        self.departed.retain(|(_, path)| self.logs.contains_key(path));
+    }
+}

@@ -1,0 +1,226 @@
+//! The state of one log (P): the files that are being read under one path, and those that need no reading.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::names::Scheme;
+use crate::file_identity::{FileId, FileStat, Fingerprint};
+use crate::input::Input;
+use crate::text::{Assembler, Framer};
+
+/// An inode number that no file has.
+const NO_INODE: u64 = u64::MAX;
+
+/// A followed path and the files that have stood there.
+#[derive(Clone, Debug)]
+pub struct Log {
+    /// The path that its records carry.
+    pub path: Arc<str>,
+    /// The input that found it; `None` for a saved log that no input selects any more.
+    pub input: Option<Arc<Input>>,
+    pub cursor: Cursor,
+    pub archive: Vec<Archived>,
+    /// Its files must be located again before anything is read.
+    pub is_stale: bool,
+    /// It is in the queue of logs that have more to read.
+    pub is_queued: bool,
+    /// The last attempt to read it failed.
+    pub has_failed: bool,
+}
+
+/// The part of a log's state that changes as it is read.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Cursor {
+    /// Oldest first. Only the last can be live.
+    pub(super) files: Vec<Generation>,
+    pub(super) assembler: Assembler,
+    /// The highest serial number given to a file.
+    pub(super) serial: u32,
+    /// The serial number of the file that was read last.
+    pub(super) reading: u32,
+    /// Where the path leads, if it is a symbolic link.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) target: Option<Arc<str>>,
+    /// How the last rotated file was named.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) scheme: Option<Scheme>,
+    /// Set until the archive has been listed: rotated files last written before this time aren't read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) cutoff: Option<u64>,
+    /// The time of day, in seconds, since which none of its files exists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) gone_since: Option<u64>,
+    /// Its contents were skipped for their age, and it hasn't grown since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) too_old: bool,
+}
+
+/// Where a file is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Place {
+    /// At the log's path.
+    Live,
+    /// Under another name, or deleted and still open.
+    Rotated,
+    /// Not found. Newer files wait while it is searched for.
+    Missing,
+}
+
+/// The content of a log's path between two rotations.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Generation {
+    pub serial: u32,
+    pub at: FileStat,
+    pub print: Fingerprint,
+    pub place: Place,
+    pub framer: Framer,
+    /// When it last changed its place.
+    #[serde(skip)]
+    pub moved: Duration,
+    /// When it last grew.
+    #[serde(skip)]
+    pub grown: Duration,
+    /// This run has read it to the end that `at` shows.
+    #[serde(skip)]
+    pub at_end: bool,
+}
+
+/// A file beside the log that needs no reading. A rotated file that isn't among these is new, whatever the clock says.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Archived {
+    pub(super) at: FileStat,
+    /// At its end; at its start for a compressed file that was never read.
+    pub(super) print: Fingerprint,
+    pub(super) role: Role,
+    /// The last search didn't find it.
+    pub(super) absent: bool,
+}
+
+/// Why a file needs no reading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Role {
+    /// It was read. If it grows, reading goes on.
+    Read,
+    /// It is a copy of the generation with this serial number.
+    CopyOf(u32),
+    /// It was there before the log was followed, or it belongs to another log.
+    Foreign,
+}
+
+/// A log as an earlier run saved it.
+#[derive(Clone, Debug, Default)]
+pub struct Saved {
+    /// How far it was read.
+    pub cursor: Cursor,
+    /// The files that need no reading.
+    pub archive: Vec<Archived>,
+}
+
+impl Saved {
+    /// Adds a file from the positions of the first release, which kept no list of rotated files. Call it oldest first.
+    pub fn import(&mut self, at: FileStat, print: Fingerprint, is_done: bool) {
+        if self.cursor.files.is_empty() {
+            self.cursor.cutoff = Some(at.mtime);
+        }
+        if is_done {
+            self.archive.push(Archived { at, print, role: Role::Read, absent: false });
+        } else {
+            self.cursor.add(at, print, Place::Rotated, Duration::ZERO);
+        }
+    }
+}
+
+impl Cursor {
+    /// Frees the spare capacity that deserializing leaves, which adds up over many logs.
+    pub fn shrink(self) -> Self {
+        Self { files: self.files.clone(), ..self }
+    }
+
+    /// The file at the log's path.
+    pub(super) fn live(&self) -> Option<&Generation> {
+        self.files.last().filter(|file| file.place == Place::Live)
+    }
+
+    /// Adds a file behind all rotated ones.
+    pub(super) fn add(
+        &mut self,
+        at: FileStat,
+        print: Fingerprint,
+        place: Place,
+        now: Duration,
+    ) -> &mut Generation {
+        self.serial = self.serial.wrapping_add(1);
+        let (serial, framer) = (self.serial, Framer::default());
+        let index = self.files.len() - usize::from(self.live().is_some());
+        self.files.reserve_exact(1);
+        self.files.insert(
+            index,
+            Generation { serial, at, print, place, framer, moved: now, grown: now, at_end: false },
+        );
+        &mut self.files[index]
+    }
+}
+
+impl Generation {
+    /// Records that the file at the path no longer holds this generation, and so isn't identified with it any more.
+    pub const fn truncate(&mut self, now: Duration) {
+        (self.at.id, self.place, self.moved) = (FileId { ino: NO_INODE, ..self.at.id }, Place::Missing, now);
+    }
+
+    /// Whether it is missing because of a truncation.
+    pub const fn is_truncated(&self) -> bool {
+        self.at.id.ino == NO_INODE
+    }
+
+    /// Records where the file is now.
+    pub fn move_to(&mut self, at: &FileStat, place: Place, now: Duration) {
+        self.at_end &= self.at.id == at.id && self.at.len == at.len && self.at.mtime == at.mtime;
+        self.at.clone_from(at);
+        if std::mem::replace(&mut self.place, place) != place {
+            self.moved = now;
+        }
+    }
+}
+
+impl Log {
+    /// A log whose files are yet to be located.
+    pub fn new(path: Arc<str>, input: Option<Arc<Input>>, Saved { cursor, archive }: Saved) -> Self {
+        Self { path, input, cursor, archive, is_stale: true, is_queued: false, has_failed: false }
+    }
+
+    /// The files that this log reads or has read, newest first.
+    pub fn owned(&self) -> impl Iterator<Item = (&FileStat, &Fingerprint)> {
+        let read = self.archive.iter().filter(|old| old.role == Role::Read).map(|old| (&old.at, &old.print));
+        read.chain(self.cursor.files.iter().map(|file| (&file.at, &file.print))).rev()
+    }
+
+    /// Whether it is reading a file.
+    pub fn reads(&self, id: FileId) -> bool {
+        self.cursor.files.iter().any(|file| file.place != Place::Missing && file.at.id.is(id))
+    }
+
+    /// Whether a line waits for its end, and will be sent without it after a time.
+    pub fn awaits_newline(&self) -> bool {
+        self.input.as_ref().is_some_and(|input| input.rules.newline_wait.is_some())
+            && (self.cursor.assembler.holds_line()
+                || self.cursor.files.iter().any(|file| file.framer.is_pending()))
+    }
+
+    /// Whether reading can't go on until a file has been located.
+    pub fn is_searching(&self) -> bool {
+        self.is_stale || self.cursor.files.iter().any(|file| file.place == Place::Missing)
+    }
+
+    /// Whether something will happen to it even if its path doesn't change.
+    pub fn needs_polling(&self) -> bool {
+        self.is_stale
+            || self.awaits_newline()
+            || self.cursor.assembler.holds_record()
+            || self.cursor.files.iter().any(|file| file.place != Place::Live)
+    }
+}

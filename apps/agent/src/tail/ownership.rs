@@ -1,0 +1,206 @@
+//! Decides which log reads a file (P). A file can appear under several selected names, through links, renames and
+//! copies; only one log reads it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::log::{Log, Role};
+use super::names::{RotatedName, Stamp, origins};
+use super::{Change, Tail};
+use crate::file_identity::{Disk, FileId, FileStat, Fingerprint};
+use crate::input::Input;
+use crate::pattern::{join, split};
+use crate::text::Framer;
+use crate::unread::Reason;
+
+/// How long a file that looks like a copy of a log waits for that log's truncation.
+const COPY_WAIT: Duration = Duration::from_secs(3);
+/// It waits another second for each so many bytes, since copying takes time.
+const COPY_RATE: u64 = 4 << 20;
+/// Departed logs with the same first line that a new file is compared with.
+const COMPARISON_LIMIT: usize = 16;
+
+/// The ownership of a file that has appeared at a selected path.
+pub enum Claim {
+    /// No log knows it.
+    Free,
+    /// It is another log's, or may turn out to be.
+    Taken,
+    /// It was moved here, and its former log has given up this read state.
+    Moved(Fingerprint, Framer),
+}
+
+impl<D: Disk> Tail<D> {
+    /// Settles whose the file `at` is, which `input` has found.
+    pub(super) fn claim(&mut self, at: &FileStat, input: &Arc<Input>) -> Claim {
+        let held_since = self.held.remove(&at.path);
+        let owner = self.owner(at, &at.path);
+        if owner.is_none() && self.is_rotated_copy(at, held_since) {
+            return Claim::Taken;
+        }
+        let Some((path, id)) = owner.or_else(|| self.departed_original(at)) else { return Claim::Free };
+        let Some(log) = self.logs.get_mut(&path) else { return Claim::Free };
+        if let Some(theirs) = &log.input {
+            let there = self.disk.stat(&path).ok();
+            if there.as_ref().is_some_and(|there| there.id == at.id) {
+                self.report(&at.path, Reason::Duplicate, format!("it is read as {path}"));
+                self.polled.insert(path);
+                return Claim::Taken;
+            }
+            let (base, name) = (split(&path).1, split(&at.path).1);
+            let is_draining = log.cursor.files.iter().any(|file| file.at.id == id);
+            let is_rotated = (base != name && RotatedName::parse(base, name).is_some())
+                || (is_draining && (there.is_some() || !Arc::ptr_eq(theirs, input)));
+            if is_rotated && id.is(at.id) {
+                self.point_out(&path, at);
+                return Claim::Taken;
+            }
+        }
+        let claim = if let Some(index) = log.cursor.files.iter().rposition(|file| file.at.id == id) {
+            let file = log.cursor.files.remove(index);
+            Claim::Moved(file.print, file.framer)
+        } else if let Some(index) = log.archive.iter().rposition(|old| old.at.id == id) {
+            Claim::Moved(log.archive.remove(index).print, Framer::default())
+        } else {
+            Claim::Free
+        };
+        self.owners.remove(&(id.ino, Arc::clone(&path)));
+        self.disk.close(id);
+        self.note(&path, Change::Archive);
+        self.polled.insert(path);
+        claim
+    }
+
+    /// The log, other than `except`, that reads or has read this very file, and the identity it has recorded.
+    pub(super) fn owner(&mut self, at: &FileStat, except: &str) -> Option<(Arc<str>, FileId)> {
+        let entries =
+            self.owners.range((at.id.ino, Arc::default())..).take_while(|(ino, _)| *ino == at.id.ino);
+        let mut logs =
+            entries.filter(|(_, path)| **path != *except).filter_map(|(_, path)| self.logs.get(path));
+        logs.find_map(|log| {
+            let (known, print) = log
+                .owned()
+                .find(|(known, _)| known.id.is(at.id) && known.is_compressed() == at.is_compressed())?;
+            let is_confirmed = (known.len == at.len && known.mtime == at.mtime)
+                || self.disk.stat(&log.path).is_ok_and(|there| there.id == at.id)
+                || print.matches(at, &mut self.disk);
+            if !log.reads(at.id) {
+                self.disk.close(at.id);
+            }
+            is_confirmed.then(|| (Arc::clone(&log.path), known.id))
+        })
+    }
+
+    /// Tells a log where one of its rotated files is, and wakes it if that is news.
+    pub(super) fn point_out(&mut self, path: &Arc<str>, at: &FileStat) {
+        let Some(log) = self.logs.get_mut(path).filter(|log| log.input.is_some()) else { return };
+        let mut is_news = false;
+        for file in log.cursor.files.iter_mut().filter(|file| file.at.id.is(at.id)) {
+            if file.at.is_compressed() == at.is_compressed()
+                && !self.disk.stat(&file.at.path).is_ok_and(|there| there.id == at.id)
+            {
+                file.at.path = Arc::clone(&at.path);
+                is_news = true;
+            }
+        }
+        for old in log.archive.iter_mut().filter(|old| old.at.id.is(at.id)) {
+            is_news |= old.at.len != at.len;
+            old.at.path = Arc::clone(&at.path);
+        }
+        if is_news {
+            log.is_stale = true;
+            self.enqueue(path);
+        }
+    }
+
+    /// Asks the logs from whose names this name is derived whether the file is theirs.
+    fn is_rotated_copy(&mut self, at: &FileStat, held_since: Option<Duration>) -> bool {
+        for (path, name) in self.origins_of(&at.path) {
+            let is_blank = matches!(self.disk.next_data(at, 0), Ok(None));
+            self.disk.close(at.id);
+            if is_blank {
+                return true;
+            }
+            let role = |log: &Log| {
+                let old = log.archive.iter().find(|old| old.at.id == at.id && !old.absent);
+                old.filter(|old| old.at.len == at.len).map(|old| old.role)
+            };
+            if self.logs.get(&path).is_some_and(|log| role(log).is_none()) {
+                self.locate(&path);
+                self.enqueue(&path);
+            }
+            let Some(log) = self.logs.get(&path) else { continue };
+            if log.reads(at.id) || role(log) == Some(Role::Read) {
+                return true;
+            }
+            let is_copy = matches!(role(log), Some(Role::CopyOf(_)));
+            if is_copy && !name.scheme.infix && name.scheme.stamp != Stamp::Other {
+                self.report(&at.path, Reason::Duplicate, format!("it is a copy of {path}"));
+                return true;
+            }
+            let since = held_since.filter(|_| !log.is_stale || log.has_failed).unwrap_or(self.now);
+            if (is_copy || role(log).is_none())
+                && self.now < since + COPY_WAIT + Duration::from_secs(at.len / COPY_RATE)
+            {
+                self.held.insert(Arc::clone(&at.path), since);
+                return true;
+            }
+        }
+        false
+    }
+
+    /// The logs for which `path` is the path of a rotated file.
+    pub(super) fn origins_of(&self, path: &str) -> Vec<(Arc<str>, RotatedName)> {
+        let (directory, name) = split(path);
+        let mut logs: Vec<_> =
+            origins(name).filter_map(|origin| self.logs.get(&*join(directory, &origin))).collect();
+        let rotates_here = |input: &Arc<Input>| input.rotated_to.iter().any(|to| to == directory);
+        if self.inputs.iter().any(rotates_here) {
+            logs.extend(self.logs.values().filter(|log| log.input.as_ref().is_some_and(rotates_here)));
+        }
+        let followed = logs.into_iter().filter(|log| log.input.is_some() && split(&log.path).1 != name);
+        let named = followed.filter_map(|log| {
+            let name = RotatedName::parse(split(&log.path).1, name)?;
+            let is_instance = name.scheme.stamp == Stamp::Instance && log.cursor.scheme != Some(name.scheme);
+            (!is_instance).then(|| (Arc::clone(&log.path), name))
+        });
+        named.collect()
+    }
+
+    /// The log that has left its path and whose file `at` is a copy of, as after a move to another device.
+    fn departed_original(&mut self, at: &FileStat) -> Option<(Arc<str>, FileId)> {
+        if self.departed.is_empty() {
+            return None;
+        }
+        let first = Fingerprint::take(at, 0, &mut self.disk).ok().filter(|print| !print.is_blank())?.first;
+        let entries = self.departed.range((first, Arc::default())..).take_while(|(line, _)| *line == first);
+        entries.take(COMPARISON_LIMIT).filter(|(_, path)| *path != at.path).find_map(|(_, path)| {
+            let (known, print) = self.logs.get(path)?.owned().next()?;
+            let is_plausible = print.is_distinctive() || known.mtime == at.mtime;
+            (is_plausible && print.matches(at, &mut self.disk)).then(|| (Arc::clone(path), known.id))
+        })
+    }
+
+    /// Enters a log into the indexes, or takes it out of them before it changes.
+    pub(super) fn index(&mut self, path: &str, is_present: bool) {
+        fn set<T: Ord>(index: &mut std::collections::BTreeSet<T>, entry: T, is_present: bool) {
+            if is_present {
+                index.insert(entry)
+            } else {
+                index.remove(&entry)
+            };
+        }
+        let Some(log) = self.logs.get(path) else { return };
+        for (at, _) in log.owned() {
+            set(&mut self.owners, (at.id.ino, Arc::clone(&log.path)), is_present);
+        }
+        if let Some(target) = &log.cursor.target {
+            set(&mut self.links, (Arc::clone(target), Arc::clone(&log.path)), is_present);
+        }
+        if let Some((_, print)) =
+            log.owned().next().filter(|_| log.cursor.live().is_none() || log.input.is_none())
+        {
+            set(&mut self.departed, (print.first, Arc::clone(&log.path)), is_present);
+        }
+    }
+}

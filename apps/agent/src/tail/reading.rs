@@ -1,0 +1,212 @@
+//! Reads a log's files in the order in which they were written, and retires those that are finished (P).
+
+use std::io;
+use std::time::Duration;
+
+use super::log::{Archived, Cursor, Generation, Place, Role};
+use crate::file_identity::{self, Disk, HEAD_LIMIT, Span, trim_zeros};
+use crate::input::Input;
+use crate::text::Records;
+
+/// How long a missing file is searched for.
+const MISSING_WAIT: Duration = Duration::from_secs(2);
+/// The same while a copy of it seems to be growing at the path.
+const REWRITE_WAIT: Duration = Duration::from_secs(60);
+/// This many zero bytes in a row are a hole or preallocated space, and no text.
+const ZERO_RUN: usize = 8;
+
+/// How a turn of reading ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// There may be more to read.
+    More,
+    /// Everything has been read.
+    CaughtUp,
+    /// Newer files wait for an older one.
+    Blocked,
+    /// A file isn't where or what it was.
+    Changed,
+}
+
+/// One turn of one log.
+pub struct Turn<'a> {
+    pub cursor: &'a mut Cursor,
+    pub input: &'a Input,
+    pub disk: &'a mut dyn Disk,
+    pub now: Duration,
+    pub records: Records,
+    /// Bytes that were read.
+    pub bytes: u64,
+}
+
+impl Turn<'_> {
+    /// Reads one chunk from the oldest file that has one.
+    pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<Outcome> {
+        // Lengths are taken newest first, and nothing beyond them is read. So the last lines that a writer adds to an old
+        // file are always read before its first lines in the new one.
+        for file in self.cursor.files.iter_mut().rev() {
+            if file.place == Place::Rotated && !file.at.is_compressed() {
+                // Asking by name first keeps idle rotated files from taking the descriptors of growing ones.
+                let named = self.disk.stat(&file.at.path).ok().filter(|at| *at == file.at);
+                let Some(at) = named.or_else(|| self.disk.restat(&file.at).ok()) else {
+                    return Ok(Outcome::Changed);
+                };
+                file.move_to(&at, Place::Rotated, self.now);
+            }
+        }
+        let count = self.cursor.files.len();
+        for index in 0..count {
+            if self.cursor.files[index].place == Place::Missing {
+                return Ok(Outcome::Blocked);
+            }
+            if !self.cursor.files[index].at_end {
+                if !self.read_chunk(index, buffer)? {
+                    return Ok(Outcome::Changed);
+                }
+                if !self.cursor.files[index].at_end {
+                    return Ok(Outcome::More);
+                }
+            }
+            let file = &self.cursor.files[index];
+            if file.framer.is_pending() {
+                let wait = self.input.rules.newline_wait;
+                if file.at.is_compressed() || wait.is_some_and(|wait| self.now >= file.grown + wait) {
+                    self.flush_line(index);
+                } else if index + 1 < count && self.now < file.moved + wait.unwrap_or_default() + MISSING_WAIT
+                {
+                    return Ok(Outcome::Blocked);
+                }
+            }
+        }
+        let awaits_line = self.cursor.files.iter().any(|file| file.framer.is_pending());
+        if !awaits_line || self.input.rules.newline_wait.is_none() {
+            self.cursor.assembler.expire(&self.input.rules, self.now, &mut self.records);
+        }
+        Ok(Outcome::CaughtUp)
+    }
+
+    /// Returns false if the file no longer matches its fingerprint.
+    fn read_chunk(&mut self, index: usize, buffer: &mut [u8]) -> io::Result<bool> {
+        let file = &mut self.cursor.files[index];
+        if file.print.is_blank() {
+            // A search takes the fingerprint first, because the file may have been copied and truncated since it was empty.
+            file.at_end = file.at.len == 0 || self.disk.next_data(&file.at, 0)?.is_none();
+            return Ok(file.at_end);
+        }
+        let (position, is_compressed) = (file.print.position(), file.at.is_compressed());
+        // The mark is read in the same call as the chunk, so no truncation can come between them.
+        let overlap = if is_compressed { 0 } else { file.print.mark.len() };
+        let start = position - overlap as u64;
+        let left = if is_compressed { u64::MAX } else { file.at.len.saturating_sub(start) };
+        let wanted = left.min(buffer.len() as u64) as usize;
+        if is_compressed && !file.framer.is_prepared() && !check_head(file, self.input, self.disk)? {
+            return Ok(false);
+        }
+        let count = self.disk.read(&file.at, start, &mut buffer[..wanted])?;
+        let is_intact = is_compressed
+            || (file.at.len >= position
+                && file.print.mark.begins(&buffer[..count])
+                && check_head(file, self.input, self.disk)?);
+        if !is_intact {
+            return Ok(false);
+        }
+        file.at_end = count < buffer.len();
+        let mut bytes = &buffer[overlap..count];
+        let data = trim_zeros(bytes).len();
+        if bytes.len() - data >= ZERO_RUN {
+            if data == 0 {
+                return skip_hole(file, self.disk).map(|()| true);
+            }
+            let end = (position + data as u64).next_multiple_of(file.framer.width());
+            bytes = &bytes[..(end - position) as usize];
+        }
+        if is_compressed && file.at_end {
+            self.disk.close(file.at.id);
+        }
+        if !bytes.is_empty() {
+            file.print.mark = Span::before(position + bytes.len() as u64, &buffer[..overlap + bytes.len()]);
+            file.grown = self.now;
+            self.bytes += bytes.len() as u64;
+            self.switch_to(index);
+            let Cursor { files, assembler, .. } = self.cursor;
+            files[index].framer.push(position, bytes, |fragment| {
+                assembler.push(&self.input.rules, self.now, fragment, &mut self.records);
+            });
+        }
+        Ok(true)
+    }
+
+    fn switch_to(&mut self, index: usize) {
+        let serial = self.cursor.files[index].serial;
+        if std::mem::replace(&mut self.cursor.reading, serial) != serial {
+            self.cursor.assembler.next_file(&self.input.rules, &mut self.records);
+        }
+    }
+
+    /// Sends a file's last line without its newline.
+    fn flush_line(&mut self, index: usize) {
+        let file = &mut self.cursor.files[index];
+        let grown = file.grown;
+        if let Some(fragment) = file.framer.flush(file.print.position()) {
+            self.switch_to(index);
+            self.cursor.assembler.push(&self.input.rules, grown, fragment, &mut self.records);
+            self.cursor.assembler.flush_line(&self.input.rules, &mut self.records);
+        }
+    }
+
+    /// Removes a file that is finished or can't be found. Returns its archive entry, and whether lines may be lost.
+    pub fn retire(&mut self, rotated_wait: Duration) -> Option<(Archived, bool)> {
+        let mut files = self.cursor.files.iter();
+        let index = files.position(|file| match file.place {
+            Place::Live => false,
+            Place::Rotated => {
+                let is_quiet = self.now >= file.moved.max(file.grown) + rotated_wait;
+                file.at_end
+                    && is_quiet
+                    && (!file.framer.is_pending() || self.input.rules.newline_wait.is_none())
+            }
+            Place::Missing => {
+                let is_rewritten = self.cursor.live().is_some_and(|live| {
+                    live.print.head == file.print.head
+                        && live.at.len < file.print.position()
+                        && self.now < live.grown + MISSING_WAIT
+                });
+                self.now >= file.moved + if is_rewritten { REWRITE_WAIT } else { MISSING_WAIT }
+            }
+        })?;
+        self.flush_line(index);
+        let Generation { at, print, place, at_end, .. } = self.cursor.files.remove(index);
+        if self.cursor.files.is_empty() && self.input.rules.newline_wait.is_none() {
+            self.cursor.assembler.expire(&self.input.rules, Duration::MAX, &mut self.records);
+        }
+        Some((Archived { at, print, role: Role::Read, absent: place == Place::Missing }, !at_end))
+    }
+}
+
+/// Checks the file's first bytes, extends the fingerprint over new ones, and takes the encoding from them.
+fn check_head(file: &mut Generation, input: &Input, disk: &mut dyn Disk) -> io::Result<bool> {
+    let start = file.print.head.start();
+    let head = file_identity::read(disk, &file.at, start, HEAD_LIMIT)?;
+    let is_intact = file.print.head.begins(&head);
+    if is_intact {
+        file.print.set_head(start, &head);
+        file.framer.prepare(input.encoding, &head);
+    }
+    Ok(is_intact)
+}
+
+/// Moves the position to the data behind a run of zeros. It stays before zeros at the end, which may yet be overwritten.
+fn skip_hole(file: &mut Generation, disk: &mut dyn Disk) -> io::Result<()> {
+    let position = file.print.position();
+    // The second search sees what a writer has filled in behind the first.
+    let data = match disk.next_data(&file.at, position)? {
+        Some(_) => disk.next_data(&file.at, position)?,
+        None => None,
+    };
+    let data = data.filter(|data| file.at.is_compressed() || *data < file.at.len);
+    file.at_end = data.is_none();
+    if let Some(end) = data.map(|data| data - data % file.framer.width()).filter(|end| *end > position) {
+        file.print.mark = Span::before(end, &[0]);
+    }
+    Ok(())
+}

@@ -1,0 +1,374 @@
+//! Works out what has happened to a log's files (P), by matching what is known against what a survey found: first by
+//! identity, then by contents. A rotated file that matches nothing was written and rotated unseen, and is queued.
+
+mod archive;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::log::{Archived, Generation, Log, Place, Role};
+use super::names::{RotatedName, Stamp};
+use super::survey::{Sibling, sort_oldest_first};
+use crate::file_identity::{Disk, FileStat, Fingerprint, Span};
+
+/// Archive entries that are kept although their files weren't found, in case they come back.
+const ABSENT_LIMIT: usize = 8;
+
+/// A sibling that its identity doesn't explain.
+struct Candidate {
+    sibling: Sibling,
+    /// Its fingerprint at its end.
+    whole: Fingerprint,
+    /// The generation that an earlier search found it to be a copy of.
+    copy_of: Option<u32>,
+}
+
+/// The results that a search reports.
+#[derive(Default)]
+pub struct Findings {
+    /// The live file was truncated.
+    pub truncated: bool,
+    /// The path holds the same file as before, truncated or not.
+    is_same_file: bool,
+    /// Siblings that couldn't be read.
+    pub unreadable: Vec<(Arc<str>, io::Error)>,
+}
+
+/// One search for the files of a log.
+pub struct Search<'a> {
+    pub log: &'a mut Log,
+    pub disk: &'a mut dyn Disk,
+    pub now: Duration,
+    pub locations: &'a BTreeSet<(String, String)>,
+    /// The file at the log's path, with its fingerprint at its end.
+    pub live: Option<&'a (FileStat, Fingerprint)>,
+    pub findings: Findings,
+}
+
+impl Search<'_> {
+    /// Brings the log's files and archive up to date.
+    pub fn run(mut self, all: &[Sibling]) -> io::Result<Findings> {
+        self.findings.is_same_file = self.log.cursor.live().is_some_and(|file| self.is_at_path(&file.at));
+        self.locate_by_identity(all)?;
+        let mut siblings = all.to_vec();
+        siblings.retain(|sibling| {
+            sibling.at.len > 0 && !self.is_at_path(&sibling.at) && !self.log.reads(sibling.at.id)
+        });
+        let mut vanished = self.match_archive(&mut siblings);
+        let mut candidates = self.examine(siblings, &mut vanished);
+        self.sort(&mut candidates, all);
+        let has_rotated = candidates.iter().any(|candidate| self.has_rotated_name(&candidate.sibling));
+        self.set_copies_aside(&mut candidates);
+        self.locate_by_contents(&mut candidates);
+        if self.detect_hidden_truncation(&candidates) {
+            self.locate_by_contents(&mut candidates);
+        }
+        self.adopt_live(&mut vanished, has_rotated);
+        self.log.cursor.scheme =
+            self.rotated_names(all).last().map(|name| name.scheme).or(self.log.cursor.scheme);
+        self.sort(&mut candidates, all);
+        for candidate in candidates {
+            self.classify(candidate);
+        }
+        // If nothing at all is there, the volume may only be unmounted.
+        if self.live.is_some() || !all.is_empty() {
+            vanished.drain(..vanished.len().saturating_sub(ABSENT_LIMIT));
+            self.log.cursor.cutoff = None;
+        }
+        self.log.archive.splice(..0, vanished.into_iter().map(|old| Archived { absent: true, ..old }));
+        Ok(self.findings)
+    }
+
+    fn is_at_path(&self, file: &FileStat) -> bool {
+        self.live.is_some_and(|(live, _)| live.id.is(file.id))
+    }
+
+    /// Finds each generation at the path, under another name, or behind its open descriptor.
+    fn locate_by_identity(&mut self, siblings: &[Sibling]) -> io::Result<()> {
+        let mut files = std::mem::take(&mut self.log.cursor.files);
+        let mut has_live = false;
+        for file in files.iter_mut().rev() {
+            // Without a birth time, the inode of an unread file that has left the path may be another file's by now.
+            let may_be_reused =
+                file.at.id.birth == 0 && file.place != Place::Live && file.print.position() == 0;
+            let found = match self.live.filter(|(live, _)| live.id.is(file.at.id)) {
+                Some(_) if may_be_reused => None,
+                Some((live, _)) if !has_live && file.print.is_in(live, self.disk)? => {
+                    has_live = true;
+                    Some((live.clone(), Place::Live))
+                }
+                Some(_) => {
+                    file.truncate(self.now);
+                    self.findings.truncated = true;
+                    None
+                }
+                None if file.is_truncated() => None,
+                None => self.find_renamed(file, siblings).map(|at| (at, Place::Rotated)),
+            };
+            let (at, place) = found.unwrap_or_else(|| (file.at.clone(), Place::Missing));
+            file.move_to(&at, place, self.now);
+            if file.print.is_blank() && place == Place::Rotated {
+                file.print = Fingerprint::take(&at, 0, self.disk).unwrap_or_default();
+            }
+        }
+        // If a file that was empty has gone, whatever it held later is found as an unseen generation.
+        files.retain(|file| file.place != Place::Missing || !file.print.is_blank());
+        files.sort_by_key(|file| file.place == Place::Live);
+        self.log.cursor.files = files;
+        Ok(())
+    }
+
+    fn find_renamed(&mut self, file: &Generation, siblings: &[Sibling]) -> Option<FileStat> {
+        let id = file.at.id;
+        let named = siblings.iter().find(|sibling| sibling.at.id.is(id)).map(|sibling| sibling.at.clone());
+        // Without a birth time the inode may have been reused, and a short fingerprint can't tell. The order of names can.
+        let is_doubtful = id.birth == 0 && file.place == Place::Live && !file.print.is_distinctive();
+        if is_doubtful
+            && siblings.iter().any(|sibling| {
+                sibling.at.id == id && sibling.at.len > file.at.len && self.has_rotated_name(sibling)
+            })
+        {
+            return None;
+        }
+        let at = named
+            .or_else(|| self.disk.stat(&file.at.path).ok().filter(|at| at.id.is(id)))
+            .or_else(|| self.locations.iter().find_map(|(directory, _)| self.disk.find(directory, id)))
+            .or_else(|| self.disk.restat(&file.at).ok())?;
+        if at.is_compressed() != file.at.is_compressed() {
+            return None;
+        }
+        let is_unchanged = at.is_compressed() && at.len == file.at.len && at.mtime == file.at.mtime;
+        (is_unchanged || file.print.matches(&at, self.disk)).then_some(at)
+    }
+
+    /// Takes out the copies of rotated generations, so that a newer one with the same banner isn't located in them.
+    fn set_copies_aside(&mut self, candidates: &mut Vec<Candidate>) {
+        for candidate in std::mem::take(candidates) {
+            let original = self.original_of(&candidate);
+            let files = &self.log.cursor.files;
+            let is_sought = files.iter().any(|file| {
+                file.place == Place::Missing
+                    && file.at.len == candidate.whole.position()
+                    && file.print.head == candidate.whole.head
+            });
+            if !is_sought && original.is_some_and(|index| files[index].place == Place::Rotated) {
+                self.classify(candidate);
+            } else {
+                candidates.push(candidate);
+            }
+        }
+    }
+
+    /// A file of which only a banner was read looks intact after a truncation. Its copy shows otherwise.
+    fn detect_hidden_truncation(&mut self, candidates: &[Candidate]) -> bool {
+        let is_short = |file: &&Generation| !file.print.is_blank() && !file.print.is_distinctive();
+        let Some(file) = self.log.cursor.live().filter(is_short).cloned() else { return false };
+        let is_truncated = candidates.iter().any(|Candidate { sibling, whole, .. }| {
+            self.has_rotated_name(sibling)
+                && file.print.matches(&sibling.at, self.disk)
+                && !whole.matches(&file.at, self.disk)
+        });
+        if let Some(live) = self.log.cursor.files.last_mut().filter(|_| is_truncated) {
+            live.truncate(self.now);
+            self.findings.truncated = true;
+        }
+        is_truncated
+    }
+
+    /// Finds the missing generations in copies: beside the log, or at its path.
+    fn locate_by_contents(&mut self, candidates: &mut Vec<Candidate>) {
+        let mut index = 0;
+        while let Some(mut file) = self.log.cursor.files.get(index).cloned() {
+            index += 1;
+            if file.place != Place::Missing {
+                continue;
+            }
+            let at_path = self.replacement(&file.at, &file.print, file.moved < self.now);
+            let copy = candidates.iter().position(|Candidate { sibling, whole, .. }| {
+                (file.print.is_distinctive()
+                    || sibling.name.scheme.stamp != Stamp::Instance
+                    || sibling.at.is_compressed()
+                    || file.is_truncated())
+                    && file.print.matches(&sibling.at, self.disk)
+                    && !at_path
+                        .as_ref()
+                        .is_some_and(|live| file.print.is_distinctive() && whole.matches(live, self.disk))
+            });
+            if let (None, Some(live)) = (copy, at_path) {
+                file.move_to(&live, Place::Live, self.now);
+                index -= 1;
+                let files = &mut self.log.cursor.files;
+                files.remove(index);
+                files.retain(|other| other.place != Place::Live);
+                files.push(file);
+                continue;
+            }
+            let found = copy.or_else(|| candidates.iter().position(|copy| self.is_short_copy(&file, copy)));
+            if let Some(Candidate { sibling, whole, .. }) = found.map(|at| candidates.remove(at)) {
+                let mark =
+                    if whole.position() < file.print.position() { whole.mark } else { file.print.mark };
+                file.print = Fingerprint { mark, ..whole };
+                file.move_to(&sibling.at, Place::Rotated, self.now);
+                self.log.cursor.files[index - 1] = file;
+            }
+        }
+    }
+
+    /// The file at the path, if it is a copy of `old` and nothing has been read from it. A short file that was deleted
+    /// and then written again is new, even with the same lines.
+    fn replacement(&mut self, old: &FileStat, print: &Fingerprint, was_gone: bool) -> Option<FileStat> {
+        let (live, _) = self.live?;
+        let is_unread = self.log.cursor.live().is_none_or(|file| file.print.position() == 0);
+        let is_reborn = live.id.ino == old.id.ino
+            && live.id.dev == old.id.dev
+            && !live.id.is(old.id)
+            && live.len == old.len;
+        let is_plausible = print.is_distinctive() || live.mtime == old.mtime || !(was_gone || is_reborn);
+        (is_unread && is_plausible && !print.is_blank() && print.matches(live, self.disk))
+            .then(|| live.clone())
+    }
+
+    /// Whether this is the file's copy, made before the last lines that were read from the file itself.
+    fn is_short_copy(&mut self, file: &Generation, copy: &Candidate) -> bool {
+        let (print, length) = (file.print, copy.whole.position());
+        let start = if length < print.head.end() { print.first } else { print.head };
+        (file.is_truncated() || copy.copy_of == Some(file.serial))
+            && length < print.position().max(print.head.end())
+            && start.is_in(&copy.sibling.at, self.disk).unwrap_or(false)
+    }
+
+    /// Gives the file at the path a generation: that of a file it replaces, or a new one.
+    fn adopt_live(&mut self, vanished: &mut Vec<Archived>, has_rotated: bool) {
+        let Some((live, whole)) = self.live else { return };
+        if self.log.cursor.live().is_some_and(|file| !file.print.is_blank()) {
+            return;
+        }
+        // A file that a copy was renamed over is still open, but has no name of its own. An editor keeps it as `NAME~`.
+        let previous = self.log.cursor.files.iter().rfind(|file| file.place != Place::Live).cloned();
+        let replaced = previous.filter(|file| {
+            file.place == Place::Rotated
+                && *file.at.path.trim_end_matches('~') == *self.log.path
+                && self.replacement(&file.at, &file.print, has_rotated || file.moved < self.now).is_some()
+                && Fingerprint::take(&file.at, file.at.len, self.disk)
+                    .is_ok_and(|all| all.matches(live, self.disk))
+        });
+        if replaced.is_some() {
+            self.log.cursor.files.retain(|file| file.place != Place::Live);
+        }
+        let returned = vanished.iter().rposition(|old| {
+            old.role == Role::Read
+                && self.replacement(&old.at, &old.print, has_rotated || !old.at.id.is(live.id)).is_some()
+        });
+        let print =
+            returned.map_or(Fingerprint { mark: Span::default(), ..*whole }, |at| vanished.remove(at).print);
+        match self.log.cursor.files.last_mut() {
+            Some(file) if replaced.is_some() => file.move_to(live, Place::Live, self.now),
+            Some(file) if file.place == Place::Live => (file.print, file.at_end) = (print, false),
+            _ => _ = self.log.cursor.add(live.clone(), print, Place::Live, self.now),
+        }
+    }
+
+    /// The present names of the rotated files that come before any missing one, oldest first.
+    fn rotated_names<'s>(&self, siblings: &'s [Sibling]) -> impl Iterator<Item = &'s RotatedName> {
+        let read = self.log.archive.iter().filter(|old| old.role == Role::Read).map(|old| old.at.id);
+        let rotated = self
+            .log
+            .cursor
+            .files
+            .iter()
+            .take_while(|file| file.place == Place::Rotated)
+            .map(|file| file.at.id);
+        read.chain(rotated).filter_map(|id| Some(&siblings.iter().find(|sibling| sibling.at.id == id)?.name))
+    }
+
+    fn sort(&self, candidates: &mut [Candidate], siblings: &[Sibling]) {
+        let older = self.rotated_names(siblings).filter_map(RotatedName::counter).max();
+        sort_oldest_first(candidates, |candidate| &candidate.sibling, older);
+    }
+
+    /// Whether a name is evidence enough that the file once stood at the log's path.
+    fn has_rotated_name(&self, sibling: &Sibling) -> bool {
+        let (scheme, known) = (sibling.name.scheme, self.log.cursor.scheme);
+        match scheme.stamp {
+            Stamp::Other => false,
+            _ if known == Some(scheme) => true,
+            Stamp::Instance => known.is_none() && sibling.at.is_compressed(),
+            _ => !scheme.infix || (known.is_none() && !sibling.is_selected),
+        }
+    }
+
+    /// Decides about a file that continues no generation: it is a copy, an unseen generation, or unrelated.
+    fn classify(&mut self, candidate: Candidate) {
+        let original = self.original_of(&candidate);
+        let Candidate { sibling, whole, copy_of } = candidate;
+        if let Some(file) = original.map(|index| &mut self.log.cursor.files[index]) {
+            let role = Role::CopyOf(file.serial);
+            if file.place == Place::Rotated && !file.at.is_compressed() && whole.position() > file.at.len {
+                // Of two copies, the longer one is read.
+                let shorter = file.at.clone();
+                file.move_to(&sibling.at, Place::Rotated, self.now);
+                let print = Fingerprint::take(&shorter, shorter.len, self.disk).unwrap_or_default();
+                return self.archive(shorter, print, role);
+            }
+            return self.archive(sibling.at, whole, role);
+        }
+        let mut files = self.log.cursor.files.iter();
+        if let Some(serial) = copy_of.filter(|serial| {
+            files.any(|file| file.serial == *serial && whole.position() <= file.print.position())
+        }) {
+            return self.archive(sibling.at, whole, Role::CopyOf(serial));
+        }
+        // A file that was born after the one that is being read at the path can't have stood there.
+        let has_rotated = self.log.cursor.live().is_none_or(|file| {
+            file.print.position() == 0
+                || (sibling.at.id.birth < file.at.id.birth && sibling.at.mtime >= file.at.id.birth)
+        });
+        let is_old = self.log.cursor.cutoff.is_some_and(|cutoff| sibling.at.mtime < cutoff);
+        if has_rotated && !is_old && self.has_rotated_name(&sibling) {
+            let print = Fingerprint { mark: Span::default(), ..whole };
+            self.log.cursor.add(sibling.at, print, Place::Rotated, self.now);
+        } else {
+            self.archive(sibling.at, whole, Role::Foreign);
+        }
+    }
+
+    /// The index of the generation that a candidate is a copy of, by preference one of the same length.
+    fn original_of(&mut self, candidate: &Candidate) -> Option<usize> {
+        let files = &self.log.cursor.files;
+        let mut indexes: Vec<_> = (0..files.len()).collect();
+        indexes.sort_by_key(|index| {
+            (files[*index].place == Place::Live, files[*index].at.len != candidate.whole.position())
+        });
+        indexes.into_iter().find(|index| self.is_copy(*index, candidate))
+    }
+
+    /// Whether a candidate is a copy of the generation at `index`. Short files need more evidence than equal bytes.
+    fn is_copy(&mut self, index: usize, Candidate { sibling, whole, .. }: &Candidate) -> bool {
+        let file = &self.log.cursor.files[index];
+        let is_plausible = match file.place {
+            Place::Missing => return false,
+            _ if whole.is_distinctive()
+                || matches!(sibling.name.scheme.stamp, Stamp::Backup | Stamp::Other) =>
+            {
+                true
+            }
+            Place::Live => {
+                let is_older = sibling.at.id.birth != 0 && sibling.at.id.birth <= file.at.id.birth;
+                file.print.position() > 0
+                    || !(sibling.at.is_compressed() || (is_older && !self.findings.is_same_file))
+            }
+            Place::Rotated => {
+                (sibling.at.is_compressed() || sibling.at.len == file.at.len)
+                    && !self.disk.stat(&file.at.path).is_ok_and(|at| at.id == file.at.id)
+            }
+        };
+        (is_plausible && whole.matches(&file.at, self.disk))
+            || (file.print.is_distinctive() && file.print.matches(&sibling.at, self.disk))
+    }
+
+    fn archive(&mut self, at: FileStat, print: Fingerprint, role: Role) {
+        self.log.archive.push(Archived { at, print, role, absent: false });
+    }
+}

@@ -1,0 +1,146 @@
+//! Recognises the siblings that need no reading (P): files in a log's archive, also after compression or a restore.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use super::{Candidate, Search};
+use crate::file_identity::{FileStat, Fingerprint};
+use crate::tail::log::{Archived, Place, Role};
+use crate::tail::survey::Sibling;
+
+/// From this size on, a compressed file is recognised by its first bytes and its time, without decompressing it all.
+const LARGE: u64 = 16 << 20;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
+
+impl Search<'_> {
+    /// Removes the siblings that the archive knows by identity. Returns the entries that weren't found.
+    pub(super) fn match_archive(&mut self, siblings: &mut Vec<Sibling>) -> Vec<Archived> {
+        let key = |at: &FileStat| (at.id.dev, at.id.ino);
+        let mut unknown: BTreeMap<_, _> =
+            siblings.drain(..).map(|sibling| (key(&sibling.at), sibling)).collect();
+        let mut vanished = Vec::new();
+        for old in std::mem::take(&mut self.log.archive) {
+            let at = match unknown.get(&key(&old.at)) {
+                Some(sibling) => Some(sibling.at.clone()),
+                None if old.role == Role::Read => self.disk.stat(&old.at.path).ok(),
+                None => None,
+            };
+            let is_unchanged = |at: &FileStat| at.len == old.at.len && at.mtime == old.at.mtime;
+            let at = at.filter(|at| at.id.is(old.at.id) && !self.is_at_path(at) && !self.log.reads(at.id));
+            let at = at.filter(|at| match old.role {
+                Role::CopyOf(serial) => is_unchanged(at) && !self.may_need_copy(serial),
+                _ if is_unchanged(at) => true,
+                // A short fingerprint can't show that an inode without a birth time hasn't been reused.
+                _ if at.id.birth == 0
+                    && !old.print.is_distinctive()
+                    && (old.absent || old.print.is_blank() || at.is_compressed()) =>
+                {
+                    false
+                }
+                _ => old.print.matches(at, self.disk),
+            });
+            match at {
+                Some(at) => {
+                    unknown.remove(&key(&at));
+                    self.keep(old, at);
+                }
+                None => vanished.push(old),
+            }
+        }
+        siblings.extend(unknown.into_values());
+        vanished
+    }
+
+    /// Whether a generation is missing, or is so short that it may have been truncated without a trace.
+    fn may_need_copy(&self, serial: u32) -> bool {
+        self.log.cursor.files.iter().filter(|file| file.serial == serial).any(|file| {
+            file.place == Place::Missing || (file.place == Place::Live && !file.print.is_distinctive())
+        })
+    }
+
+    /// Keeps an archive entry whose file is now `at`, or reads on if it has grown.
+    fn keep(&mut self, mut old: Archived, at: FileStat) {
+        let has_grown =
+            !at.is_compressed() && at.len > old.print.position() && (old.absent || at.len != old.at.len);
+        if has_grown && old.role == Role::Read {
+            self.log.cursor.add(at, old.print, Place::Rotated, self.now);
+            return;
+        }
+        if has_grown {
+            old.print = Fingerprint::take(&at, at.len, self.disk).unwrap_or(old.print);
+        }
+        self.log.archive.push(Archived { at, absent: false, ..old });
+    }
+
+    /// Reads the unknown siblings. Those that are archived files in a new form go back to the archive.
+    pub(super) fn examine(&mut self, siblings: Vec<Sibling>, vanished: &mut Vec<Archived>) -> Vec<Candidate> {
+        let mut candidates = Vec::new();
+        for sibling in siblings {
+            let at = sibling.at.clone();
+            match self.examine_one(sibling, vanished) {
+                Ok(candidate) => candidates.extend(candidate),
+                Err(error) => self.findings.unreadable.push((at.path, error)),
+            }
+            self.disk.close(at.id);
+        }
+        candidates
+    }
+
+    fn examine_one(
+        &mut self,
+        sibling: Sibling,
+        vanished: &mut Vec<Archived>,
+    ) -> io::Result<Option<Candidate>> {
+        let at = sibling.at.clone();
+        // Some compressors round the time down to the second.
+        let is_old =
+            self.log.cursor.cutoff.is_some_and(|cutoff| at.mtime < cutoff - cutoff % NANOS_PER_SECOND);
+        if sibling.is_foreign || (is_old && (at.is_compressed() || vanished.is_empty())) {
+            let end = if at.is_compressed() { 0 } else { at.len };
+            let print = Fingerprint::take(&at, end, self.disk).unwrap_or_default();
+            self.archive(at, print, Role::Foreign);
+            return Ok(None);
+        }
+        let same = vanished.iter().position(|old| self.is_repacked(&old.at, &old.print, &at));
+        if let Some(index) = same.filter(|index| !matches!(vanished[*index].role, Role::CopyOf(_))) {
+            self.keep(vanished.remove(index), at);
+            return Ok(None);
+        }
+        let whole = Fingerprint::take(&at, self.disk.length(&at)?, self.disk)?;
+        let same = vanished.iter().position(|old| {
+            let is_as_long = old.print.position() == whole.position();
+            let is_plausible = match old.role {
+                Role::Read if old.print.is_distinctive() => true,
+                _ => is_as_long && (!old.absent || old.print.is_distinctive() || old.at.mtime == at.mtime),
+            };
+            is_plausible && old.print.matches(&at, self.disk)
+        });
+        let mut copy_of = None;
+        if let Some(old) = same.map(|index| vanished.remove(index)) {
+            match old.role {
+                Role::CopyOf(serial) if self.may_need_copy(serial) => copy_of = Some(serial),
+                Role::Read if whole.position() > old.print.position() => {
+                    self.log.cursor.add(at, old.print, Place::Rotated, self.now);
+                    return Ok(None);
+                }
+                _ => {
+                    self.keep(old, at);
+                    return Ok(None);
+                }
+            }
+        }
+        Ok((!whole.is_blank()).then_some(Candidate { sibling, whole, copy_of }))
+    }
+
+    /// Whether `new` is `old` compressed, decompressed or restored, where comparing their ends is impossible or slow.
+    fn is_repacked(&mut self, old: &FileStat, print: &Fingerprint, new: &FileStat) -> bool {
+        let is_plausible = if old.is_compressed() && print.position() == 0 {
+            old.mtime == new.mtime || old.len == new.len
+        } else {
+            new.is_compressed()
+                && print.position() >= LARGE
+                && old.mtime / NANOS_PER_SECOND == new.mtime / NANOS_PER_SECOND
+        };
+        is_plausible && !print.is_blank() && print.head.is_in(new, self.disk).unwrap_or(false)
+    }
+}

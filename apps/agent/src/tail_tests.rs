@@ -1,0 +1,381 @@
+//! The tail on a simulated file system. A writer and a rotator take their steps between any two of the tail's calls,
+//! while inodes are reused, descriptors are closed, the clock jumps, and the agent is stopped and killed.
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use crate::config::{Config, Files};
+use crate::file_identity::{FileId, FileStat};
+use crate::pattern::split;
+use super::*;
+
+const LOG: &str = "/log/app.log";
+const SEEDS: u64 = 400;
+
+#[derive(Clone, Copy, Debug)]
+enum Mode {
+    Rename,
+    RenameAndCreate,
+    CopyTruncate,
+    /// The writer doesn't append, so a truncation leaves a hole.
+    CopyTruncateWithHole,
+}
+
+/// One system call of the writer or the rotator.
+#[derive(Debug)]
+enum Step {
+    Write(usize),
+    Reopen,
+    Rename(String, String),
+    Create(String),
+    /// Copies so many halves of the first file into the second.
+    Copy(String, String, usize),
+    Truncate,
+    Remove(String),
+}
+
+struct Node {
+    id: FileId,
+    bytes: Vec<u8>,
+    mtime: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Setup {
+    mode: Mode,
+    pattern: &'static str,
+    has_birth: bool,
+    compresses: bool,
+    /// The length of the line that every file begins with.
+    banner: usize,
+    padding: usize,
+}
+
+struct Simulation {
+    setup: Setup,
+    random: StdRng,
+    names: BTreeMap<String, u64>,
+    nodes: BTreeMap<u64, Node>,
+    open: BTreeSet<u64>,
+    steps: VecDeque<Step>,
+    /// The writer's inode and offset.
+    writer: (u64, usize),
+    written: usize,
+    clock: u64,
+    trace: Vec<String>,
+}
+
+impl Simulation {
+    fn node(&mut self, ino: u64) -> &mut Node {
+        let node = self.nodes.get_mut(&ino).unwrap();
+        node.mtime = self.clock;
+        node
+    }
+
+    fn perform(&mut self, step: Step) {
+        self.trace.push(format!("{step:?}"));
+        self.clock += 1;
+        match step {
+            Step::Write(count) => {
+                let ((ino, offset), setup, first) = (self.writer, self.setup, self.written);
+                let bytes = &mut self.node(ino).bytes;
+                if matches!(setup.mode, Mode::CopyTruncateWithHole) {
+                    bytes.resize(offset, 0);
+                }
+                if bytes.is_empty() && setup.banner > 0 {
+                    bytes.extend(format!("{}\n", "#".repeat(setup.banner)).bytes());
+                }
+                for number in first..first + count {
+                    bytes.extend(format!("{}{number:06}\n", " ".repeat(setup.padding)).bytes());
+                }
+                (self.writer.1, self.written) = (bytes.len(), first + count);
+            }
+            Step::Reopen => {
+                self.perform(Step::Create(LOG.into()));
+                self.writer = (self.names[LOG], 0);
+            }
+            Step::Rename(from, to) => {
+                let ino = self.names.remove(&from).unwrap();
+                self.names.insert(to, ino);
+            }
+            Step::Create(name) if self.names.contains_key(&name) => {}
+            Step::Create(name) => {
+                let ino = (1..)
+                    .find(|ino| !self.open.contains(ino) && !self.names.values().any(|used| used == ino))
+                    .unwrap();
+                let id = FileId { dev: 1, ino, birth: if self.setup.has_birth { self.clock } else { 0 } };
+                self.nodes.insert(ino, Node { id, bytes: Vec::new(), mtime: self.clock });
+                self.names.insert(name, ino);
+            }
+            Step::Copy(from, to, halves) => {
+                let bytes = &self.nodes[&self.names[&from]].bytes;
+                self.node(self.names[&to]).bytes = bytes[..bytes.len() * halves / 2].to_vec();
+            }
+            Step::Truncate => self.node(self.names[LOG]).bytes.clear(),
+            Step::Remove(name) => _ = self.names.remove(&name),
+        }
+    }
+
+    /// Queues what logrotate does in one run.
+    fn plan_rotation(&mut self) {
+        let ending = if self.setup.compresses { ".gz" } else { "" };
+        let name = |number| format!("{LOG}.{number}{ending}");
+        self.steps
+            .extend((1..self.names.len()).rev().map(|number| Step::Rename(name(number), name(number + 1))));
+        let copy = |from: &str, to: &str| {
+            [
+                Step::Create(to.into()),
+                Step::Copy(from.into(), to.into(), 1),
+                Step::Copy(from.into(), to.into(), 2),
+            ]
+        };
+        let first = format!("{LOG}.1");
+        if matches!(self.setup.mode, Mode::Rename | Mode::RenameAndCreate) {
+            self.steps.push_back(Step::Rename(LOG.into(), first.clone()));
+            self.steps
+                .extend(matches!(self.setup.mode, Mode::RenameAndCreate).then(|| Step::Create(LOG.into())));
+            // A file that was rotated unseen and empty is found only after its late line, so the order isn't promised.
+            let may_write_late = self.names.len() == 1 || !self.nodes[&self.names[LOG]].bytes.is_empty();
+            self.steps.extend(may_write_late.then(|| Step::Write(self.random.random_range(0..2))));
+            self.steps.push_back(Step::Reopen);
+        } else {
+            self.steps.extend(copy(LOG, &first).into_iter().chain([Step::Truncate]));
+        }
+        if self.random.random() {
+            self.steps.push_back(Step::Write(self.random.random_range(0..3)));
+        }
+        if self.setup.compresses {
+            self.steps.extend(copy(&first, &name(1)).into_iter().chain([Step::Remove(first)]));
+        }
+    }
+
+    fn advance(&mut self, count: usize) {
+        for _ in 0..count {
+            let Some(step) = self.steps.pop_front() else { return };
+            self.perform(step);
+        }
+    }
+
+    /// Lets the others run, now and then.
+    fn interleave(&mut self) {
+        if self.random.random_ratio(1, 25) {
+            let count = self.random.random_range(1..5);
+            self.advance(count);
+        }
+    }
+
+    fn open(&mut self, file: &FileStat) -> io::Result<&[u8]> {
+        self.interleave();
+        let is_reachable =
+            self.open.contains(&file.id.ino) || self.names.get(&*file.path) == Some(&file.id.ino);
+        let node = self.nodes.get(&file.id.ino).filter(|node| is_reachable && node.id == file.id);
+        let node = node.ok_or(io::ErrorKind::NotFound)?;
+        self.open.insert(file.id.ino);
+        Ok(&node.bytes)
+    }
+
+    fn sighting(&self, path: &str, ino: u64) -> FileStat {
+        let node = &self.nodes[&ino];
+        FileStat { path: path.into(), id: node.id, len: node.bytes.len() as u64, mtime: node.mtime }
+    }
+}
+
+impl Disk for Simulation {
+    fn stat(&mut self, path: &Arc<str>) -> io::Result<FileStat> {
+        self.interleave();
+        Ok(self.sighting(path, *self.names.get(&**path).ok_or(io::ErrorKind::NotFound)?))
+    }
+
+    fn link_target(&mut self, _: &str) -> Option<String> {
+        None
+    }
+
+    fn device(&mut self, _: &str) -> Option<u64> {
+        Some(1)
+    }
+
+    fn names(&mut self, _: &str, prefixes: &[String]) -> Vec<String> {
+        self.interleave();
+        let names = self.names.keys().map(|path| split(path).1.to_owned());
+        names.filter(|name| prefixes.iter().any(|prefix| name.starts_with(prefix))).collect()
+    }
+
+    fn find(&mut self, _: &str, id: FileId) -> Option<FileStat> {
+        self.names.iter().map(|(path, ino)| self.sighting(path, *ino)).find(|at| at.id == id)
+    }
+
+    fn restat(&mut self, file: &FileStat) -> io::Result<FileStat> {
+        self.open(file)?;
+        Ok(self.sighting(&file.path, file.id.ino))
+    }
+
+    fn read(&mut self, file: &FileStat, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        io::Read::read(&mut self.open(file)?.get(offset as usize..).unwrap_or_default(), buffer)
+    }
+
+    fn length(&mut self, file: &FileStat) -> io::Result<u64> {
+        Ok(file.len)
+    }
+
+    fn next_data(&mut self, file: &FileStat, offset: u64) -> io::Result<Option<u64>> {
+        Ok(self
+            .open(file)?
+            .iter()
+            .skip(offset as usize)
+            .position(|byte| *byte != 0)
+            .map(|at| offset + at as u64))
+    }
+
+    fn close(&mut self, id: FileId) {
+        self.open.remove(&id.ino);
+    }
+}
+
+/// The agent around the tail.
+struct Agent {
+    tail: Tail<Simulation>,
+    state: BTreeMap<Arc<str>, Saved>,
+    delivered: Vec<String>,
+}
+
+impl Agent {
+    fn start(mut disk: Simulation, state: BTreeMap<Arc<str>, Saved>, delivered: Vec<String>) -> Self {
+        disk.open.clear();
+        disk.trace.push("start".into());
+        let config =
+            Config { files: vec![Files::with_paths(vec![disk.setup.pattern.into()])], ..Config::default() };
+        let inputs = crate::input::compile(&config).unwrap();
+        let mut tail = Tail::new(disk, inputs, Duration::from_secs(10), state.clone());
+        tail.buffer.truncate(2_000);
+        Self { tail, state, delivered }
+    }
+
+    fn poll(&mut self, after_ms: u64, turns: usize) {
+        self.tail.disk.trace.push(format!("poll after {after_ms} ms"));
+        self.tail.now += Duration::from_millis(after_ms);
+        self.tail.poll();
+        self.tail.held();
+        let paths: BTreeSet<Arc<str>> =
+            self.tail.disk.names.keys().map(String::as_str).chain([LOG]).map(Arc::from).collect();
+        paths.iter().for_each(|path| self.tail.notice(path));
+        (0..turns).all(|_| self.tail.step());
+        for output in self.tail.take_output() {
+            match output {
+                Output::Records { path, records, .. } => {
+                    let lines = records.list.iter().map(|record| String::from_utf8_lossy(&record.text));
+                    let lines: Vec<_> = lines
+                        .filter(|line| !line.starts_with('#'))
+                        .map(|line| format!("{path} {}", line.trim()))
+                        .collect();
+                    self.tail.disk.trace.push(format!("  {lines:?}"));
+                    self.delivered.extend(lines);
+                }
+                Output::Cursor(path, cursor) => {
+                    let json = serde_json::to_string(&cursor).unwrap();
+                    self.state.entry(path).or_default().cursor = serde_json::from_str(&json).unwrap();
+                }
+                Output::Archive(path, archive) => self.state.entry(path).or_default().archive = archive,
+                _ => {}
+            }
+        }
+        let log = &self.tail.logs[LOG];
+        let files: Vec<_> = log
+            .cursor
+            .files
+            .iter()
+            .map(|file| (file.serial, &file.at.path, file.place, file.print.position()))
+            .collect();
+        let archive: Vec<_> = log.archive.iter().map(|old| (&old.at.path, old.role, old.absent)).collect();
+        self.tail.disk.trace.push(format!("  stale: {}, {files:?}, {archive:?}", log.is_stale));
+    }
+}
+
+/// Plays one history. The error is its trace.
+fn play(seed: u64) -> Result<(), String> {
+    let mut random = StdRng::seed_from_u64(seed);
+    let setup = Setup {
+        mode: [Mode::Rename, Mode::RenameAndCreate, Mode::CopyTruncate, Mode::CopyTruncateWithHole]
+            [random.random_range(0..4)],
+        pattern: if random.random() { LOG } else { "/log/*" },
+        has_birth: random.random(),
+        compresses: random.random(),
+        banner: [0, 50, 1_500][random.random_range(0..3)],
+        padding: [0, 900][random.random_range(0..2)],
+    };
+    let (names, nodes, open, steps, trace) = Default::default();
+    let (writer, clock) = ((0, 0), 1 << 50);
+    let mut disk = Simulation {
+        setup,
+        random: StdRng::seed_from_u64(!seed),
+        names,
+        nodes,
+        open,
+        steps,
+        writer,
+        written: 0,
+        clock,
+        trace,
+    };
+    disk.perform(Step::Reopen);
+    let mut agent = Agent::start(disk, BTreeMap::new(), Vec::new());
+    agent.poll(0, 1);
+    let mut committed = (agent.state.clone(), 0);
+    for _ in 0..random.random_range(1..60) {
+        let disk = &mut agent.tail.disk;
+        match random.random_range(0..20) {
+            0..4 => disk.steps.push_back(Step::Write(random.random_range(1..7))),
+            4..7 => {
+                disk.advance(usize::MAX);
+                disk.plan_rotation();
+            }
+            7..9 => disk.advance(random.random_range(1..6)),
+            9..15 => agent.poll(10, random.random_range(0..4)),
+            15 => {
+                disk.advance(usize::MAX);
+                (0..3).for_each(|_| agent.poll(4_000, 2));
+            }
+            16 => disk.clock -= 1 << 40,
+            17 => disk.open.clear(),
+            18 => committed = (agent.state.clone(), agent.delivered.len()),
+            _ => {
+                // After a kill exactly the lines since the last commit must come again.
+                if random.random() {
+                    committed = (agent.state, agent.delivered.len());
+                }
+                agent.delivered.truncate(committed.1);
+                agent = Agent::start(agent.tail.disk, committed.0.clone(), agent.delivered);
+            }
+        }
+    }
+    agent.tail.disk.advance(usize::MAX);
+    (0..5).for_each(|_| agent.poll(4_000, 1_000));
+    let disk = &agent.tail.disk;
+    let expected: Vec<_> = (0..disk.written).map(|number| format!("{LOG} {number:06}")).collect();
+    if !setup.has_birth && setup.compresses {
+        // A reused inode can't be told from a file that was empty or held only a banner, so the order may suffer.
+        agent.delivered.sort();
+    }
+    if agent.delivered == expected && disk.open.len() <= 1 {
+        return Ok(());
+    }
+    let right = expected.iter().zip(&agent.delivered).take_while(|(a, b)| a == b).count();
+    Err(format!(
+        "seed {seed}, {setup:?}: {right} of {} lines right, {:?} open\n{}",
+        disk.written,
+        disk.open,
+        disk.trace.join("\n")
+    ))
+}
+
+#[test]
+fn every_line_arrives_once_and_in_order_whatever_rotation_does() {
+    let seeds = std::env::var("LOGGOS_TAIL_SEEDS").map_or(SEEDS, |text| text.parse().unwrap());
+    let mut failures: Vec<String> = (0..seeds).filter_map(|seed| play(seed).err()).collect();
+    failures.sort_by_key(String::len);
+    assert!(
+        failures.is_empty(),
+        "{} histories fail; shortest first:\n{}",
+        failures.len(),
+        failures.join("\n\n")
+    );
+}

@@ -1,0 +1,93 @@
+//! Moving replicas and electing leaders. The plans are those of `loggos topic reassign` and `loggos broker drain`.
+
+use std::collections::BTreeMap;
+
+use loggos_client::Admin;
+use loggos_client::admin::Election;
+use loggos_inspect::model::health;
+use loggos_inspect::model::humanize::{count, joined};
+use loggos_protocol::ids::{BrokerId, TopicName, TopicPartition};
+use loggos_tools::broker::{self, DrainPlan};
+use loggos_tools::reassign::{self, ReassignPlan};
+
+use super::plan::Plan;
+use crate::link::Link;
+use crate::request::{Error, Request, Result};
+
+const COPYING: &str = "Replicas are copied in the background, without a throttle.";
+
+type Moves = BTreeMap<TopicPartition, Option<Vec<BrokerId>>>;
+
+fn steps(moves: &Moves) -> Vec<String> {
+    moves
+        .iter()
+        .map(|(id, replicas)| format!("{id} → brokers {}", joined(replicas.as_deref().unwrap_or_default())))
+        .collect()
+}
+
+async fn start(admin: &Admin, moves: &Moves) -> Result<()> {
+    Ok(reassign::refuse_failures(&admin.reassign(moves).await?)?)
+}
+
+pub async fn reassign(request: &Request, topic: TopicName) -> Result<Plan> {
+    let (admin, brokers) = (request.admin()?, request.numbers("brokers")?);
+    let moves =
+        ReassignPlan::new(&admin, &topic, &brokers, request.number("replication_factor")?).await?.moves;
+    if moves.is_empty() {
+        return Err(Error::conflict(format_args!("the replicas of {topic} are placed like that already")));
+    }
+    let (title, steps) =
+        (format!("Start moving {} of {topic}", count(moves.len(), "partition")), steps(&moves));
+    Ok(Plan::new(title, Link::topic(&topic), async move { start(&admin, &moves).await })
+        .steps(steps)
+        .warning(COPYING))
+}
+
+pub async fn drain(request: &Request, id: BrokerId) -> Result<Plan> {
+    let (admin, with_replicas) = (request.admin()?, request.flag("replicas")?);
+    let plan = DrainPlan::new(&admin, id, with_replicas).await?;
+    if plan.moves.is_empty() && plan.led.is_empty() {
+        return Err(Error::conflict(format_args!(
+            "broker {id} has nothing that another broker can take over"
+        )));
+    }
+    let (steps, back) = (steps(&plan.moves), Link::to("brokers"));
+    Ok(if with_replicas {
+        let title = format!("Start moving {} off broker {id}", count(plan.moves.len(), "replica"));
+        Plan::new(title, back, async move { start(&admin, &plan.moves).await }).steps(steps).warning(COPYING)
+    } else {
+        let title = format!("Move the leadership of {} off broker {id}", count(plan.led.len(), "partition"));
+        Plan::new(title, back, async move { Ok(plan.run(&admin).await?) }).steps(steps)
+    })
+}
+
+pub async fn elect_preferred(request: &Request) -> Result<Plan> {
+    let metadata = request.inspect().await?.metadata;
+    let displaced = health::partitions(&metadata).filter(|(_, partition)| {
+        partition
+            .replicas
+            .first()
+            .is_some_and(|first| partition.leader != Some(*first) && partition.isr.contains(first))
+    });
+    elect(request, displaced.map(|(id, _)| id).collect(), Election::Preferred)
+}
+
+pub async fn elect_unclean(request: &Request, topic: TopicName) -> Result<Plan> {
+    let inspector = request.inspect().await?;
+    let mut ids = inspector.partitions(&topic)?;
+    ids.retain(|id| inspector.metadata.leader(&id.topic, id.partition).is_none());
+    let warning = "Replicas that are out of sync become leaders. Acknowledged records that they lack are lost for good.";
+    Ok(elect(request, ids, Election::Unclean)?.warning(warning).confirmed_by(topic.as_str()))
+}
+
+fn elect(request: &Request, ids: Vec<TopicPartition>, election: Election) -> Result<Plan> {
+    let (admin, kind) =
+        (request.admin()?, if election == Election::Unclean { "an unclean" } else { "a preferred" });
+    if ids.is_empty() {
+        return Err(Error::conflict(format_args!("no partition needs {kind} leader election")));
+    }
+    let title = format!("Hold {kind} leader election for {}", count(ids.len(), "partition"));
+    let steps = ids.iter().map(ToString::to_string).collect();
+    let run = async move { Ok(broker::elect(&admin, &ids, election).await?) };
+    Ok(Plan::new(title, Link::to("brokers"), run).steps(steps))
+}

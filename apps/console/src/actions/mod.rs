@@ -1,0 +1,79 @@
+//! The changes. A handler checks its parameters and returns a plan, which a dry run shows and a real run carries out.
+
+mod brokers;
+mod cell;
+mod groups;
+mod plan;
+mod records;
+mod topics;
+
+use axum::response::Response;
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
+use loggos_client::admin::ConfigOwner;
+use loggos_protocol::ids::BrokerId;
+
+pub use self::cell::is_editable_node;
+use self::plan::Plan;
+use crate::record_query;
+use crate::request::{Error, Request, Result, number, require};
+
+/// Plans the action of a path, and shows or runs it.
+pub async fn perform(request: &Request, path: &[&str]) -> Result<Response> {
+    require(request.may_write(), "this console is read-only; see --console")?;
+    let (params, planning) = find(request, path)?;
+    let mut known = [params, &["dry_run", "confirm", "plan"]].concat();
+    match path {
+        ["groups", ..] => known.push("group"),
+        [.., "resend"] => known.extend(record_query::PARAMS),
+        _ => {}
+    }
+    request.accept_only(&known)?;
+    planning.await?.respond(request).await
+}
+
+/// An action's parameters and its handler.
+type Action<'a> = (&'static [&'static str], BoxFuture<'a, Result<Plan>>);
+
+fn find<'a>(request: &'a Request, path: &[&str]) -> Result<Action<'a>> {
+    const CONFIG: &[&str] = &["name", "value", "reset"];
+    let broker = |id| number("broker", id).map(BrokerId::new);
+    Ok(match *path {
+        ["topics"] => {
+            (&["name", "partitions", "replication_factor", "configs"], topics::create(request).boxed())
+        }
+        ["topics", name, "partitions"] => (&["count"], topics::add_partitions(request, name.into()).boxed()),
+        ["topics", name, "configs"] => {
+            (CONFIG, topics::set_config(request, ConfigOwner::Topic(name.into())).boxed())
+        }
+        ["topics", name, "delete"] => (&[], topics::delete(request, name.into()).boxed()),
+        ["topics", name, "delete-records"] => {
+            (&["partition", "before"], topics::delete_records(request, name.into()).boxed())
+        }
+        ["topics", name, "reassign"] => {
+            (&["brokers", "replication_factor"], brokers::reassign(request, name.into()).boxed())
+        }
+        ["topics", name, "elect-unclean"] => (&[], brokers::elect_unclean(request, name.into()).boxed()),
+        ["topics", name, "records"] => (records::SEND_PARAMS, records::send(request, name.into()).boxed()),
+        ["topics", name, "resend"] => (&["to"], records::resend(request, name.into()).boxed()),
+        ["groups", id, "offsets"] => {
+            (&["to", "topic", "partition"], groups::set_offsets(request, id.into()).boxed())
+        }
+        ["groups", id, "skip"] => {
+            (&["topic", "partition", "offset"], groups::skip(request, id.into()).boxed())
+        }
+        ["groups", id, "remove-member"] => (&["member"], groups::remove_member(request, id.into()).boxed()),
+        ["groups", id, "delete"] => (&[], groups::delete(request, id.into()).boxed()),
+        ["transactions", "abort"] => (&["id"], groups::abort_transaction(request).boxed()),
+        ["brokers", id, "configs"] => {
+            (CONFIG, topics::set_config(request, ConfigOwner::Broker(broker(id)?)).boxed())
+        }
+        ["brokers", id, "drain"] => (&["replicas"], brokers::drain(request, broker(id)?).boxed()),
+        ["elect"] => (&[], brokers::elect_preferred(request).boxed()),
+        ["cell", "tree"] => (&["path", "version", "data", "data_encoding"], cell::set_data(request).boxed()),
+        ["cell", change @ ("voters" | "remove" | "transfer")] => {
+            (&["servers"], ready(cell::change(request, change)).boxed())
+        }
+        _ => return Err(Error::not_found("there is no such action")),
+    })
+}

@@ -1,0 +1,152 @@
+//! A change that is described before it is made. Pages always show the plan first; `/api` does with `dry_run`.
+
+use std::time::Duration;
+
+use axum::response::Response;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use maud::{Markup, html};
+use serde_json::json;
+
+use crate::link::Link;
+use crate::request::{Error, Request, Result};
+use crate::{layout, widgets};
+
+/// How long a change may take.
+const RUN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The steps that a page lists.
+const STEPS_MAX: usize = 200;
+
+/// A change.
+pub struct Plan {
+    /// In the imperative. It names everything that must not change between preview and run.
+    title: String,
+    steps: Vec<String>,
+    warning: Option<&'static str>,
+    /// What the user must type, if the change destroys data.
+    confirm: Option<String>,
+    /// What must change before it can run.
+    obstacle: Option<String>,
+    /// The page that shows the result.
+    back: Link,
+    run: BoxFuture<'static, Result<()>>,
+}
+
+impl Plan {
+    /// A plan whose `run` is awaited only after confirmation.
+    pub fn new(title: String, back: Link, run: impl Future<Output = Result<()>> + Send + 'static) -> Self {
+        Self {
+            title,
+            steps: Vec::new(),
+            warning: None,
+            confirm: None,
+            obstacle: None,
+            back,
+            run: run.boxed(),
+        }
+    }
+
+    pub fn steps(self, steps: Vec<String>) -> Self {
+        Self { steps, ..self }
+    }
+
+    pub fn warning(self, warning: &'static str) -> Self {
+        Self { warning: Some(warning), ..self }
+    }
+
+    pub fn confirmed_by(self, name: &str) -> Self {
+        Self { confirm: Some(name.to_owned()), ..self }
+    }
+
+    pub fn obstacle(self, obstacle: Option<String>) -> Self {
+        Self { obstacle, ..self }
+    }
+
+    /// Identifies the plan that a user has seen.
+    fn digest(&self) -> String {
+        format!("{:08x}", crc32fast::hash(self.title.as_bytes()))
+    }
+
+    /// Shows the plan or runs it.
+    pub async fn respond(self, request: &Request) -> Result<Response> {
+        let is_dry = request.flag("dry_run")? || (!request.is_api && request.given("plan").is_none());
+        let refusal = if is_dry { None } else { self.refusal(request) };
+        if !request.is_api && (is_dry || refusal.is_some()) {
+            return Ok(layout::page(
+                request,
+                &self.title,
+                self.preview(request, refusal.or(self.obstacle.clone())),
+            ));
+        }
+        if let Some(refusal) = refusal {
+            return Err(Error::conflict(refusal));
+        }
+        let model = json!({
+            "action": self.title, "steps": self.steps, "warning": self.warning, "confirm": self.confirm,
+            "obstacle": self.obstacle, "plan": self.digest(), "done": !is_dry,
+        });
+        let done = html! {
+            h1.fine { "Done" } .card { (self.description()) } p {
+                a.button.primary href=(self.back) autofocus { "Continue" }
+            }
+        };
+        if !is_dry {
+            // As a task, so that a closed tab doesn't leave the change half made.
+            tokio::spawn(self.run(request.user.name())).await.map_err(Error::unavailable)??;
+        }
+        Ok(if request.is_api {
+            layout::api(request, model, &[])
+        } else {
+            layout::page(request, "Done", done)
+        })
+    }
+
+    fn refusal(&self, request: &Request) -> Option<String> {
+        if request.given("plan").is_some_and(|seen| seen != self.digest()) {
+            return Some("The plan has changed since its preview. Check it again.".to_owned());
+        }
+        let unconfirmed = self.confirm.as_ref().filter(|name| request.text("confirm") != *name);
+        self.obstacle
+            .clone()
+            .or(unconfirmed.map(|name| format!("This can't be undone: \"confirm\" must be {name}")))
+    }
+
+    async fn run(self, user: Option<String>) -> Result<()> {
+        let late =
+            || Error::unavailable("the change hasn't ended within a minute; check whether it was made");
+        let outcome = tokio::time::timeout(RUN_TIMEOUT, self.run).await.unwrap_or_else(|_| Err(late()));
+        let error = outcome.as_ref().err().map(|error| error.sentence.as_str());
+        tracing::info!(target: "audit", user, action = self.title, steps = ?self.steps, error, "console action");
+        outcome
+    }
+
+    fn description(&self) -> Markup {
+        html! {
+            p { b { (self.title) } }
+            ul {
+                @for step in self.steps.iter().take(STEPS_MAX) { li { (step) } }
+                @if self.steps.len() > STEPS_MAX { li { "and " (self.steps.len() - STEPS_MAX) " more" } }
+            }
+        }
+    }
+
+    fn preview(&self, request: &Request, notice: Option<String>) -> Markup {
+        let fields = html! {
+            @if let Some(name) = &self.confirm {
+                (widgets::field(&format!("Type {name} to confirm"), "confirm", "", ""))
+            }
+            button.primary.danger[self.confirm.is_some()] { "Confirm" }
+            button.scripted #back type="button" { "Cancel" }
+        };
+        let action = request.link.without("dry_run").without("confirm").with("plan", self.digest());
+        html! {
+            h1 { "Preview " small { "nothing has been changed yet" } }
+            @if let Some(notice) = notice { p.notice role="alert" { (notice) } }
+            .card {
+                (self.description())
+                @if let Some(warning) = self.warning { p { (warning) } }
+                (widgets::form(request, &action, fields))
+            }
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Sending a new record, and sending found records again byte for byte.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use loggos_client::admin::NewTopic;
+use loggos_client::{ClientError, Message, Producer, ProducerConfig};
+use loggos_inspect::model::humanize::{self, count};
+use loggos_inspect::records::encoding;
+use loggos_inspect::records::search::{self, Order, Search, Step};
+use loggos_protocol::ids::{Offset, PartitionId, TopicName};
+
+use super::plan::Plan;
+use crate::link::Link;
+use crate::record_query::{self, Resolved};
+use crate::request::{Error, Request, Result};
+
+/// The parameters of [`send`].
+pub const SEND_PARAMS: &[&str] =
+    &["to", "partition", "key", "key_encoding", "value", "value_encoding", "headers"];
+/// The records that are sent again at once. They are held in memory.
+const RESEND_BYTES_MAX: usize = 16 << 20;
+/// How long a record may take to be acknowledged.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The bytes of the parameters `name` and `name_encoding`.
+pub fn payload(request: &Request, name: &str, default_encoding: &str) -> Result<Option<Bytes>> {
+    let encoding = request.given(&format!("{name}_encoding")).unwrap_or(default_encoding);
+    encoding::decode(request.text(name), encoding).map_err(|why| Error::invalid(name, why))
+}
+
+pub async fn send(request: &Request, topic: TopicName) -> Result<Plan> {
+    let message = Message {
+        key: payload(request, "key", request.given("key").map_or("null", |_| "text"))?,
+        value: payload(request, "value", "text")?,
+        headers: encoding::parse_header_lines(request.text("headers"))
+            .map_err(|why| Error::invalid("headers", why))?,
+        timestamp: None,
+    };
+    let target = if request.given("to").is_some() { request.topic("to")? } else { topic };
+    record_query::partitions(request, &request.inspect().await?, &target)?;
+    // Sizes only: steps are logged.
+    let size = |bytes: &Option<Bytes>| {
+        bytes.as_ref().map_or("null".to_owned(), |bytes| humanize::bytes(bytes.len() as f64))
+    };
+    let steps = vec![format!(
+        "Key: {}, value: {}, {}",
+        size(&message.key),
+        size(&message.value),
+        count(message.headers.len(), "header")
+    )];
+    let (title, back) = (format!("Send a record to {target}"), Link::topic(&target).join("records"));
+    let partition = request.number("partition")?.map(PartitionId::new);
+    Ok(Plan::new(title, back, deliver(producer(request)?, target, vec![(partition, message)])).steps(steps))
+}
+
+pub async fn resend(request: &Request, topic: TopicName) -> Result<Plan> {
+    let (target, inspector) = (request.topic("to")?, request.inspect().await?);
+    let target_partitions = inspector.partitions(&target).ok().map(|ids| ids.len());
+    // Whichever partitioner placed the keys, they stay with their kind if the topics are partitioned alike.
+    let keeps_partitions = target_partitions == Some(inspector.partitions(&topic)?.len());
+    let found = matches(request, &topic).await?;
+    let mut steps = Vec::from_iter(target_partitions.is_none().then(|| format!("Create topic {target}")));
+    for run in found.chunk_by(|a, b| a.partition == b.partition) {
+        let (first, last) = (&run[0], &run[run.len() - 1]);
+        steps.push(format!(
+            "{topic}-{}: {} in offsets {}–{}",
+            first.partition,
+            count(run.len(), "record"),
+            first.offset,
+            last.offset
+        ));
+    }
+    let title = format!("Send {} of {topic} to {target}", count(found.len(), "record"));
+    let messages =
+        found.into_iter().map(|one| (keeps_partitions.then_some(one.partition), one.message)).collect();
+    let (admin, producer, back) =
+        (request.admin()?, producer(request)?, Link::topic(&target).join("records"));
+    let run = async move {
+        if target_partitions.is_none() {
+            let name = target.clone();
+            admin
+                .create_topic(&NewTopic {
+                    name,
+                    partitions: None,
+                    replication_factor: None,
+                    configs: [].into(),
+                })
+                .await?;
+        }
+        deliver(producer, target, messages).await
+    };
+    Ok(Plan::new(title, back, run)
+        .steps(steps)
+        .warning("Keys, values and headers are copied exactly; timestamps are new."))
+}
+
+struct Match {
+    partition: PartitionId,
+    offset: Offset,
+    message: Message,
+}
+
+/// The records that the request's search finds, by partition and offset.
+async fn matches(request: &Request, topic: &TopicName) -> Result<Vec<Match>> {
+    let (consumer, _slot) = (request.consumer()?, request.slot(&request.console.searches)?);
+    let Resolved { mut query, missing } = record_query::resolve(request, topic).await?;
+    missing.map_or(Ok(()), |missing| Err(Error::unavailable(missing)))?;
+    let limit = request.number("limit")?.unwrap_or(usize::MAX);
+    // One record at an offset means that record, and not its neighbour if it is gone.
+    if let (1, Some(offset)) = (limit, request.number("offset")?.map(Offset::new)) {
+        query.order = Order::OldestFirst;
+        query
+            .ranges
+            .values_mut()
+            .for_each(|range| *range = offset..if range.contains(&offset) { offset.next() } else { offset });
+    }
+    let (mut search, mut found, mut bytes) = (Search::new(consumer, query), Vec::new(), 0);
+    while found.len() < limit {
+        let (partition, record) = match search.step().await {
+            Some(Step::Found(partition, record)) => (partition, record),
+            Some(Step::Failed(error)) => return Err(error.into()),
+            Some(Step::Fetched) => continue,
+            None => break,
+        };
+        bytes += search::size(&record);
+        if bytes > RESEND_BYTES_MAX {
+            return Err(Error::conflict(
+                "more than 16 MiB of records match; narrow the search by time or partition",
+            ));
+        }
+        let message =
+            Message { key: record.key, value: record.value, headers: record.headers, timestamp: None };
+        found.push(Match { partition, offset: record.offset, message });
+    }
+    found.sort_by_key(|one| (one.partition, one.offset));
+    if found.is_empty() { Err(Error::not_found("no record matches")) } else { Ok(found) }
+}
+
+fn producer(request: &Request) -> Result<Producer> {
+    let cluster = request.consumer()?.cluster().clone();
+    let config = ProducerConfig {
+        cluster: cluster.config().clone(),
+        max_request_bytes: RESEND_BYTES_MAX,
+        max_block: DELIVERY_TIMEOUT,
+        delivery_timeout: DELIVERY_TIMEOUT,
+        ..ProducerConfig::default()
+    };
+    let producer = Producer::with_security(config, cluster.security().clone());
+    request.console.backend.redirect(producer.cluster());
+    Ok(producer)
+}
+
+/// Sends with `acks=all`. An error says how many records have arrived.
+async fn deliver(
+    producer: Producer,
+    topic: TopicName,
+    messages: Vec<(Option<PartitionId>, Message)>,
+) -> Result<()> {
+    let (total, mut deliveries, mut failure) = (messages.len(), Vec::new(), None::<ClientError>);
+    for (partition, message) in messages {
+        match producer.queue(&topic, partition, message).await {
+            Ok(delivery) => deliveries.push(delivery),
+            Err(error) => {
+                failure = Some(error);
+                break;
+            }
+        }
+    }
+    let mut sent = 0;
+    for delivery in deliveries {
+        match delivery.await {
+            Ok(_) => sent += 1,
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    failure.map_or(Ok(()), |error| {
+        Err(Error { sentence: format!("{error} ({sent} of {total} sent)"), ..error.into() })
+    })
+}

@@ -1,0 +1,36 @@
+//! The web console: pages under `/ui/`, and the same models as JSON under `/api/`. See docs/guides/console.md.
+//!
+//! Pages are rendered here and work without JavaScript. The console is a client of the cluster that acts as its user,
+//! so the brokers' ACLs decide what it shows and does.
+//!
+//! | file | job |
+//! |---|---|
+//! | `standalone` | `loggos console`; `loggos serve` mounts the same routes |
+//! | `exporter` | `/metrics/kafka`: the whole cluster under kafka_exporter's names |
+//! | `coordinator_routes` | `/commands/*`: the coordinator's status and membership |
+//! | `options`, `state`, `slots` | what it allows; its connections for each user; a user's share of searches and tails |
+//! | `routes`, `request`, `link` | URLs to handlers; parameters and errors; relative links |
+//! | `pages` | the handlers of GET |
+//! | `actions` | the handlers of POST |
+//! | `record_query` | the parameters of a record search |
+//! | `layout`, `widgets`, `chart`, `assets/` | HTML, SVG, CSS and the script |
+
+mod actions;
+mod chart;
+pub mod coordinator_routes;
+mod exporter;
+mod layout;
+mod link;
+mod options;
+mod pages;
+mod record_query;
+mod request;
+mod routes;
+mod slots;
+pub mod standalone;
+mod state;
+mod widgets;
+
+pub use options::{Options, Policy};
+pub use routes::routes;
+pub use state::{Backend, Cell, Console, User, cluster_config};

@@ -1,0 +1,155 @@
+//! The list of brokers, and one broker with its disk and its replicas.
+
+use axum::response::Response;
+use loggos_inspect::model::broker::{BrokerSummary, Disk, Replica};
+use loggos_inspect::model::moves::Moves;
+use loggos_inspect::model::{health, humanize};
+use loggos_inspect::{Finding, Severity};
+use loggos_protocol::ids::{BrokerId, Timestamp};
+use maud::{Markup, html};
+use serde_json::json;
+
+use crate::link::Link;
+use crate::request::{Request, Result};
+use crate::widgets::Column::{Number, Text};
+use crate::widgets::{self, Paging, badge, button, known, rate, size, stat};
+use crate::{chart, layout};
+
+pub async fn list(request: &Request) -> Result<Response> {
+    let inspector = request.inspect().await?;
+    let (brokers, mut moves) = tokio::join!(inspector.brokers(), inspector.moves());
+    if let Some(moves) = &mut moves {
+        moves.forecast(&mut request.console.move_history.lock(), inspector.now);
+    }
+    if request.is_api {
+        return Ok(layout::api(request, json!({ "brokers": brokers, "moves": moves }), &inspector.missing()));
+    }
+    let columns = [
+        Text("Broker"),
+        Text("Address"),
+        Text("Rack"),
+        Text("Version"),
+        Number("Leaders"),
+        Number("Replicas"),
+        Number("Out of sync"),
+        Number("Produced"),
+        Number("Consumed"),
+        Text("Disk"),
+    ];
+    let body = html! {
+        h1 { "Brokers " small { (brokers.len()) } }
+        .actions { (button(request, &Link::to("elect"), "Elect preferred leaders")) }
+        @if let Some(moves) = &moves { (move_progress(moves, inspector.now)) }
+        (widgets::table(request, &columns, html! { @for broker in &brokers { (row(broker, inspector.now)) } }))
+    };
+    Ok(layout::live(request, "Brokers", &inspector.missing(), body))
+}
+
+fn move_progress(moves: &Moves, now: Timestamp) -> Markup {
+    html! {
+        dl.stats {
+            div {
+                dt { "Moving " (humanize::count(moves.partitions, "partition")) }
+                dd { progress aria-label="Copied" max=(moves.bytes.max(1)) value=(moves.bytes - moves.missing_bytes) {} }
+            }
+            (stat("Left to copy", size(Some(moves.missing_bytes))))
+            (stat("Rate", rate(moves.bytes_per_second)))
+            (stat("Done in", known(moves.done_at.map(|at| humanize::elapsed(now, at)))))
+        }
+    }
+}
+
+fn row(broker: &BrokerSummary, now: Timestamp) -> Markup {
+    html! {
+        tr {
+            td {
+                a href=(Link::broker(broker.broker)) { (broker.broker) } " "
+                @if broker.controller { span.badge { "controller" } " " }
+                @if let Some(finding) = health::broker_finding(broker, now) {
+                    (badge(finding.severity, finding.reason))
+                }
+            }
+            td { (known(broker.address.as_ref())) }
+            td { (known(broker.rack.as_ref())) }
+            td { (known(broker.process.as_ref().map(|process| &process.version))) }
+            td.n { (broker.leads) }
+            td.n { (broker.keeps) }
+            td.n { (broker.out_of_sync) }
+            td.n { (rate(broker.rates.map(|rates| rates.bytes_in))) }
+            td.n { (rate(broker.rates.map(|rates| rates.bytes_out))) }
+            td { (disk(broker.disk, now)) }
+        }
+    }
+}
+
+/// How full a disk is, and when it will be full.
+pub fn disk(disk: Option<Disk>, now: Timestamp) -> Markup {
+    let Some(disk) = disk else { return html! { "–" } };
+    html! {
+        (disk.percent()) " % "
+        progress max="100" value=(disk.percent()) title={ (size(Some(disk.free))) " free of " (size(Some(disk.total))) } {}
+        @if let Some(at) = disk.full_at {
+            br; small { "full in " (humanize::elapsed(now, at)) ", on " (humanize::time(at, "%b %-d")) }
+        }
+    }
+}
+
+/// A broker's name and the links to its views.
+pub fn heading(request: &Request, id: BrokerId) -> Markup {
+    let tabs = [("Overview", Link::broker(id)), ("Configs", Link::broker(id).join("configs"))];
+    html! { h1 { small { "Broker " } (id) } (widgets::tabs(request, &tabs)) }
+}
+
+pub async fn show(request: &Request, id: BrokerId) -> Result<Response> {
+    let inspector = request.inspect().await?;
+    let mut broker = inspector.broker(id).await?;
+    let [bytes_in, bytes_out, disk_used] = inspector.broker_history(id, request.hours()?).await;
+    if request.is_api {
+        let mut model = json!(broker);
+        model["history"] = json!({ "bytes_in": bytes_in, "bytes_out": bytes_out, "disk_used": disk_used });
+        return Ok(layout::api(request, model, &inspector.missing()));
+    }
+    broker.replicas.sort_by_key(|replica| replica.in_sync);
+    let paging = Paging::new(request, "page", broker.replicas.len())?;
+    let (summary, process, drain) =
+        (&broker.summary, broker.summary.process.as_ref(), Link::broker(id).join("drain"));
+    let charts = html! {
+        (chart::traffic(&bytes_in, &bytes_out)) (chart::chart("Disk used", &disk_used, humanize::bytes))
+    };
+    let body = html! {
+        (heading(request, id))
+        @if let Some(finding) = health::broker_finding(summary, inspector.now) {
+            (widgets::finding(request, &Finding { fixes: Vec::new(), ..finding }, html! {}))
+        }
+        .actions {
+            (button(request, &drain, "Move leadership away"))
+            (button(request, &drain.with("replicas", true), "Move all replicas away"))
+        }
+        dl.stats {
+            (stat("Address", known(summary.address.as_ref())))
+            (stat("Started", widgets::ago(process.map(|process| process.started), inspector.now)))
+            (stat("Connections", known(process.map(|process| process.connections))))
+            (stat("Leads", format!("{} of {}", summary.leads, summary.keeps)))
+            (stat("Size of logs", size(summary.bytes)))
+            div { dt { "Disk" } dd { (disk(summary.disk, inspector.now)) } }
+        }
+        @if process.is_some() { (chart::section(request, "Traffic and disk", charts)) }
+        h2 { "Replicas" }
+        (replicas(request, &broker.replicas[paging.rows]))
+        (paging.links)
+    };
+    Ok(layout::live(request, &format!("Broker {id}"), &inspector.missing(), body))
+}
+
+fn replicas(request: &Request, replicas: &[Replica]) -> Markup {
+    let rows = html! {
+        @for replica in replicas {
+            tr {
+                td.name { a href=(Link::topic(&replica.id.topic)) { (replica.id) } }
+                td { @if replica.leads { "leader" } @else { "follower" } }
+                td { @if replica.in_sync { "in sync" } @else { (badge(Severity::Warning, "out of sync")) } }
+            }
+        }
+    };
+    widgets::table(request, &[Text("Partition"), Text("Role"), Text("State")], rows)
+}

@@ -1,0 +1,223 @@
+//! The coordination servers, and their tree.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::response::Response;
+use futures::future::join_all;
+use loggos_coordinator::EnsembleStatus;
+use loggos_inspect::Severity;
+use loggos_inspect::model::humanize::joined;
+use loggos_inspect::records::encoding::Encoded;
+use loggos_registry::Znode;
+use maud::{Markup, html};
+use serde::Serialize;
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::record;
+use crate::link::Link;
+use crate::request::{Error, Request, Result, require};
+use crate::widgets::Column::{Number, Text};
+use crate::widgets::{self, Paging, badge, button, known, stat};
+use crate::{actions, layout};
+
+/// How long a server may take to answer `srvr`.
+const SERVER_TIMEOUT: Duration = Duration::from_millis(600);
+/// The most of that answer that is read.
+const ANSWER_MAX: u64 = 4096;
+
+/// A coordination server.
+#[derive(Default, Serialize)]
+struct Server {
+    /// Its id and role are known only in the cell of this process.
+    server: Option<u16>,
+    role: Option<&'static str>,
+    /// Where clients connect; empty for a witness.
+    address: String,
+    /// The lines of its answer to `srvr`.
+    report: Option<BTreeMap<String, String>>,
+}
+
+impl Server {
+    async fn ask(mut self, word: &[u8; 4]) -> Self {
+        let srvr = async {
+            let (mut socket, mut text) = (TcpStream::connect(&self.address).await.ok()?, String::new());
+            socket.write_all(word).await.ok()?;
+            socket.take(ANSWER_MAX).read_to_string(&mut text).await.ok()?;
+            let lines = text.lines().filter_map(|line| line.split_once(": "));
+            Some(lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        };
+        self.report = tokio::time::timeout(SERVER_TIMEOUT, srvr).await.ok().flatten();
+        self
+    }
+
+    fn is_down(&self) -> bool {
+        self.report.is_none() && !self.address.is_empty()
+    }
+
+    fn reported(&self, name: &str) -> String {
+        known(self.report.as_ref().and_then(|report| report.get(name)))
+    }
+}
+
+/// The members of this process' cell, or else the servers of the connection string.
+fn servers(status: Option<&EnsembleStatus>, ensemble: &str) -> Vec<Server> {
+    let Some(status) = status else {
+        let addresses = ensemble.split('/').next().unwrap_or_default().split_terminator(',');
+        return addresses
+            .map(|address| Server { address: address.trim().to_owned(), ..Server::default() })
+            .collect();
+    };
+    let members = status.members.iter();
+    members
+        .map(|one| Server {
+            server: Some(one.server),
+            role: Some(one.role),
+            address: one.client.clone(),
+            report: None,
+        })
+        .collect()
+}
+
+fn heading(request: &Request) -> Markup {
+    html! {
+        h1 { "Cell" } (widgets::tabs(request, &[("Servers", Link::to("cell")), ("Tree", Link::to("cell/tree"))]))
+    }
+}
+
+pub async fn show(request: &Request) -> Result<Response> {
+    require(request.user.may_describe_cluster, "the cell needs the permission Describe on the cluster")?;
+    let cell = &request.console.cell;
+    let status = match &cell.operator {
+        Some(operator) => operator.status().await,
+        None => None,
+    };
+    let servers = servers(status.as_ref(), cell.ensemble.as_deref().unwrap_or_default());
+    // A secured server tells anonymous clients only that it is up.
+    let word = if cell.trust.mode() == loggos_trust::Mode::Required { b"ruok" } else { b"srvr" };
+    let servers = join_all(servers.into_iter().map(|server| server.ask(word))).await;
+    let down = servers.iter().filter(|server| server.is_down());
+    let mut missing: Vec<String> =
+        down.map(|one| format!("the server at {} doesn't respond", one.address)).collect();
+    if servers.is_empty() {
+        missing.push(
+            "if the cluster has coordination servers or a ZooKeeper, name them with --coordinator".to_owned(),
+        );
+    }
+    if request.is_api {
+        return Ok(layout::api(request, json!({ "status": status, "servers": servers }), &missing));
+    }
+    let columns = [
+        Text("Server"),
+        Text("Address"),
+        Text("Role"),
+        Text("Mode"),
+        Number("Zxid"),
+        Number("Nodes"),
+        Number("Connections"),
+        Text(""),
+    ];
+    let leader = status.as_ref().map(|status| status.leader);
+    let body = html! {
+        (heading(request))
+        @if let Some(status) = &status { (figures(request, status)) }
+        (widgets::table(request, &columns, html! { @for server in &servers { (row(request, server, leader)) } }))
+    };
+    Ok(layout::live(request, "Cell", &missing, body))
+}
+
+fn figures(request: &Request, status: &EnsembleStatus) -> Markup {
+    let voters = status.members.iter().filter(|member| matches!(member.role, "voter" | "witness"));
+    let voters = joined(&Vec::from_iter(voters.map(|member| member.server)));
+    let field = widgets::field("Servers that vote", "servers", &voters, "");
+    html! {
+        .actions { (widgets::folded_form(request, &Link::to("cell/voters"), "Change the voters", field)) }
+        dl.stats {
+            (stat("Leader", if status.leader == 0 { "none".to_owned() } else { format!("server {}", status.leader) }))
+            (stat("This server", status.server))
+            (stat("Ballot", &status.ballot))
+            (stat("Applied slots", status.applied))
+            (stat("Sessions", status.sessions))
+        }
+    }
+}
+
+fn row(request: &Request, server: &Server, leader: Option<u16>) -> Markup {
+    html! {
+        tr {
+            td { (known(server.server)) }
+            td { (server.address) }
+            td { (known(server.role)) }
+            td {
+                @if server.is_down() { (badge(Severity::Critical, "down")) } @else { (server.reported("Mode")) }
+            }
+            @for name in ["Zxid", "Node count", "Connections"] { td.n { (server.reported(name)) } }
+            td {
+                @if let Some(id) = server.server.filter(|id| Some(*id) != leader) {
+                    .row {
+                        (button(request, &Link::to("cell/transfer").with("servers", id), "Make leader"))
+                        (button(request, &Link::to("cell/remove").with("servers", id), "Remove"))
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub async fn tree(request: &Request) -> Result<Response> {
+    let (session, path) = (request.tree().await?, format!("/{}", request.text("path").trim_matches('/')));
+    let failed = |error| Error::conflict(format_args!("{path}: {error}"));
+    let node = session.get(&path).await.map_err(failed)?;
+    let node = node.ok_or_else(|| Error::not_found(format_args!("there is no node {path}")))?;
+    let mut children = session.children(&path).await.map_err(failed)?;
+    children.retain(|name| request.selects(name));
+    children.sort();
+    if request.is_api {
+        let data = Encoded::new(Some(&node.data), &[]);
+        let model = json!({
+            "path": path, "data": data.text, "encoding": data.encoding, "version": node.version, "created": node.created,
+            "modified": node.modified, "ephemeral": node.owner != 0, "children": children,
+        });
+        return Ok(layout::api(request, model, &[]));
+    }
+    let paging = Paging::new(request, "page", children.len())?;
+    let link = |names: &[&str]| Link::to("cell/tree").with("path", format!("/{}", names.join("/")));
+    let names: Vec<&str> = path.split('/').filter(|name| !name.is_empty()).collect();
+    let rows = html! {
+        @for child in &children[paging.rows] {
+            tr { td.name { a href=(link(&[&names[..], &[child.as_str()]].concat())) { (child) } } }
+        }
+    };
+    let body = html! {
+        (heading(request))
+        h2 {
+            a href=(link(&[])) { "root" }
+            @for (index, name) in names.iter().enumerate() { " / " a href=(link(&names[..=index])) { (name) } }
+        }
+        (content(request, &path, &node))
+        .heading { h2 { "Children " small { (children.len()) } } (widgets::filter(request)) }
+        (widgets::table(request, &[Text("Name")], rows))
+        (paging.links)
+    };
+    Ok(layout::page(request, &path, body))
+}
+
+fn content(request: &Request, path: &str, node: &Znode) -> Markup {
+    let edit = Link::to("cell/tree").with("path", path).with("version", node.version);
+    html! {
+        dl.stats {
+            (stat("Version", node.version))
+            (stat("Created at zxid", format!("{:#x}", node.created.raw())))
+            (stat("Modified at zxid", format!("{:#x}", node.modified.raw())))
+            (stat("Owning session", known((node.owner != 0).then(|| format!("{:#x}", node.owner)))))
+        }
+        (record::payload("Data", Some(&node.data)))
+        @if actions::is_editable_node(path) {
+            .actions {
+                (widgets::folded_form(request, &edit, "Edit the data", record::payload_fields("Data", Some(&node.data))))
+            }
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! The list of consumer groups, and one group with the reasons why it is stuck.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use axum::response::Response;
+use futures::future::join_all;
+use loggos_inspect::model::finding::Fix;
+use loggos_inspect::model::group::{Group, GroupSummary, Member, PartitionLag};
+use loggos_inspect::{Finding, Scope};
+use loggos_protocol::facts::{ClientName, Departure, Series};
+use loggos_protocol::ids::{GroupId, Timestamp};
+use maud::{Markup, html};
+use serde_json::json;
+
+use crate::link::Link;
+use crate::request::{Error, Request, Result};
+use crate::widgets::Column::{Number, Sortable, Text};
+use crate::widgets::{self, Paging, ago, badge, field, known, number, preview, seconds, stat};
+use crate::{chart, layout};
+
+/// How long the page waits for a suspect record.
+const SUSPECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub async fn list(request: &Request) -> Result<Response> {
+    let key: fn(&GroupSummary) -> Option<i64> = match request.text("sort") {
+        "" => |group| Some(-(group.findings.first()?.severity as i64)),
+        "name" => |_| None,
+        "lag" => |group| group.lag,
+        "seconds" => |group| group.lag_seconds,
+        _ => return Err(Error::invalid("sort", "it must be name, lag or seconds")),
+    };
+    let inspector = request.inspect().await?;
+    let mut groups: Vec<GroupSummary> =
+        inspector.groups(Scope::All).await.into_iter().map(|group| group.summary).collect();
+    groups.retain(|group| request.selects(group.group.as_str()));
+    groups.sort_by_key(|group| Reverse(key(group)));
+    let (total, paging) = (groups.len(), Paging::new(request, "page", groups.len())?);
+    let groups = &groups[paging.rows];
+    if request.is_api {
+        return Ok(layout::api(request, json!({ "groups": groups, "total": total }), &inspector.missing()));
+    }
+    let body =
+        html! { (widgets::list_heading(request, "Groups", total)) (table(request, groups)) (paging.links) };
+    Ok(layout::live(request, "Groups", &inspector.missing(), body))
+}
+
+/// Groups with their lag.
+pub fn table(request: &Request, groups: &[GroupSummary]) -> Markup {
+    let sortable = |name, key| if request.link.path == "groups" { Sortable(name, key) } else { Number(name) };
+    let columns = [
+        Text("Group"),
+        Text("State"),
+        Number("Members"),
+        sortable("Lag", "lag"),
+        sortable("Behind", "seconds"),
+        Text("Trend"),
+    ];
+    let rows = html! {
+        @for group in groups {
+            tr {
+                td.name {
+                    a href=(Link::group(&group.group)) { (group.group) } " "
+                    @if let Some(worst) = group.findings.first() { (badge(worst.severity, worst.reason)) }
+                }
+                td { (group.state) }
+                td.n { (group.member_count) }
+                td.n { (number(group.lag)) }
+                td.n { (seconds(group.lag_seconds)) }
+                td { (chart::sparkline(&group.trend)) }
+            }
+        }
+    };
+    widgets::table(request, &columns, rows)
+}
+
+pub async fn show(request: &Request, id: GroupId) -> Result<Response> {
+    let inspector = request.inspect().await?;
+    let mut group = inspector.group(&id).await?;
+    let series = [Series::LagRecords(id.clone()), Series::LagSeconds(id.clone())];
+    let [lag, lag_seconds] = inspector.history(series, request.hours()?).await;
+    if request.is_api {
+        let mut model = json!(group);
+        model["history"] = json!({ "lag": lag, "lag_seconds": lag_seconds });
+        return Ok(layout::api(request, model, &inspector.missing()));
+    }
+    group.partitions.sort_by_key(|row| row.reason.is_none());
+    let suspects = join_all(group.summary.findings.iter().map(|finding| suspect(request, finding))).await;
+    let paging = Paging::new(request, "page", group.partitions.len())?;
+    let member_paging = Paging::new(request, "members_page", group.members.len())?;
+    let charts = html! {
+        (chart::chart("Records", &lag, |value| number(Some(value as i64))))
+        (chart::chart("Time behind", &lag_seconds, |value| seconds(Some(value as i64))))
+    };
+    let body = html! {
+        h1 { small { "Group " } (id) }
+        @for (finding, suspect) in group.summary.findings.iter().zip(suspects) {
+            (widgets::finding(request, finding, suspect.unwrap_or_default()))
+        }
+        (figures(&group))
+        (actions(request, &id))
+        @if inspector.has_facts() { (chart::section(request, "Lag", charts)) }
+        h2 { "Partitions" }
+        (partitions(request, &group.partitions[paging.rows], inspector.now))
+        (paging.links)
+        h2 { "Members" }
+        (members(request, &id, &group.members[member_paging.rows]))
+        (member_paging.links)
+        @if !group.departures.is_empty() {
+            h2 { "Members that left" } (departures(request, &group.departures, inspector.now))
+        }
+    };
+    Ok(layout::live(request, id.as_str(), &inspector.missing(), body))
+}
+
+/// The record that a finding suspects, if the user may read it.
+async fn suspect(request: &Request, finding: &Finding) -> Option<Markup> {
+    let (partition, offset) = finding.fixes.iter().find_map(|fix| match fix {
+        Fix::SkipRecord { partition, offset } => Some((partition, *offset)),
+        _ => None,
+    })?;
+    let consumer = request.consumer().ok()?;
+    let fetch = consumer.fetch(partition, offset, 1, Duration::ZERO);
+    let record = tokio::time::timeout(SUSPECT_TIMEOUT, fetch).await.ok()?.ok()?.records.into_iter().next()?;
+    Some(html! {
+        dl.suspect {
+            dt { "Key" } dd { (preview(record.key.as_deref())) }
+            dt { "Value" } dd { (preview(record.value.as_deref())) }
+        }
+    })
+}
+
+fn figures(Group { summary, assignor, rebalances, .. }: &Group) -> Markup {
+    html! {
+        dl.stats {
+            (stat("Lag", number(summary.lag)))
+            (stat("Behind", seconds(summary.lag_seconds)))
+            (stat("State", &summary.state))
+            div { dt { "Protocol" } dd { (summary.protocol) " " small { (assignor) } } }
+            (stat("Rebalances", known(*rebalances)))
+            div { dt { "Coordinator" } dd { a href=(Link::broker(summary.broker)) { (summary.broker) } } }
+        }
+    }
+}
+
+fn actions(request: &Request, id: &GroupId) -> Markup {
+    let offsets = html! {
+        (field("To: earliest, latest, an offset or a time", "to", "", "2024-01-31 12:00, or 15m"))
+        (field("Topic", "topic", "", "all"))
+        (field("Partitions", "partition", "", "all"))
+    };
+    html! {
+        .actions {
+            (widgets::folded_form(request, &Link::group(id).join("offsets"), "Set offsets", offsets))
+            (widgets::button(request, &Link::group(id).join("delete"), "Delete the group"))
+        }
+    }
+}
+
+fn partitions(request: &Request, partitions: &[PartitionLag], now: Timestamp) -> Markup {
+    let columns = [
+        Text("Partition"),
+        Number("Committed"),
+        Number("Fetches at"),
+        Number("End"),
+        Number("Lag"),
+        Number("Behind"),
+        Text("Member"),
+        Text("Last progress"),
+    ];
+    let rows = html! {
+        @for row in partitions {
+            tr {
+                td.name {
+                    a href=(Link::topic(&row.id.topic)) { (row.id) } " "
+                    @if let Some(reason) = row.reason { span.badge { (reason.replace('_', " ")) } }
+                }
+                td.n { (known(row.committed)) }
+                td.n { (known(row.position)) }
+                td.n { (known(row.end)) }
+                td.n { (number(row.lag)) }
+                td.n { (seconds(row.lag_seconds)) }
+                td.name title=[row.member.as_ref()] { (known(row.client.as_ref())) }
+                td { (ago(row.committed_at, now)) }
+            }
+        }
+    };
+    widgets::table(request, &columns, rows)
+}
+
+fn members(request: &Request, id: &GroupId, members: &[Member]) -> Markup {
+    let remove = Link::group(id).join("remove-member");
+    let rows = html! {
+        @for member in members {
+            tr {
+                td.name { (ClientName::new(&member.client_id, &member.host)) }
+                td.name { code { (member.instance.as_ref().unwrap_or(&member.member)) } }
+                td.n { (member.partitions) }
+                td { (widgets::button(request, &remove.with("member", &member.member), "Remove")) }
+            }
+        }
+    };
+    widgets::table(request, &[Text("Client"), Text("Id"), Number("Partitions"), Text("")], rows)
+}
+
+fn departures(request: &Request, departures: &[Departure], now: Timestamp) -> Markup {
+    let rows = html! {
+        @for one in departures.iter().rev() {
+            tr {
+                td.name { (one.client) }
+                td { (ago(Some(one.at), now)) }
+                td.name { @if one.reason.is_empty() { i { "none given" } } (one.reason) }
+            }
+        }
+    };
+    widgets::table(request, &[Text("Client"), Text("When"), Text("Reason")], rows)
+}

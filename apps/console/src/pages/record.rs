@@ -1,0 +1,211 @@
+//! One record: its content in every view, its batch, the groups that have passed it, and the forms that send it again.
+
+use std::time::Duration;
+
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use loggos_client::{ClientError, Lane};
+use loggos_inspect::model::humanize;
+use loggos_inspect::records::encoding::{self, Encoded};
+use loggos_inspect::records::json_text;
+use loggos_inspect::{Inspector, Scope, wire_text};
+use loggos_protocol::batch::{self, BatchHeader, Record};
+use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::messages::FetchRequest;
+use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
+use maud::{Markup, html};
+use serde_json::json;
+
+use super::topics;
+use crate::layout;
+use crate::link::Link;
+use crate::request::{Error, Request, Result};
+use crate::widgets::Column::Text;
+use crate::widgets::{self, field, folded_form, known, stat};
+
+/// The text of a key or a value that a page shows.
+const TEXT_MAX: usize = 256 << 10;
+/// The bytes of a hex dump.
+const DUMP_MAX: usize = 4 << 10;
+/// How long the fetch may take.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The headers in which Spring, Connect and SmallRye name the topic that a dead letter came from.
+const ORIGIN_HEADERS: [&str; 4] =
+    ["kafka_dlt-original-topic", "x-original-topic", "__connect.errors.topic", "dead-letter-topic"];
+
+/// A record with the header of its batch, which consumers don't return.
+async fn read(
+    request: &Request,
+    inspector: &Inspector,
+    id: &TopicPartition,
+    offset: Offset,
+) -> Result<(Record, BatchHeader)> {
+    let consumer = request.consumer()?;
+    inspector.partitions(&id.topic)?;
+    let connection = consumer.cluster().connection(consumer.cluster().leader(id).await?, Lane::Fetch).await?;
+    let wanted = FetchPartition::default().with_partition(id.partition.raw()).with_fetch_offset(offset.raw());
+    let topic = FetchTopic::default()
+        .with_topic(wire_text(id.topic.as_str()))
+        .with_partitions(vec![wanted.with_partition_max_bytes(1)]);
+    let response = connection.call(&FetchRequest::default().with_topics(vec![topic]), FETCH_TIMEOUT).await?;
+    let data = response.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
+    let code = ErrorCode::new(data.error_code);
+    if !matches!(code, ErrorCode::NONE | ErrorCode::OFFSET_OUT_OF_RANGE) {
+        return Err(ClientError::refused(format!("reading {id}"), code).into());
+    }
+    for batch in batch::split(data.records.unwrap_or_default()) {
+        let batch = batch.map_err(ClientError::from)?;
+        for record in batch::records(&batch).map_err(ClientError::from)? {
+            let record = record.map_err(ClientError::from)?;
+            if record.offset == offset && !batch.header.is_control() {
+                return Ok((record, batch.header));
+            }
+        }
+    }
+    let why = "it is deleted, compacted away, a transaction marker, or not written yet";
+    Err(Error::not_found(format_args!("{id} has no record at offset {offset}: {why}")))
+}
+
+/// The value's bytes, as a file.
+pub async fn download(request: &Request, id: TopicPartition, offset: Offset) -> Result<Response> {
+    let (record, _) = read(request, &request.inspect().await?, &id, offset).await?;
+    let value = record.value.ok_or_else(|| Error::not_found("the record's value is null"))?;
+    Ok(([(header::CONTENT_DISPOSITION, format!("attachment; filename=\"{id}-{offset}.bin\""))], value)
+        .into_response())
+}
+
+pub async fn show(request: &Request, id: TopicPartition, offset: Offset) -> Result<Response> {
+    let inspector = request.inspect().await?;
+    let (record, batch) = read(request, &inspector, &id, offset).await?;
+    let (mut passed, mut pending) = (Vec::new(), Vec::new());
+    for group in inspector.groups(Scope::Topic(&id.topic)).await {
+        let has_passed = group.partitions.iter().any(|row| row.id == id && row.committed > Some(offset));
+        if has_passed { &mut passed } else { &mut pending }.push(group.summary.group);
+    }
+    let compression = batch.compression().map_or("unknown", |codec| codec.name());
+    let producer = batch.has_producer().then_some(batch.producer_id);
+    if request.is_api {
+        let mut model = encoding::to_json(id.partition, &record);
+        model["groups"] = json!({ "passed": passed, "pending": pending });
+        model["batch"] = json!({
+            "records": batch.record_count, "compression": compression, "producer_id": producer,
+            "transactional": batch.is_transactional(), "leader_epoch": batch.leader_epoch,
+        });
+        return Ok(layout::api(request, model, &inspector.missing()));
+    }
+    let body = html! {
+        (layout::incomplete(&inspector.missing()))
+        (topics::heading(request, &id.topic))
+        h2 {
+            "Partition " (id.partition) ", offset " (offset) " " small {
+                (widgets::timestamp(record.timestamp)) " UTC"
+            }
+        }
+        (actions(request, &id, &record))
+        (payload("Key", record.key.as_deref()))
+        (payload("Value", record.value.as_deref()))
+        h2 { "Headers" }
+        (headers(request, &record))
+        h2 { "Its batch" }
+        dl.stats {
+            (stat("Records", batch.record_count))
+            (stat("Compression", compression))
+            (stat(if batch.is_transactional() { "Transactional producer" } else { "Producer id" }, known(producer)))
+            (stat("Leader epoch", batch.leader_epoch))
+        }
+        @for (title, groups) in [("Groups that have passed it", passed), ("Groups that have not", pending)] {
+            @if !groups.is_empty() {
+                h2 { (title) } p.row {
+                    @for group in groups { a.button href=(Link::group(&group)) { (group) } }
+                }
+            }
+        }
+    };
+    Ok(layout::page(request, &format!("{id} at {offset}"), body))
+}
+
+fn headers(request: &Request, record: &Record) -> Markup {
+    let rows = html! {
+        @for header in &record.headers {
+            tr {
+                td.name { code { (header.key_text()) } }
+                td.name {
+                    // In full: a dead letter's header holds its stack trace.
+                    @match header.value.as_deref().and_then(encoding::readable).filter(|text| !text.is_empty()) {
+                        Some(text) => code.lines { (text) },
+                        None => (widgets::preview(header.value.as_deref())),
+                    }
+                }
+            }
+        }
+    };
+    widgets::table(request, &[Text("Name"), Text("Value")], rows)
+}
+
+fn actions(request: &Request, id: &TopicPartition, record: &Record) -> Markup {
+    let origin = record.headers.iter().find(|header| ORIGIN_HEADERS.contains(&&*header.key_text()));
+    let target =
+        origin.and_then(|header| encoding::readable(header.value.as_deref()?)).unwrap_or(id.topic.as_str());
+    let at = |view| {
+        Link::topic(&id.topic).join(view).with("partition", id.partition).with("offset", record.offset)
+    };
+    html! {
+        .actions {
+            a.button href=(at("records").with("from", "oldest")) { "Read on from here" }
+            a.button href=(Link::record(id, record.offset).join("value")) { "Download the value" }
+            (folded_form(request, &at("resend").with("limit", 1), "Send again", field("To topic", "to", target, "")))
+            (send_form(request, &id.topic, target, Some(record)))
+        }
+    }
+}
+
+/// The form for a new record, filled in from `template`.
+pub fn send_form(request: &Request, topic: &TopicName, target: &str, template: Option<&Record>) -> Markup {
+    let headers = template.map(|record| encoding::header_lines(&record.headers)).unwrap_or_default();
+    let fields = html! {
+        (field("To topic", "to", target, ""))
+        (field("Partition", "partition", "", "by the key"))
+        @match template {
+            Some(record) => (payload_fields("Key", record.key.as_deref())),
+            None => (field("Key", "key", "", "null")),
+        }
+        (payload_fields("Value", template.map_or(Some(&[][..]), |record| record.value.as_deref())))
+        (widgets::text_area("Headers, one on each line", "headers", &headers, "name: value"))
+    };
+    let title = if template.is_some() { "Edit and send" } else { "Send a record" };
+    folded_form(request, &Link::topic(topic).join("records"), title, fields)
+}
+
+/// The fields for some bytes and their encoding. Forms change carriage returns, so text with one is base64.
+pub fn payload_fields(label: &str, bytes: Option<&[u8]>) -> Markup {
+    let (name, encoded) = (label.to_lowercase(), Encoded::new(bytes, &['\r']));
+    html! {
+        (widgets::text_area(label, &name, &encoded.text.unwrap_or_default(), ""))
+        (widgets::select(&format!("{label} encoding"), &format!("{name}_encoding"), encoded.encoding, &["text", "base64", "null"]))
+    }
+}
+
+/// Bytes as JSON, text or hex, whichever fits first; the other views are folded.
+pub fn payload(title: &str, bytes: Option<&[u8]>) -> Markup {
+    let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else {
+        return html! { h2 { (title) } p.card { (widgets::preview(bytes)) } };
+    };
+    let cut =
+        |text: &str, max| if bytes.len() > max { format!("{text}\n… (cut off)") } else { text.to_owned() };
+    let json = json_text::valid(bytes).filter(|text| text.len() <= TEXT_MAX && text.contains(['{', '[']));
+    let views = [
+        json.map(|text| ("JSON", json_text::indent(text))),
+        encoding::readable(bytes)
+            .map(|text| ("Text", cut(&text[..text.floor_char_boundary(TEXT_MAX)], TEXT_MAX))),
+        Some(("Hex", cut(&encoding::hex_dump(&bytes[..bytes.len().min(DUMP_MAX)]), DUMP_MAX))),
+    ];
+    html! {
+        h2 { (title) " " small { (humanize::bytes(bytes.len() as f64)) } }
+        .card {
+            @for (index, (name, text)) in views.iter().flatten().enumerate() {
+                details open[index == 0] { summary { (name) } pre { "\n" (text) } }
+            }
+        }
+    }
+}

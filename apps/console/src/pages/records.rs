@@ -1,0 +1,101 @@
+//! A topic's records: the search form, and the choice between a page, JSON, an export and a live tail.
+
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use loggos_inspect::records::search::Search;
+use loggos_protocol::ids::TopicName;
+use maud::{Markup, html};
+
+use super::record_stream::{self, Format, Output};
+use super::{record, topics};
+use crate::layout;
+use crate::link::Link;
+use crate::record_query::{self, After, Resolved};
+use crate::request::{Error, Request, Result};
+use crate::widgets::{self, field};
+
+/// The matches of a page, unless `limit` says otherwise.
+const PAGE_RECORDS: usize = 50;
+
+pub async fn search(request: &Request, topic: TopicName) -> Result<Response> {
+    request.accept_only(&[record_query::PARAMS, &["format"]].concat())?;
+    let consumer = request.consumer()?;
+    let (format, media_type) = match (request.text("format"), request.is_api) {
+        ("", false) => (Format::Page, "text/html; charset=utf-8"),
+        ("" | "json", _) => (Format::Json, "application/json"),
+        ("jsonl", _) => (Format::JsonLines, "application/x-ndjson"),
+        ("csv", _) => (Format::Csv, "text/csv; charset=utf-8"),
+        ("tail", false) => (Format::RowEvents, "text/event-stream"),
+        ("tail", true) => (Format::JsonEvents, "text/event-stream"),
+        _ => return Err(Error::invalid("format", "it must be json, jsonl, csv or tail")),
+    };
+    let Resolved { query, missing } = record_query::resolve(request, &topic).await?;
+    if let Some(missing) = missing.as_ref().filter(|_| !matches!(format, Format::Page | Format::Json)) {
+        return Err(Error::unavailable(format_args!(
+            "{missing}; choose the other partitions to go on without them"
+        )));
+    }
+    // Once the response has begun, a refusal can't change its status.
+    if let Some((id, range)) = query.ranges.first_key_value()
+        && let Err(error) = consumer.fetch(id, range.end, 1, std::time::Duration::ZERO).await
+        && error.code().is_some_and(|code| !code.retriable())
+    {
+        return Err(error.into());
+    }
+    let is_tail = request.text("format") == "tail";
+    let slot = request.slot(if is_tail { &request.console.tails } else { &request.console.searches })?;
+    let (mut output, body) = Output::new(request, format, topic.clone(), slot);
+    if format == Format::Page {
+        output.push(&(layout::opening(request, topic.as_str()) + &controls(request, &topic).0));
+    }
+    if is_tail {
+        tokio::spawn(record_stream::tail(consumer, query, output));
+    } else {
+        let limit =
+            request.number("limit")?.unwrap_or(if format.is_export() { usize::MAX } else { PAGE_RECORDS });
+        let page = record_stream::Page {
+            link: request.link.clone(),
+            after: After::of(request)?,
+            limit,
+            missing: Vec::from_iter(missing),
+        };
+        tokio::spawn(record_stream::search(Search::new(consumer, query), page, output));
+    }
+    let file = format!("attachment; filename=\"{topic}.{}\"", request.text("format"));
+    let file = format.is_export().then_some([(header::CONTENT_DISPOSITION, file)]);
+    // nginx would hold back the progress.
+    Ok(([("content-type", media_type), ("x-accel-buffering", "no")], file, body).into_response())
+}
+
+fn controls(request: &Request, topic: &TopicName) -> Markup {
+    let input = |label, name, hint| field(label, name, request.text(name), hint);
+    let all = request.link.without("after").without("limit");
+    let resend = Link { path: Link::topic(topic).join("resend").path, params: all.without("format").params };
+    html! {
+        (topics::heading(request, topic))
+        form.card.search role="search" action=(Link::to(&request.link.path)) {
+            (input("Text", "text", "anywhere in the record"))
+            (input("Key", "key", "the whole key"))
+            (input("Header", "header", "name:value"))
+            (input("JSON condition", "where", "$.order.id = 42"))
+            (input("Since (UTC)", "since", "15m"))
+            (input("Until (UTC)", "until", "2024-01-31 12:00"))
+            (widgets::select("Start with", "from", request.text("from"), &["newest", "oldest"]))
+            (input("Partitions", "partition", "all"))
+            (input("At offset", "offset", "any"))
+            label.check {
+                input type="checkbox" name="committed" checked[request.flag("committed").unwrap_or(false)]; "Committed only"
+            }
+            button.primary { "Search" }
+        }
+        .actions {
+            button.scripted #tail data-source=(all.without("offset").with("format", "tail")) aria-pressed="false" {
+                "Live tail"
+            }
+            a.button #export href=(all.with("format", "jsonl")) { "Export JSON lines" }
+            a.button href=(all.with("format", "csv")) { "Export CSV" }
+            (record::send_form(request, topic, topic.as_str(), None))
+            (widgets::folded_form(request, &resend, "Send all matches again", field("To topic", "to", "", "")))
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! The parameters of a record search, which the list, the live tail, the export and resending share.
+
+use std::collections::BTreeMap;
+
+use loggos_client::ClientError;
+use loggos_inspect::model::humanize::some_of;
+use loggos_inspect::records::filter::{self, Condition, Filter};
+use loggos_inspect::records::search::{Order, Query};
+use loggos_inspect::{EARLIEST, Inspector, LATEST};
+use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
+
+use crate::request::{Error, Request, Result, number};
+
+/// Their names.
+pub const PARAMS: &[&str] = &[
+    "from",
+    "partition",
+    "offset",
+    "since",
+    "until",
+    "key",
+    "header",
+    "text",
+    "where",
+    "committed",
+    "after",
+    "limit",
+];
+
+/// The last offset of each partition that earlier pages have shown: the parameter `after`.
+#[derive(Debug, Default)]
+pub struct After(pub BTreeMap<PartitionId, Offset>);
+
+impl After {
+    pub fn of(request: &Request) -> Result<Self> {
+        let position = |text: &str| {
+            let (partition, offset) = text.split_once('.').unwrap_or((text, ""));
+            Ok((PartitionId::new(number("after", partition)?), Offset::new(number("after", offset)?)))
+        };
+        request.text("after").split_terminator('_').map(position).collect::<Result<_>>().map(Self)
+    }
+
+    pub fn to_param(&self) -> String {
+        self.0.iter().map(|(partition, offset)| format!("{partition}.{offset}")).collect::<Vec<_>>().join("_")
+    }
+}
+
+/// A query, and what it had to leave out.
+pub struct Resolved {
+    pub query: Query,
+    /// Names the partitions that are unavailable.
+    pub missing: Option<String>,
+}
+
+/// The order that the request names.
+pub fn order(request: &Request) -> Result<Order> {
+    match request.text("from") {
+        "" | "newest" => Ok(Order::NewestFirst),
+        "oldest" => Ok(Order::OldestFirst),
+        _ => Err(Error::invalid("from", "it must be newest or oldest")),
+    }
+}
+
+/// A topic's partitions, or those of them that the parameter `partition` names.
+pub fn partitions(
+    request: &Request,
+    inspector: &Inspector,
+    topic: &TopicName,
+) -> Result<Vec<TopicPartition>> {
+    let (mut all, named) = (inspector.partitions(topic)?, request.numbers::<i32>("partition")?);
+    all.retain(|id| named.is_empty() || named.contains(&id.partition.raw()));
+    let mut named =
+        named.into_iter().map(|number| TopicPartition::new(topic.clone(), PartitionId::new(number)));
+    named
+        .find(|id| !all.contains(id))
+        .map_or(Ok(all), |partition| Err(ClientError::UnknownPartition { partition }.into()))
+}
+
+/// Finds the offsets that the request covers now.
+pub async fn resolve(request: &Request, topic: &TopicName) -> Result<Resolved> {
+    let (order, filter, after) = (order(request)?, filter(request)?, After::of(request)?);
+    let offset = request.number("offset")?.map(Offset::new);
+    let inspector = request.inspect().await?;
+    let ids = partitions(request, &inspector, topic)?;
+    let (starts, ends) = tokio::join!(
+        inspector.offsets(&ids, filter.since.unwrap_or(EARLIEST)),
+        inspector.offsets(&ids, LATEST)
+    );
+    let (mut ranges, mut unavailable) = (BTreeMap::new(), Vec::new());
+    for id in ids {
+        let Some((&start, &end)) = starts.get(&id).zip(ends.get(&id)) else {
+            unavailable.push(id);
+            continue;
+        };
+        let (start, shown) = (if start.raw() < 0 { end } else { start }, after.0.get(&id.partition).copied());
+        let next = |offset: Offset| offset.min(end).next();
+        let range = match order {
+            Order::NewestFirst => start..end.min(shown.or(offset.map(next)).unwrap_or(end)),
+            Order::OldestFirst => start.max(shown.map(next).or(offset).unwrap_or(start))..end,
+        };
+        ranges.insert(id, range);
+    }
+    let missing =
+        (!unavailable.is_empty()).then(|| format!("no leader responds for {}", some_of(&unavailable)));
+    Ok(Resolved { query: Query { ranges, order, filter }, missing })
+}
+
+fn filter(request: &Request) -> Result<Filter> {
+    let text = request.given("text").map(filter::text_pattern).transpose();
+    let condition = request.given("where").map(Condition::parse).transpose();
+    Ok(Filter {
+        key: request.given("key").map(str::to_owned),
+        header: request.given("header").map(str::to_owned),
+        text: text.map_err(|why| Error::invalid("text", why))?,
+        condition: condition.map_err(|why| Error::invalid("where", why))?,
+        since: request.time("since")?,
+        until: request.time("until")?,
+    })
+}

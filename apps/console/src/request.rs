@@ -1,0 +1,262 @@
+//! A request as handlers see it: its user, its parameters, and the errors that it can end in.
+
+use std::fmt::Display;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use loggos_client::{Admin, ClientError, ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
+use loggos_inspect::Inspector;
+use loggos_protocol::ids::{Timestamp, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_registry::{Session, clock};
+use loggos_runtime::exit::Failure;
+use loggos_runtime::instant;
+
+use crate::link::Link;
+use crate::slots::{Slot, Slots};
+use crate::state::{Console, User};
+
+/// How long a page waits for a broker, once another has responded.
+const BROKER_PATIENCE: Duration = Duration::from_millis(600);
+/// How long it waits for the coordination servers.
+const TREE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Why a request failed.
+#[derive(Debug)]
+pub struct Error {
+    pub status: StatusCode,
+    pub sentence: String,
+    /// Kafka's code, if a broker refused.
+    pub code: Option<ErrorCode>,
+}
+
+/// The result of a handler.
+pub type Result<T> = std::result::Result<T, Error>;
+
+impl Error {
+    pub fn new(status: StatusCode, sentence: impl Display) -> Self {
+        Self { status, sentence: sentence.to_string(), code: None }
+    }
+
+    /// A parameter is wrong.
+    pub fn invalid(name: &str, why: impl Display) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, format_args!("{name}: {why}"))
+    }
+
+    /// The cluster's state doesn't allow it.
+    pub fn conflict(sentence: impl Display) -> Self {
+        Self::new(StatusCode::CONFLICT, sentence)
+    }
+
+    pub fn not_found(sentence: impl Display) -> Self {
+        Self::new(StatusCode::NOT_FOUND, sentence)
+    }
+
+    pub fn unavailable(sentence: impl Display) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, sentence)
+    }
+}
+
+impl From<ClientError> for Error {
+    fn from(error: ClientError) -> Self {
+        let name = error.code().and_then(ErrorCode::name).unwrap_or_default();
+        let status = match (&error, name) {
+            (ClientError::UnknownPartition { .. } | ClientError::OffsetOutOfRange { .. }, _)
+            | (_, "UNKNOWN_TOPIC_OR_PARTITION" | "GROUP_ID_NOT_FOUND" | "BROKER_ID_NOT_REGISTERED") => {
+                StatusCode::NOT_FOUND
+            }
+            _ if name.ends_with("AUTHORIZATION_FAILED") => StatusCode::FORBIDDEN,
+            _ if name.starts_with("INVALID") => StatusCode::BAD_REQUEST,
+            _ if error.retriable() => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::CONFLICT,
+        };
+        Self { status, sentence: error.to_string(), code: error.code() }
+    }
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Refused(sentence) | Failure::Failed(sentence) => Self::conflict(sentence),
+            Failure::Listed(sentence, items) => {
+                Self::conflict(format_args!("{sentence} {}", items.join("; ")))
+            }
+            Failure::Unread | Failure::Reported(_) => Self::unavailable("the output was closed"),
+        }
+    }
+}
+
+/// Refuses with 403 unless `is_allowed`.
+pub fn require(is_allowed: bool, sentence: &str) -> Result<()> {
+    if is_allowed { Ok(()) } else { Err(Error::new(StatusCode::FORBIDDEN, sentence)) }
+}
+
+/// A request.
+pub struct Request {
+    pub console: Arc<Console>,
+    pub user: User,
+    /// Whether the answer is JSON.
+    pub is_api: bool,
+    /// Its path, and the parameters of its query and its body.
+    pub link: Link,
+}
+
+impl Request {
+    fn is_trusted(&self) -> bool {
+        self.console.is_on_loopback || self.user.name().is_some()
+    }
+
+    /// Whether the console offers changes to this user.
+    pub fn may_write(&self) -> bool {
+        self.console.policy.writes.unwrap_or(self.is_trusted())
+    }
+
+    /// Whether it shows keys, values and headers.
+    pub fn shows_records(&self) -> bool {
+        self.console.policy.records.unwrap_or(self.is_trusted())
+    }
+
+    /// Takes one of the slots for searches or tails.
+    pub fn slot(&self, slots: &Slots) -> Result<Slot> {
+        let busy = "too many searches or tails are running; try again when one has ended";
+        slots.take(self.user.name()).ok_or_else(|| Error::new(StatusCode::TOO_MANY_REQUESTS, busy))
+    }
+
+    /// Begins an inspection as the user.
+    pub async fn inspect(&self) -> Result<Inspector> {
+        let cluster = self.console.shared_cluster(&self.user).map_err(Error::unavailable)?;
+        Ok(Inspector::begin(&cluster, BROKER_PATIENCE, Arc::clone(&self.console.seen)).await?)
+    }
+
+    /// An admin client as the user, with connections of its own: a slow change must not hold up pages.
+    pub fn admin(&self) -> Result<Admin> {
+        Ok(Admin::new(self.console.backend.connect(&self.user).map_err(Error::unavailable)?))
+    }
+
+    /// A consumer as the user, with connections of its own. All access to records begins here.
+    pub fn consumer(&self) -> Result<SimpleConsumer> {
+        /// The most that a live tail fetches at once.
+        const FETCH_BYTES: usize = 1 << 20;
+        require(self.shows_records(), "this console doesn't show or send records; see --console-records")?;
+        let cluster = self.console.backend.connect(&self.user).map_err(Error::unavailable)?;
+        let isolation =
+            if self.flag("committed")? { Isolation::ReadCommitted } else { Isolation::ReadUncommitted };
+        let config = ConsumerConfig { isolation, max_bytes: FETCH_BYTES, ..ConsumerConfig::default() };
+        Ok(SimpleConsumer::with_cluster(cluster, config))
+    }
+
+    /// A session with the coordination servers. It has no identity, so it sees only what the nodes' ACLs show anybody.
+    pub async fn tree(&self) -> Result<Session> {
+        require(self.shows_records(), "this console doesn't show the tree's data; see --console-records")?;
+        require(self.user.may_alter_cluster, "the tree needs the permission Alter on the cluster")?;
+        let is_open = self.console.cell.trust.mode() != loggos_trust::Mode::Required;
+        require(is_open, "the tree of a secured cluster has users of its own; use `loggos registry`")?;
+        let ensemble = self.console.cell.ensemble.as_deref();
+        let ensemble = ensemble
+            .ok_or_else(|| Error::not_found("start the console with --coordinator to see the tree"))?;
+        let session = tokio::time::timeout(TREE_TIMEOUT, Session::connect(ensemble, 2 * TREE_TIMEOUT)).await;
+        session.ok().and_then(|session| session.ok()).ok_or_else(|| {
+            Error::unavailable("the coordination servers are down or require a login; try `loggos registry`")
+        })
+    }
+
+    /// A parameter as it was sent; empty if it is absent.
+    pub fn text(&self, name: &str) -> &str {
+        self.link.params.get(name).map_or("", String::as_str)
+    }
+
+    /// A parameter that isn't empty.
+    pub fn given(&self, name: &str) -> Option<&str> {
+        Some(self.text(name)).filter(|text| !text.is_empty())
+    }
+
+    /// A parameter that must be there.
+    pub fn required(&self, name: &str) -> Result<&str> {
+        self.given(name).ok_or_else(|| Error::invalid(name, "it is missing"))
+    }
+
+    /// A number that isn't negative.
+    pub fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
+        self.given(name).map(|text| number(name, text)).transpose()
+    }
+
+    /// The same, which must be there.
+    pub fn required_number<T: FromStr>(&self, name: &str) -> Result<T> {
+        number(name, self.required(name)?)
+    }
+
+    /// Numbers with commas in between.
+    pub fn numbers<T: FromStr>(&self, name: &str) -> Result<Vec<T>> {
+        self.text(name)
+            .split([',', ' '])
+            .filter(|part| !part.is_empty())
+            .map(|part| number(name, part))
+            .collect()
+    }
+
+    /// A switch; its name alone turns it on.
+    pub fn flag(&self, name: &str) -> Result<bool> {
+        match self.link.params.get(name).map(|text| text.to_ascii_lowercase()).as_deref() {
+            Some("" | "true" | "1" | "on" | "yes") => Ok(true),
+            None | Some("false" | "0" | "off" | "no") => Ok(false),
+            Some(_) => Err(Error::invalid(name, "it must be true or false")),
+        }
+    }
+
+    /// A topic's name.
+    pub fn topic(&self, name: &str) -> Result<TopicName> {
+        loggos_tools::options::topic_name(self.required(name)?.trim())
+            .map_err(|why| Error::invalid(name, why))
+    }
+
+    /// A time: a date with an optional time of day, in UTC unless it has a zone, or a duration that counts back.
+    pub fn time(&self, name: &str) -> Result<Option<Timestamp>> {
+        let Some(text) = self.given(name).map(str::trim) else { return Ok(None) };
+        if let Ok(ago) = instant::duration(text) {
+            let ago = i64::try_from(ago.as_millis()).unwrap_or(i64::MAX);
+            return Ok(Some(Timestamp::new((clock::now().raw() - ago).max(0))));
+        }
+        let completed = ["", "Z", ":00Z", "T00:00:00Z"].iter().find_map(|rest| {
+            match instant::place(&format!("{text}{rest}")) {
+                Ok(OffsetSpec::At(at)) => Some(Some(at)),
+                _ => None,
+            }
+        });
+        completed.ok_or_else(|| {
+            Error::invalid(
+                name,
+                format_args!("'{text}' is no time such as 2024-01-31 12:00, 15m or @1700000000000"),
+            )
+        })
+    }
+
+    /// The hours that charts cover.
+    pub fn hours(&self) -> Result<u32> {
+        Ok(self.number("hours")?.unwrap_or(1).clamp(1, 48))
+    }
+
+    /// Whether a name contains the parameter `q`, in either case.
+    pub fn selects(&self, name: &str) -> bool {
+        self.given("q").is_none_or(|wanted| name.to_lowercase().contains(&wanted.trim().to_lowercase()))
+    }
+
+    /// Refuses parameters other than `known`: a mistyped `dry_run` or filter must not be ignored.
+    pub fn accept_only(&self, known: &[&str]) -> Result<()> {
+        match self.link.params.keys().find(|name| !known.contains(&name.as_str())) {
+            Some(name) => {
+                Err(Error::invalid(name, format_args!("unknown parameter; there are {}", known.join(", "))))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// Parses a number that isn't negative.
+pub fn number<T: FromStr>(name: &str, text: &str) -> Result<T> {
+    let parsed = text.trim().parse().ok().filter(|_| !text.contains('-'));
+    parsed.ok_or_else(|| {
+        Error::invalid(name, format_args!("'{text}' is not a whole number from 0 up, or is too large"))
+    })
+}

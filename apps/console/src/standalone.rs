@@ -1,0 +1,74 @@
+//! `loggos console`: the console alone, for any Loggos or Apache Kafka cluster.
+
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::process::ExitCode;
+
+use axum::http::Extensions;
+use clap::Args;
+use loggos_client::Cluster;
+use loggos_runtime::exit::Failure;
+use loggos_runtime::http::{self, Names};
+use loggos_runtime::{exit, signals, telemetry};
+use loggos_tools::options::Bootstrap;
+use loggos_trust::listen_address;
+
+use crate::routes::routes;
+use crate::state::{Backend, Cell, Console, User, cluster_config};
+
+/// The options of `loggos console`.
+#[derive(Args)]
+pub struct Options {
+    #[command(flatten)]
+    bootstrap: Bootstrap,
+
+    /// Where the console listens. It has no login: every visitor acts with this command's credentials
+    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:9640", value_parser = listen_address::parse)]
+    http_listen: SocketAddr,
+
+    /// Host names under which browsers reach it, such as a proxy's
+    #[arg(long, env = "LOGGOS_HTTP_HOST", value_name = "NAME,…", value_delimiter = ',')]
+    http_host: Vec<String>,
+
+    /// The coordination servers or the ZooKeeper that the Cell page shows
+    #[arg(long, value_name = "HOST:PORT,…[/CHROOT]")]
+    coordinator: Option<String>,
+
+    #[command(flatten)]
+    console: super::options::Options,
+}
+
+impl Backend for Cluster {
+    fn user(&self, _request: &Extensions) -> User {
+        User::ANYBODY
+    }
+
+    fn connect(&self, _user: &User) -> Result<Cluster, String> {
+        // The other brokers too, so that the console outlives the one that it was given.
+        let mut bootstrap = self.config().bootstrap.clone();
+        bootstrap.extend(self.known().brokers.values().map(|node| node.address()));
+        Ok(Self::with_security(cluster_config(bootstrap), self.security().clone()))
+    }
+}
+
+/// Serves until a signal ends it.
+pub fn run(options: Options) -> ExitCode {
+    exit::run(&mut tokio::runtime::Builder::new_multi_thread(), serve(options))
+}
+
+async fn serve(options: Options) -> Result<(), Failure> {
+    telemetry::start_for_server(telemetry::DEFAULT_FILTER).map_err(Failure::Refused)?;
+    let policy = options.console.policy().map_err(Failure::Refused)?;
+    let cluster = options.bootstrap.cluster().await?;
+    cluster.refresh_now(&[]).await?;
+    let listener = http::bind(options.http_listen).await.map_err(Failure::Refused)?;
+    let address = listener.local_addr()?;
+    let cell = Cell { ensemble: options.coordinator, ..Cell::default() };
+    let routes = routes(Console::new(Box::new(cluster), policy, address, cell));
+    let names = Names { own: Vec::new(), given: options.http_host };
+    writeln!(std::io::stdout(), "console at http://{address}/")?;
+    tokio::select! {
+        served = http::serve_console(listener, routes, names) => served.map_err(Failure::Failed),
+        () = signals::wait() => Ok(()),
+    }
+}

@@ -1,0 +1,298 @@
+//! The parts that pages are made of: tables, forms, figures and findings.
+
+use std::fmt::Display;
+use std::ops::Range;
+
+use loggos_inspect::model::finding::Fix;
+use loggos_inspect::model::humanize;
+use loggos_inspect::records::encoding;
+use loggos_inspect::{Finding, Severity};
+use loggos_protocol::ids::{GroupId, Timestamp};
+use maud::{Markup, html};
+
+use crate::link::Link;
+use crate::request::{Request, Result};
+
+/// The rows of a page.
+const PAGE_ROWS: usize = 100;
+/// The bytes of a key or a value that a list shows.
+const PREVIEW_BYTES: usize = 400;
+
+/// A value, or a dash if it is unknown.
+pub fn known(value: Option<impl Display>) -> String {
+    value.map_or_else(|| "–".to_owned(), |value| value.to_string())
+}
+
+pub fn number(value: Option<i64>) -> String {
+    known(value.map(humanize::number))
+}
+
+pub fn size(bytes: Option<i64>) -> String {
+    known(bytes.map(|bytes| humanize::bytes(bytes as f64)))
+}
+
+pub fn rate(bytes_per_second: Option<f64>) -> String {
+    known(bytes_per_second.map(humanize::byte_rate))
+}
+
+pub fn seconds(seconds: Option<i64>) -> String {
+    known(seconds.map(|seconds| humanize::duration(seconds.saturating_mul(1000))))
+}
+
+pub fn ago(at: Option<Timestamp>, now: Timestamp) -> String {
+    known(at.map(|at| humanize::elapsed(at, now) + " ago"))
+}
+
+pub fn timestamp(at: Timestamp) -> String {
+    humanize::time(at, "%Y-%m-%d %H:%M:%S%.3f")
+}
+
+/// The beginning of a key or a value, as text or hex.
+pub fn preview(bytes: Option<&[u8]>) -> Markup {
+    let Some(bytes) = bytes else { return html! { i { "null" } } };
+    let text = encoding::readable(bytes);
+    let shown =
+        text.map_or(bytes.len().min(PREVIEW_BYTES / 8), |text| text.floor_char_boundary(PREVIEW_BYTES));
+    html! {
+        @match text {
+            Some("") => i { "empty" },
+            Some(text) => code { (&text[..shown]) },
+            None => { i { "hex " } code { (encoding::hex(&bytes[..shown])) } },
+        }
+        @if shown < bytes.len() { i { "… " (humanize::bytes(bytes.len() as f64)) } }
+    }
+}
+
+/// A figure with its name.
+pub fn stat(name: &str, value: impl Display) -> Markup {
+    html! { div { dt { (name) } dd { (value.to_string()) } } }
+}
+
+/// A short label; underscores become spaces.
+pub fn badge(severity: Severity, text: &str) -> Markup {
+    html! { span.badge.(class(severity)) { (text.replace('_', " ")) } " " }
+}
+
+const fn class(severity: Severity) -> &'static str {
+    match severity {
+        Severity::Critical => "critical",
+        Severity::Warning => "warning",
+        Severity::Info => "info",
+    }
+}
+
+/// A column's heading.
+#[derive(Clone, Copy)]
+pub enum Column {
+    Text(&'static str),
+    Number(&'static str),
+    /// A number, and the value of the parameter `sort` that orders rows by it.
+    Sortable(&'static str, &'static str),
+}
+
+/// A table that scrolls sideways on a narrow screen.
+pub fn table(request: &Request, columns: &[Column], rows: Markup) -> Markup {
+    let heading = |column: &Column| match *column {
+        Column::Text(name) => html! { th { (name) } },
+        Column::Number(name) => html! { th.n { (name) } },
+        Column::Sortable(name, key) if request.text("sort") == key => {
+            html! {
+                th.n aria-sort="descending" {
+                    a href=(request.link.without("page").without("sort")) { (name) " ↓" }
+                }
+            }
+        }
+        Column::Sortable(name, key) => {
+            html! { th.n { a href=(request.link.without("page").with("sort", key)) { (name) } } }
+        }
+    };
+    html! {
+        @if rows.0.is_empty() {
+            p.card.muted { @if request.given("q").is_some() { "Nothing matches." } @else { "None." } }
+        } @else {
+            .table { table { thead { tr { @for column in columns { (heading(column)) } } } tbody { (rows) } } }
+        }
+    }
+}
+
+/// One page of a long list.
+pub struct Paging {
+    /// The rows to show.
+    pub rows: Range<usize>,
+    /// Links to the neighbouring pages.
+    pub links: Markup,
+}
+
+impl Paging {
+    /// The page that the parameter `name` selects. Without it, `/api` gets all rows.
+    pub fn new(request: &Request, name: &str, total: usize) -> Result<Self> {
+        let page = match request.number::<usize>(name)? {
+            None if request.is_api => return Ok(Self { rows: 0..total, links: html! {} }),
+            page => page.unwrap_or(1).max(1),
+        };
+        let [start, end] = [page - 1, page].map(|pages| pages.saturating_mul(PAGE_ROWS).min(total));
+        let links = html! {
+            @if end - start < total {
+                p.row {
+                    @if page > 1 { a.button href=(request.link.with(name, page - 1)) { "Previous" } }
+                    @if end < total { a.button href=(request.link.with(name, page + 1)) { "Next" } }
+                    span.muted { (end.min(start + 1)) "–" (end) " of " (humanize::number(total as i64)) }
+                }
+            }
+        };
+        Ok(Self { rows: start..end, links })
+    }
+}
+
+/// A list's title, with a field that filters it by name.
+pub fn list_heading(request: &Request, title: &str, total: usize) -> Markup {
+    html! { .heading { h1 { (title) " " small { (humanize::number(total as i64)) } } (filter(request)) } }
+}
+
+/// The field for the parameter `q`.
+pub fn filter(request: &Request) -> Markup {
+    html! {
+        form role="search" action=(Link::to(&request.link.path)) {
+            (hidden(&request.link.without("q").without("page")))
+            input type="search" name="q" value=(request.text("q")) placeholder="Filter by name" aria-label="Filter by name";
+        }
+    }
+}
+
+/// Links to the views of one thing.
+pub fn tabs(request: &Request, tabs: &[(&str, Link)]) -> Markup {
+    html! {
+        nav.tabs {
+            @for (name, link) in tabs {
+                a href=(link) aria-current=[(link.path == request.link.path).then_some("page")] { (name) }
+            }
+        }
+    }
+}
+
+fn hidden(link: &Link) -> Markup {
+    html! { @for (name, value) in &link.params { input type="hidden" name=(name) value=(value); } }
+}
+
+/// A form for an action; nothing in a read-only console.
+pub fn form(request: &Request, action: &Link, content: Markup) -> Markup {
+    html! {
+        @if request.may_write() {
+            form.row method="post" action=(Link::to(&action.path)) { (hidden(action)) (content) }
+        }
+    }
+}
+
+/// A button that leads to an action's confirmation.
+pub fn button(request: &Request, action: &Link, label: &str) -> Markup {
+    form(request, action, html! { button { (label) "…" } })
+}
+
+/// A form that is folded until its title is clicked.
+pub fn folded_form(request: &Request, action: &Link, title: &str, fields: Markup) -> Markup {
+    html! {
+        @if request.may_write() {
+            details {
+                summary { (title) } (form(request, action, html! { (fields) button.primary { "Preview" } }))
+            }
+        }
+    }
+}
+
+/// A labelled input.
+pub fn field(label: &str, name: &str, value: &str, hint: &str) -> Markup {
+    html! {
+        label {
+            (label) input name=(name) value=(value) placeholder=(hint) spellcheck="false" autocapitalize="off";
+        }
+    }
+}
+
+/// A labelled input of several lines.
+pub fn text_area(label: &str, name: &str, value: &str, hint: &str) -> Markup {
+    let rows = value.lines().count().clamp(3, 16);
+    // Browsers drop the first line end of the content.
+    html! {
+        label.wide {
+            (label) textarea name=(name) rows=(rows) placeholder=(hint) spellcheck="false" { "\n" (value) }
+        }
+    }
+}
+
+/// A labelled choice.
+pub fn select(label: &str, name: &str, value: &str, options: &[&str]) -> Markup {
+    html! {
+        label {
+            (label) select name=(name) { @for one in options { option selected[*one == value] { (one) } } }
+        }
+    }
+}
+
+/// A finding with its buttons. `evidence` goes between them.
+pub fn finding(request: &Request, finding: &Finding, evidence: Markup) -> Markup {
+    let is_elsewhere = !request.link.path.starts_with("groups/");
+    html! {
+        .finding.(class(finding.severity)) {
+            p {
+                (badge(finding.severity, finding.reason))
+                @if let Some(group) = finding.group.as_ref().filter(|_| is_elsewhere) {
+                    "Group " a href=(Link::group(group)) { (group) } ": "
+                }
+                (finding.sentence)
+            }
+            p.muted { (finding.remedy) }
+            (evidence)
+            .row { @for one in &finding.fixes { (fix(request, finding.group.as_ref(), one)) } }
+        }
+    }
+}
+
+fn fix(request: &Request, group: Option<&GroupId>, fix: &Fix) -> Markup {
+    let group = group.map(Link::group).unwrap_or_default();
+    let (action, label) = match fix {
+        Fix::SkipRecord { partition, offset } => {
+            let at = |link: Link| link.with("partition", partition.partition).with("offset", offset);
+            let dead_letters = format!("{}.dead", partition.topic);
+            let copy =
+                at(Link::topic(&partition.topic).join("resend")).with("to", &dead_letters).with("limit", 1);
+            return html! {
+                @if request.shows_records() {
+                    a.button href=(Link::record(partition, *offset)) { "Show record " (offset) }
+                    (button(request, &copy, &format!("Copy it to {dead_letters}")))
+                }
+                (button(request, &at(group.join("skip")).with("topic", &partition.topic), "Skip it"))
+            };
+        }
+        Fix::ChangeConfig { topic, name } => {
+            return html! {
+                a.button href=(Link::topic(topic).join("configs").with("q", name)) { "Show the " (name) }
+            };
+        }
+        Fix::ShowBroker { broker } => {
+            return html! { a.button href=(Link::broker(*broker)) { "Show broker " (broker) } };
+        }
+        Fix::SetOffset { partition, offset } => (
+            group
+                .join("offsets")
+                .with("topic", &partition.topic)
+                .with("partition", partition.partition)
+                .with("to", offset),
+            format!("Go on from offset {offset}"),
+        ),
+        Fix::RemoveMember { member } => {
+            (group.join("remove-member").with("member", member), "Remove the member".to_owned())
+        }
+        Fix::DeleteGroup => (group.join("delete"), "Delete the group".to_owned()),
+        Fix::AbortTransaction { transactional_id } => {
+            (Link::to("transactions/abort").with("id", transactional_id), "Abort the transaction".to_owned())
+        }
+        Fix::ElectUnclean { topic } => {
+            (Link::topic(topic).join("elect-unclean"), format!("Unclean election for {topic}"))
+        }
+        Fix::AddPartitions { topic, count } => (
+            Link::topic(topic).join("partitions").with("count", count),
+            format!("Grow {topic} to {count} partitions"),
+        ),
+    };
+    button(request, &action, &label)
+}

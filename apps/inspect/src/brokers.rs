@@ -1,0 +1,106 @@
+//! Collects brokers with their disks and traffic, and the clients that are connected to them.
+
+use std::collections::BTreeMap;
+
+use loggos_client::ClientError;
+use loggos_client::admin::{BrokerAdmin, ConfigOwner};
+use loggos_protocol::facts::{ClientFacts, Points, Query, Series};
+use loggos_protocol::ids::{BrokerId, TopicPartition};
+use loggos_protocol::kafka::ErrorCode;
+
+use crate::inspector::Inspector;
+use crate::model::broker::{self, Broker, BrokerSummary, Replica};
+use crate::model::config;
+use crate::model::moves::Moves;
+
+/// The history from which the day of a full disk is predicted.
+const FORECAST_HOURS: u32 = 24;
+
+impl Inspector {
+    /// The live brokers, and then the absent ones that have replicas.
+    pub async fn brokers(&self) -> Vec<BrokerSummary> {
+        let query = Query {
+            traffic: true,
+            series: vec![Series::DiskUsed],
+            hours: FORECAST_HOURS,
+            ..Query::default()
+        };
+        let (dirs, mut facts) = tokio::join!(self.log_dirs(), self.all_facts(query));
+        let mut brokers = broker::summaries(&self.metadata);
+        for broker in &mut brokers {
+            broker.responds = self.responsive.contains_key(&broker.broker);
+            if let Some((address, advertised)) =
+                broker.address.as_mut().zip(self.advertised.get(&broker.broker))
+            {
+                address.clone_from(advertised);
+            }
+            if let Some(dirs) = dirs.get(&broker.broker) {
+                broker.bytes = Some(dirs.replicas.iter().map(|(_, size)| size).sum());
+                (broker.disk, broker.log_dir_offline) = (dirs.disk, dirs.is_offline);
+                broker.disk_health.clone_from(&dirs.health);
+            }
+            let Some(facts) = facts.remove(&broker.broker) else { continue };
+            broker.rates = Some(facts.traffic.values().flat_map(|partitions| partitions.values()).sum());
+            broker.process = facts.broker;
+            if let Some((disk, used)) = broker.disk.as_mut().zip(facts.history.first()) {
+                disk.forecast(used, self.now);
+            }
+        }
+        brokers
+    }
+
+    /// One broker, which may be absent.
+    pub async fn broker(&self, id: BrokerId) -> Result<Broker, ClientError> {
+        let (brokers, configs) = tokio::join!(self.brokers(), self.all_configs(ConfigOwner::Broker(id)));
+        let unknown =
+            || ClientError::refused(format!("broker {id} is not there"), ErrorCode::BROKER_ID_NOT_REGISTERED);
+        let summary = brokers.into_iter().find(|broker| broker.broker == id).ok_or_else(unknown)?;
+        let replicas = self.metadata.topics.iter().flat_map(|(name, topic)| {
+            topic.partitions.iter().filter(|(_, known)| known.replicas.contains(&id)).map(
+                |(number, known)| Replica {
+                    id: TopicPartition::new(name.clone(), *number),
+                    leads: known.leader == Some(id),
+                    in_sync: known.isr.contains(&id),
+                },
+            )
+        });
+        Ok(Broker { summary, replicas: replicas.collect(), configs: config::changed(&configs) })
+    }
+
+    /// A broker's produced bytes, fetched bytes and disk use over time.
+    pub async fn broker_history(&self, id: BrokerId, hours: u32) -> [Points; 3] {
+        let series = vec![Series::BytesIn(None), Series::BytesOut(None), Series::DiskUsed];
+        let facts = self.facts(id, &Query { series, hours, ..Query::default() }).await;
+        facts.and_then(|facts| facts.history.try_into().ok()).unwrap_or_default()
+    }
+
+    /// The reassignments that are under way, if there are any.
+    pub async fn moves(&self) -> Option<Moves> {
+        let moving = self.call(self.any_broker(), BrokerAdmin::reassignments).await;
+        let moving = moving.filter(|moving| !moving.is_empty())?;
+        let mut sizes = BTreeMap::<TopicPartition, BTreeMap<BrokerId, i64>>::new();
+        for (broker, dirs) in self.log_dirs().await {
+            for (partition, size) in dirs.replicas {
+                sizes.entry(partition).or_default().insert(broker, size);
+            }
+        }
+        let mut moves = Moves::default();
+        for (partition, reassignment) in moving {
+            let sizes = sizes.remove(&partition).unwrap_or_default();
+            let full = sizes.values().copied().max().unwrap_or(0);
+            moves.partitions += 1;
+            for broker in &reassignment.adding {
+                moves.bytes += full;
+                moves.missing_bytes += full - sizes.get(broker).unwrap_or(&0);
+            }
+        }
+        Some(moves)
+    }
+
+    /// The connected clients; `None` if no broker shows them.
+    pub async fn clients(&self) -> Option<Vec<ClientFacts>> {
+        let facts = self.all_facts(Query { clients: true, ..Query::default() }).await;
+        let lists: Vec<_> = facts.into_values().filter_map(|facts| facts.clients).collect();
+        (!lists.is_empty()).then(|| ClientFacts::merge(lists.concat()))
+    }
+}

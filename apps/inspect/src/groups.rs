@@ -1,0 +1,160 @@
+//! Collects consumer groups with their lag. The number of requests depends on the brokers, not on the groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use loggos_client::ClientError;
+use loggos_client::admin::{BrokerAdmin, EARLIEST, LATEST};
+use loggos_client::group_admin::{CommittedOffsets, GroupDescription, is_other_kind};
+use loggos_protocol::facts::{Commit, Query};
+use loggos_protocol::ids::{BrokerId, GroupId, Offset, TopicName, TopicPartition};
+use loggos_protocol::kafka::ErrorCode;
+
+use crate::inspector::Inspector;
+use crate::model::group::Group;
+use crate::model::{health, stuck};
+
+/// Groups whose commits are remembered for the next inspection.
+const SEEN_GROUPS_MAX: usize = 20_000;
+
+/// Which groups to collect.
+#[derive(Clone, Copy)]
+pub enum Scope<'a> {
+    /// All.
+    All,
+    /// Those that a broker coordinates.
+    Coordinator(BrokerId),
+    /// Those that read a topic, with that topic's partitions only.
+    Topic(&'a TopicName),
+}
+
+impl Inspector {
+    /// Groups by name.
+    pub async fn groups(&self, scope: Scope<'_>) -> Vec<Group> {
+        let brokers: Vec<BrokerId> = match scope {
+            Scope::Coordinator(id) => vec![id],
+            _ => self.responsive.keys().copied().collect(),
+        };
+        let found = join_all(brokers.into_iter().map(|id| self.groups_of(id))).await;
+        let mut groups: Vec<Group> = found.into_iter().flatten().collect();
+        // While a group moves, two brokers may list it.
+        groups.sort_by(|a, b| a.summary.group.cmp(&b.summary.group));
+        groups.dedup_by(|a, b| a.summary.group == b.summary.group);
+        if let Scope::Topic(topic) = scope {
+            groups.iter_mut().for_each(|group| group.partitions.retain(|row| row.id.topic == *topic));
+            groups.retain(|group| !group.partitions.is_empty());
+        }
+        self.measure(&mut groups).await;
+        groups
+    }
+
+    /// One group.
+    pub async fn group(&self, id: &GroupId) -> Result<Group, ClientError> {
+        let refused = |code| ClientError::refused(format!("describing group '{id}'"), code);
+        let found = self.try_call(self.any_broker(), |admin| admin.find_group_coordinator(id)).await;
+        let found = found.ok_or_else(|| refused(ErrorCode::COORDINATOR_NOT_AVAILABLE))?;
+        let code = found.as_ref().err().and_then(ClientError::code).unwrap_or(ErrorCode::NONE);
+        let coordinator = self.accept(found, "groups").ok_or_else(|| refused(code))?;
+        let mut groups = self.load(coordinator, std::slice::from_ref(id)).await;
+        self.measure(&mut groups).await;
+        let is_certain = self.responsive.contains_key(&coordinator) && self.missing().is_empty();
+        let absent =
+            if is_certain { ErrorCode::GROUP_ID_NOT_FOUND } else { ErrorCode::COORDINATOR_NOT_AVAILABLE };
+        groups.pop().ok_or_else(|| refused(absent))
+    }
+
+    async fn groups_of(&self, broker: BrokerId) -> Vec<Group> {
+        let listed = self.try_call(broker, BrokerAdmin::list_groups).await;
+        let listed = listed.and_then(|listed| self.accept(listed, "groups")).unwrap_or_default();
+        let ids: Vec<GroupId> = listed.into_iter().map(|(group, _)| group.id).collect();
+        if ids.is_empty() { Vec::new() } else { self.load(broker, &ids).await }
+    }
+
+    /// Members and committed offsets, from the coordinator.
+    async fn load(&self, broker: BrokerId, ids: &[GroupId]) -> Vec<Group> {
+        let described = self.describe(broker, ids).await;
+        let query =
+            Query { groups: described.iter().map(|group| group.id.clone()).collect(), ..Query::default() };
+        let mut facts = self.facts(broker, &query).await.unwrap_or_default().groups;
+        let without_facts = query.groups.into_iter().filter(|id| !facts.contains_key(id)).collect();
+        let mut fetched = self.fetch_offsets(broker, without_facts).await;
+        let group = |described: GroupDescription| match facts.remove(&described.id) {
+            Some(facts) => Some(Group::from_facts(described, facts)),
+            None => fetched.remove(&described.id).map(|offsets| Group::new(described, offsets)),
+        };
+        described.into_iter().filter_map(group).collect()
+    }
+
+    async fn describe(&self, broker: BrokerId, ids: &[GroupId]) -> Vec<GroupDescription> {
+        let mut results =
+            self.call(broker, |admin| admin.describe_classic_groups(ids)).await.unwrap_or_default();
+        let others = results.iter().filter(|(_, result)| result.as_ref().is_err_and(is_other_kind));
+        let others: Vec<GroupId> = others.map(|(id, _)| id.clone()).collect();
+        if !others.is_empty() {
+            results.extend(
+                self.call(broker, |admin| admin.describe_consumer_groups(&others)).await.unwrap_or_default(),
+            );
+        }
+        results.retain(|_, result| !result.as_ref().is_err_and(is_other_kind));
+        results.into_values().filter_map(|result| self.accept(result, "groups")).collect()
+    }
+
+    async fn fetch_offsets(
+        &self,
+        broker: BrokerId,
+        ids: Vec<GroupId>,
+    ) -> BTreeMap<GroupId, BTreeMap<TopicPartition, Offset>> {
+        if ids.is_empty() {
+            return BTreeMap::new();
+        }
+        let found = self.accept_all(self.call(broker, |admin| admin.fetch_offsets(&ids)).await, "groups");
+        let plain =
+            |offsets: CommittedOffsets| offsets.into_iter().map(|(id, one)| (id, one.offset)).collect();
+        found.into_iter().map(|(group, offsets)| (group, plain(offsets))).collect()
+    }
+
+    /// Adds lag and findings. End offsets are read after the commits, so that a fast group isn't ahead of them.
+    async fn measure(&self, groups: &mut [Group]) {
+        let mut ids = BTreeSet::new();
+        for group in groups.iter_mut() {
+            group.partitions.retain(|row| self.metadata.topics.contains_key(&row.id.topic));
+            ids.extend(group.partitions.iter().map(|row| row.id.clone()));
+        }
+        let ids = Vec::from_iter(ids);
+        let (firsts, ends) = tokio::join!(self.offsets(&ids, EARLIEST), self.offsets(&ids, LATEST));
+        let outages = health::outages(&self.metadata, &self.leaderless_since());
+        for group in groups.iter_mut() {
+            for row in &mut group.partitions {
+                row.set_range(firsts.get(&row.id).copied(), ends.get(&row.id).copied());
+                row.outage = outages.get(&row.id).cloned();
+            }
+            if group.facts.is_none() {
+                self.recall_commits(group);
+            }
+        }
+        self.probe_records(groups).await;
+        self.probe_transactions(groups).await;
+        for group in groups {
+            group.sum_up();
+            stuck::diagnose(group, self.now);
+        }
+    }
+
+    /// Dates the commits of lagging partitions by the inspection that first saw them.
+    fn recall_commits(&self, group: &mut Group) {
+        let mut seen = self.seen.lock();
+        if seen.len() > SEEN_GROUPS_MAX {
+            seen.clear();
+        }
+        let seen = seen.entry(group.summary.group.clone()).or_default();
+        for row in &mut group.partitions {
+            let Some(offset) = row.committed.filter(|_| row.lag != Some(0)) else {
+                seen.remove(&row.id);
+                continue;
+            };
+            let commit = seen.entry(row.id.clone()).or_insert(Commit::new(offset, self.now));
+            commit.update(offset, self.now);
+            row.commit = Some(*commit);
+        }
+    }
+}

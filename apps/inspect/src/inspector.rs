@@ -1,0 +1,294 @@
+//! One inspection of a cluster. It begins by finding the brokers that respond, and then asks only those, so that a
+//! lost broker delays it once and briefly. What can't be learned is listed, and hides nothing else.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use loggos_client::admin::{Admin, BrokerAdmin, ConfigOwner, Results};
+use loggos_client::metadata::{Metadata, Node};
+use loggos_client::{ClientError, Cluster, Isolation, Lane};
+use loggos_protocol::facts::{self, Commit, Facts, Points, Query, Series};
+use loggos_protocol::ids::{BrokerId, GroupId, Offset, Timestamp, TopicPartition};
+use loggos_protocol::kafka::disk_health::DiskHealth;
+use loggos_protocol::kafka::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use loggos_protocol::kafka::{ErrorCode, KafkaRequest, StrBytes};
+use loggos_registry::clock;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::model::broker::LogDirs;
+use crate::model::config::Config;
+
+/// How long a broker that has responded may take for a request.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a command waits for a slow broker, or for an election to end.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause between a command's attempts.
+const SETTLE_PAUSE: Duration = Duration::from_millis(200);
+
+/// The commits that earlier inspections saw. They show a group's progress where brokers have no facts.
+pub type SeenCommits = Arc<Mutex<BTreeMap<GroupId, BTreeMap<TopicPartition, Commit>>>>;
+
+/// An inspection.
+pub struct Inspector {
+    /// The cluster.
+    pub cluster: Cluster,
+    pub(super) admin: Admin,
+    /// Its brokers and topics.
+    pub metadata: Arc<Metadata>,
+    /// The brokers' time if they tell it, or else ours.
+    pub now: Timestamp,
+    /// The brokers that respond, with their basic facts.
+    pub(super) responsive: BTreeMap<BrokerId, Option<Facts>>,
+    /// The addresses that clients are given. Those in `metadata` may be redirected.
+    pub advertised: BTreeMap<BrokerId, String>,
+    pub(super) seen: SeenCommits,
+    missing: Mutex<BTreeSet<String>>,
+}
+
+impl Inspector {
+    /// Begins an inspection. Once one broker has responded, the others have `patience`.
+    pub async fn begin(
+        cluster: &Cluster,
+        patience: Duration,
+        seen: SeenCommits,
+    ) -> Result<Self, ClientError> {
+        let mut inspector = Self {
+            cluster: cluster.clone(),
+            admin: Admin::new(cluster.clone()),
+            metadata: cluster.refresh_all().await?,
+            now: clock::now(),
+            responsive: BTreeMap::new(),
+            advertised: BTreeMap::new(),
+            seen,
+            missing: Mutex::default(),
+        };
+        // As tasks, so that a slow connection is there for the next inspection.
+        let brokers = inspector.metadata.brokers.keys();
+        let mut pings: FuturesUnordered<_> =
+            brokers.map(|id| tokio::spawn(ping(cluster.clone(), *id))).collect();
+        let mut deadline = Instant::now() + REQUEST_TIMEOUT;
+        while let Ok(Some(outcome)) = timeout_at(deadline, pings.next()).await {
+            if let Ok(Some((id, response))) = outcome {
+                inspector.note_response(id, &response);
+                deadline = deadline.min(Instant::now() + patience);
+            }
+        }
+        for node in
+            inspector.metadata.brokers.values().filter(|node| !inspector.responsive.contains_key(&node.id))
+        {
+            inspector.lacks(format!("broker {} doesn't respond at {}", node.id, node.address()));
+        }
+        Ok(inspector)
+    }
+
+    /// Collects a model for a command, again for a few seconds while a part of it is missing.
+    pub async fn settled<T>(
+        cluster: &Cluster,
+        collect: impl AsyncFn(&Self) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        loop {
+            let inspector = Self::begin(cluster, SETTLE_TIMEOUT, SeenCommits::default()).await?;
+            let model = collect(&inspector).await;
+            if inspector.missing().is_empty() || Instant::now() >= deadline {
+                inspector.missing().iter().for_each(|sentence| loggos_runtime::telemetry::complain(sentence));
+                return model;
+            }
+            sleep(SETTLE_PAUSE).await;
+        }
+    }
+
+    fn note_response(&mut self, id: BrokerId, response: &DescribeClusterResponse) {
+        let facts = facts_of(response);
+        self.now = facts.as_ref().map_or(self.now, |facts| facts.now);
+        self.responsive.insert(id, facts);
+        for broker in &response.brokers {
+            let (id, host) = (BrokerId::new(broker.broker_id.0), broker.host.to_string());
+            self.advertised.insert(id, Node { id, host, port: broker.port, rack: None }.address());
+        }
+    }
+
+    /// What couldn't be learned so far.
+    pub fn missing(&self) -> Vec<String> {
+        self.missing.lock().iter().cloned().collect()
+    }
+
+    pub(super) fn lacks(&self, sentence: String) {
+        self.missing.lock().insert(sentence);
+    }
+
+    /// Whether `code` is a success. A failure is noted, unless the user just may not see the thing.
+    pub(super) fn is_ok(&self, code: ErrorCode, what: &str) -> bool {
+        if !code.is_none() && !code.name().is_some_and(|name| name.ends_with("AUTHORIZATION_FAILED")) {
+            self.lacks(format!("some {what} are unknown: {code}"));
+        }
+        code.is_none()
+    }
+
+    /// The value of a result. A rejection is noted as by [`is_ok`](Self::is_ok).
+    pub(super) fn accept<T>(&self, result: Result<T, ClientError>, what: &str) -> Option<T> {
+        result.map_err(|error| error.code().map(|code| self.is_ok(code, what))).ok()
+    }
+
+    /// The successful items of a batched call.
+    pub(super) fn accept_all<K, V>(&self, results: Option<Results<K, V>>, what: &str) -> Vec<(K, V)> {
+        let results = results.into_iter().flatten();
+        results.filter_map(|(key, result)| Some((key, self.accept(result, what)?))).collect()
+    }
+
+    /// Whether any broker has facts.
+    pub fn has_facts(&self) -> bool {
+        self.responsive.values().any(Option::is_some)
+    }
+
+    /// Since when partitions have no leader, as far as brokers know.
+    pub(super) fn leaderless_since(&self) -> BTreeMap<TopicPartition, Timestamp> {
+        let mut known: Vec<_> =
+            self.responsive.values().flatten().flat_map(|facts| facts.leaderless.clone()).collect();
+        known.sort_by_key(|(_, since)| std::cmp::Reverse(*since));
+        known.into_iter().collect()
+    }
+
+    /// Runs `call` on a broker. `None` if it doesn't respond, which is noted; a rejection is returned.
+    pub async fn try_call<'a, T, F: Future<Output = Result<T, ClientError>>>(
+        &'a self,
+        broker: BrokerId,
+        call: impl FnOnce(BrokerAdmin<'a>) -> F,
+    ) -> Option<Result<T, ClientError>> {
+        self.responsive.get(&broker)?;
+        match call(self.admin.broker(broker).with_timeout(REQUEST_TIMEOUT)).await {
+            Err(error) if error.code().is_none() || error.is_login_failure() => {
+                self.lacks(format!("broker {broker}: {error}"));
+                None
+            }
+            result => Some(result),
+        }
+    }
+
+    /// As [`try_call`](Self::try_call), where a rejection of the whole request needs no note.
+    pub(super) async fn call<'a, T, F: Future<Output = Result<T, ClientError>>>(
+        &'a self,
+        broker: BrokerId,
+        call: impl FnOnce(BrokerAdmin<'a>) -> F,
+    ) -> Option<T> {
+        self.try_call(broker, call).await?.ok()
+    }
+
+    /// Sends a request to a broker, unless it doesn't respond.
+    pub async fn ask<T: KafkaRequest>(&self, broker: BrokerId, request: &T) -> Option<T::Response> {
+        self.call(broker, |admin| admin.call(request)).await
+    }
+
+    /// Sends a request to every broker that responds.
+    pub(super) async fn ask_all<T: KafkaRequest>(&self, request: &T) -> Vec<(BrokerId, T::Response)> {
+        let each = self.responsive.keys().map(|id| async move { Some((*id, self.ask(*id, request).await?)) });
+        join_all(each).await.into_iter().flatten().collect()
+    }
+
+    /// A broker that responds.
+    pub fn any_broker(&self) -> BrokerId {
+        self.responsive.keys().next().copied().unwrap_or(BrokerId::NONE)
+    }
+
+    /// A broker's facts, if it keeps any.
+    pub async fn facts(&self, broker: BrokerId, query: &Query) -> Option<Facts> {
+        self.responsive.get(&broker)?.as_ref()?;
+        facts_of(&self.ask(broker, &facts_request(query)).await?)
+    }
+
+    /// The facts of all brokers.
+    pub(super) async fn all_facts(&self, query: Query) -> BTreeMap<BrokerId, Facts> {
+        let responses = self.ask_all(&facts_request(&query)).await;
+        responses.iter().filter_map(|(id, response)| Some((*id, facts_of(response)?))).collect()
+    }
+
+    /// The history of two series, summed over the brokers.
+    pub async fn history(&self, series: [Series; 2], hours: u32) -> [Points; 2] {
+        let facts = self.all_facts(Query { series: series.into(), hours, ..Query::default() }).await;
+        [0, 1].map(|index| {
+            let mut sums: BTreeMap<Timestamp, f64> = BTreeMap::new();
+            for (at, value) in facts.values().filter_map(|facts| facts.history.get(index)).flatten() {
+                *sums.entry(*at).or_default() += value;
+            }
+            sums.into_iter().collect()
+        })
+    }
+
+    /// The offset of each partition at a time, [`EARLIEST`] or [`LATEST`]; -1 where no record is that new.
+    pub async fn offsets(
+        &self,
+        partitions: &[TopicPartition],
+        at: Timestamp,
+    ) -> BTreeMap<TopicPartition, Offset> {
+        self.timed_offsets(partitions, at)
+            .await
+            .into_iter()
+            .map(|(partition, offset, _)| (partition, offset))
+            .collect()
+    }
+
+    /// The same with the records' times. It takes one request for each leader.
+    pub(super) async fn timed_offsets(
+        &self,
+        partitions: &[TopicPartition],
+        at: Timestamp,
+    ) -> Vec<(TopicPartition, Offset, Timestamp)> {
+        let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
+        for id in partitions {
+            match self.metadata.leader(&id.topic, id.partition) {
+                Some(leader) => by_leader.entry(leader).or_default().push(id.clone()),
+                None => self.lacks("the offsets of partitions without a leader are unknown".to_owned()),
+            }
+        }
+        let calls = by_leader.iter().map(|(leader, ids)| {
+            self.call(*leader, move |admin| admin.list_offsets(ids, at, Isolation::ReadUncommitted))
+        });
+        let found = join_all(calls).await.into_iter().flat_map(|results| self.accept_all(results, "offsets"));
+        found.map(|(id, (offset, time))| (id, offset, time)).collect()
+    }
+
+    /// The configs of some topics or of one broker, by the owner's name: those in `keys`, or all with their meaning.
+    pub async fn configs(&self, owners: &[ConfigOwner], keys: &[&str]) -> BTreeMap<String, Vec<Config>> {
+        let broker = match owners.first() {
+            Some(ConfigOwner::Broker(id)) => *id,
+            Some(ConfigOwner::Topic(_)) => self.any_broker(),
+            None => return BTreeMap::new(),
+        };
+        let results = self.call(broker, |admin| admin.describe_configs(owners, keys, keys.is_empty())).await;
+        let found = self.accept_all(results, "configs").into_iter();
+        found.map(|(name, configs)| (name, Config::list(&configs))).collect()
+    }
+
+    /// The disks of the brokers, and the sizes of their replicas.
+    pub(super) async fn log_dirs(&self) -> BTreeMap<BrokerId, LogDirs> {
+        let responses = self.ask_all(&DiskHealth::request()).await;
+        let allowed = responses
+            .into_iter()
+            .filter(|(_, response)| self.is_ok(ErrorCode::new(response.error_code), "sizes"));
+        allowed.map(|(id, response)| (id, LogDirs::new(&response.results))).collect()
+    }
+}
+
+/// A name as the message structs carry it.
+pub fn wire_text<T: From<StrBytes>>(text: &str) -> T {
+    StrBytes::from_string(text.to_owned()).into()
+}
+
+async fn ping(cluster: Cluster, broker: BrokerId) -> Option<(BrokerId, DescribeClusterResponse)> {
+    // Inspections don't produce, so on this lane the ping doesn't queue behind another one's large request.
+    let connection = cluster.connection(broker, Lane::Produce).await.ok()?;
+    Some((broker, connection.call(&facts_request(&Query::default()), REQUEST_TIMEOUT).await.ok()?))
+}
+
+fn facts_request(query: &Query) -> DescribeClusterRequest {
+    DescribeClusterRequest::default().with_unknown_tagged_field(facts::TAG, query.to_bytes())
+}
+
+fn facts_of(response: &DescribeClusterResponse) -> Option<Facts> {
+    Facts::from_bytes(response.unknown_tagged_fields.get(&facts::TAG)?)
+}

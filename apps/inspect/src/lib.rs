@@ -1,0 +1,25 @@
+//! The state of a cluster as models, which the console's pages, `/api`, the metrics and `--json` all show.
+//!
+//! It is a Kafka client, so it works on Apache Kafka too; there it lacks the facts that only Loggos' brokers keep.
+//!
+//! | file | job |
+//! |---|---|
+//! | `inspector` | asks the brokers that respond, and notes what is missing |
+//! | `topics`, `groups`, `brokers`, `overview` | collect the models |
+//! | `probes` | the records and transactions at which groups stand |
+//! | `model` | the models, and the rules that find problems in them (pure) |
+//! | `records` | record search, for the console |
+
+mod brokers;
+mod groups;
+mod inspector;
+pub mod model;
+mod overview;
+mod probes;
+pub mod records;
+mod topics;
+
+pub use groups::Scope;
+pub use inspector::{Inspector, SeenCommits, wire_text};
+pub use loggos_client::admin::{EARLIEST, LATEST};
+pub use model::finding::{Finding, Severity};

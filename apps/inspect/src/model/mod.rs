@@ -1,0 +1,24 @@
+//! The models, and the rules that find problems in them. Pure. A value that is unknown is `None`, never zero.
+//!
+//! | file | job |
+//! |---|---|
+//! | `topic`, `group`, `broker`, `config`, `moves` | the models, whose field names are those of `/api` and `--json` |
+//! | `finding` | a problem with its remedy |
+//! | `stuck` | why a group makes no progress |
+//! | `health` | the problems of partitions and brokers |
+//! | `humanize` | numbers, sizes and times as text |
+
+#![expect(missing_docs, reason = "most fields are keys of `/api` that explain themselves")]
+
+pub mod broker;
+pub mod config;
+pub mod finding;
+pub mod group;
+pub mod health;
+pub mod humanize;
+pub mod moves;
+pub mod stuck;
+pub mod topic;
+
+#[cfg(test)]
+mod stuck_tests;

@@ -1,0 +1,135 @@
+//! Looks at the places where groups stand: the next record, the member's fetches, and an open transaction.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use loggos_client::admin::BrokerAdmin;
+use loggos_client::simple::FetchFrom;
+use loggos_client::{ConsumerConfig, Isolation, SimpleConsumer};
+use loggos_protocol::facts::{ITEMS_MAX, NextRecord, Probe, ProbeResult, Query};
+use loggos_protocol::ids::{BrokerId, ProducerId, Timestamp, TopicPartition};
+
+use crate::inspector::{Inspector, REQUEST_TIMEOUT};
+use crate::model::group::{Group, OpenTransaction};
+use crate::model::stuck;
+
+/// Probes of a broker without facts. Each fetches a whole batch.
+const FETCHED_PROBES_MAX: usize = 32;
+/// Batches of markers and aborted records that such a probe skips.
+const FETCHES_MAX: usize = 8;
+
+impl Inspector {
+    /// Finds the next record of each lagging partition, and where its member fetches.
+    pub(super) async fn probe_records(&self, groups: &mut [Group]) {
+        let mut wanted: BTreeMap<BrokerId, BTreeSet<Probe>> = BTreeMap::new();
+        for probe in groups.iter().flat_map(|group| &group.partitions).filter_map(|row| row.probe()) {
+            if let Some(leader) = self.metadata.leader(&probe.partition.topic, probe.partition.partition) {
+                wanted.entry(leader).or_default().insert(probe);
+            }
+        }
+        let each = wanted.into_iter().map(|(leader, probes)| self.probe(leader, Vec::from_iter(probes)));
+        let results: BTreeMap<Probe, ProbeResult> = join_all(each).await.into_iter().flatten().collect();
+        for row in groups.iter_mut().flat_map(|group| &mut group.partitions) {
+            if let Some(result) = row.probe().and_then(|probe| results.get(&probe)) {
+                row.set_probed(result, self.now);
+            }
+        }
+    }
+
+    async fn probe(&self, leader: BrokerId, probes: Vec<Probe>) -> Vec<(Probe, ProbeResult)> {
+        let mut results = Vec::new();
+        if matches!(self.responsive.get(&leader), Some(None)) {
+            for probe in probes.into_iter().take(FETCHED_PROBES_MAX) {
+                let fetched = tokio::time::timeout(REQUEST_TIMEOUT, self.fetch_next(leader, &probe)).await;
+                let Ok(next) = fetched else { break };
+                results.push((probe, ProbeResult { next: next.unwrap_or_default(), fetchers: Vec::new() }));
+            }
+            return results;
+        }
+        for chunk in probes.chunks(ITEMS_MAX) {
+            let query = Query { probes: chunk.to_vec(), ..Query::default() };
+            let facts = self.facts(leader, &query).await.unwrap_or_default();
+            results.extend(query.probes.into_iter().zip(facts.probes));
+        }
+        results
+    }
+
+    async fn fetch_next(&self, leader: BrokerId, probe: &Probe) -> Option<NextRecord> {
+        let mut isolation = Isolation::ReadCommitted;
+        let mut from = [FetchFrom { partition: probe.partition.clone(), offset: probe.offset, max_bytes: 1 }];
+        for _ in 0..FETCHES_MAX {
+            let config = ConsumerConfig { isolation, ..ConsumerConfig::default() };
+            let consumer = SimpleConsumer::with_cluster(self.cluster.clone(), config);
+            let fetched = consumer.fetch_from(leader, &from, Duration::ZERO).await.ok()?.pop()?.1.ok()?;
+            match fetched.records.first() {
+                Some(record) => {
+                    return Some(NextRecord::Found { offset: record.offset, timestamp: record.timestamp });
+                }
+                None if fetched.next > from[0].offset => from[0].offset = fetched.next,
+                // This is the end, unless an open transaction hides what follows.
+                None if isolation == Isolation::ReadCommitted => isolation = Isolation::ReadUncommitted,
+                None => return (fetched.next >= fetched.high_watermark).then_some(NextRecord::None),
+            }
+        }
+        None
+    }
+
+    /// Finds the oldest open transaction of each partition at which a group stands still.
+    pub(super) async fn probe_transactions(&self, groups: &mut [Group]) {
+        let mut by_leader: BTreeMap<BrokerId, BTreeSet<TopicPartition>> = BTreeMap::new();
+        for group in groups.iter().filter(|group| !group.members.is_empty()) {
+            for row in group.partitions.iter().filter(|row| stuck::stalled_ms(group, row, self.now).is_some())
+            {
+                let leader = self.metadata.leader(&row.id.topic, row.id.partition).unwrap_or(BrokerId::NONE);
+                by_leader.entry(leader).or_default().insert(row.id.clone());
+            }
+        }
+        let mut open = BTreeMap::new();
+        for (leader, ids) in by_leader {
+            open.extend(self.open_transactions(leader, &Vec::from_iter(ids)).await);
+        }
+        if open.is_empty() {
+            return;
+        }
+        self.name_transactions(&mut open).await;
+        for row in groups.iter_mut().flat_map(|group| &mut group.partitions) {
+            row.transaction = open.get(&row.id).cloned();
+        }
+    }
+
+    async fn open_transactions(
+        &self,
+        leader: BrokerId,
+        ids: &[TopicPartition],
+    ) -> Vec<(TopicPartition, OpenTransaction)> {
+        let results = self.call(leader, |admin| admin.describe_producers(ids)).await.unwrap_or_default();
+        let oldest = results.into_iter().filter_map(|(id, producers)| {
+            let open = producers.ok()?.into_iter().filter_map(|one| Some((one.transaction_start?, one)));
+            let (first_offset, oldest) = open.min_by_key(|(start, _)| *start)?;
+            let (producer, since) = (oldest.producer_id.raw(), oldest.last_timestamp);
+            Some((id, OpenTransaction { producer, first_offset, since, ..OpenTransaction::default() }))
+        });
+        oldest.collect()
+    }
+
+    /// Adds what the transactions' coordinators know.
+    async fn name_transactions(&self, open: &mut BTreeMap<TopicPartition, OpenTransaction>) {
+        let producers =
+            &Vec::from_iter(open.values().map(|transaction| ProducerId::new(transaction.producer)));
+        let describe = |admin| async move {
+            let listed = BrokerAdmin::list_transactions(admin, &[], producers).await?;
+            admin.describe_transactions(&Vec::from_iter(listed.into_iter().map(|one| one.id))).await
+        };
+        let results = join_all(self.responsive.keys().map(|broker| self.call(*broker, describe))).await;
+        let described = results.into_iter().flatten().flat_map(|results| results.into_values().flatten());
+        for found in described.filter(|found| found.listing.state == "Ongoing") {
+            for transaction in open.values_mut().filter(|one| one.producer == found.listing.producer_id.raw())
+            {
+                transaction.id = Some(found.listing.id.to_string());
+                transaction.since = found.started.unwrap_or(Timestamp::NONE);
+                transaction.timeout_ms = Some(found.timeout_ms.into());
+            }
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Collects topics with their sizes, traffic, offsets and configs.
+
+use std::collections::BTreeMap;
+
+use loggos_client::ClientError;
+use loggos_client::admin::{ConfigOwner, EARLIEST, LATEST};
+use loggos_protocol::facts::{Query, Rates};
+use loggos_protocol::ids::{Timestamp, TopicName, TopicPartition};
+use loggos_protocol::kafka::ErrorCode;
+
+use crate::groups::Scope;
+use crate::inspector::Inspector;
+use crate::model::config::{self, Config};
+use crate::model::topic::{self, Compaction, Partition, Topic, TopicSummary, Usage};
+
+impl Inspector {
+    /// All topics by name, without their retention and lag.
+    pub async fn topics(&self) -> Vec<TopicSummary> {
+        let usage = self.usage().await;
+        self.metadata.topics.iter().map(|(name, topic)| TopicSummary::new(name, topic, &usage)).collect()
+    }
+
+    /// Adds the retention to some topics.
+    pub async fn add_retention(&self, topics: &mut [TopicSummary]) {
+        let owners: Vec<ConfigOwner> =
+            topics.iter().map(|topic| ConfigOwner::Topic(topic.topic.clone())).collect();
+        let configs = self.configs(&owners, &topic::RETENTION_KEYS).await;
+        for summary in topics {
+            summary.retention = configs.get(summary.topic.as_str()).map(|configs| topic::retention(configs));
+        }
+    }
+
+    /// Adds the most lagging group to some topics.
+    pub async fn add_lag(&self, topics: &mut [TopicSummary]) {
+        let groups = self.groups(Scope::All).await;
+        let mut by_name: BTreeMap<_, _> =
+            topics.iter_mut().map(|topic| (topic.topic.clone(), topic)).collect();
+        for group in groups {
+            for (name, lag) in group.lag_by_topic() {
+                if let Some(topic) = by_name.get_mut(name).filter(|topic| topic.lag < Some(lag.records)) {
+                    (topic.lag, topic.lagging_group) = (Some(lag.records), Some(group.summary.group.clone()));
+                }
+            }
+        }
+    }
+
+    /// The partitions of a topic.
+    pub fn partitions(&self, name: &TopicName) -> Result<Vec<TopicPartition>, ClientError> {
+        let unknown =
+            || ClientError::refused(format!("topic '{name}'"), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        let topic = self.metadata.topics.get(name).ok_or_else(unknown)?;
+        Ok(topic.partitions.keys().map(|id| TopicPartition::new(name.clone(), *id)).collect())
+    }
+
+    /// One topic.
+    pub async fn topic(&self, name: &TopicName) -> Result<Topic, ClientError> {
+        let ids = self.partitions(name)?;
+        let (firsts, nexts, oldest, usage, configs, groups) = tokio::join!(
+            self.offsets(&ids, EARLIEST),
+            self.offsets(&ids, LATEST),
+            self.timed_offsets(&ids, Timestamp::new(0)),
+            self.usage(),
+            self.all_configs(ConfigOwner::Topic(name.clone())),
+            self.groups(Scope::Topic(name)),
+        );
+        let retention = (!configs.is_empty()).then(|| topic::retention(&configs));
+        let is_compacted = retention.as_ref().is_some_and(|words| words.contains("compacted"));
+        let compaction = if is_compacted { self.compaction(name).await } else { Vec::new() };
+        let metadata = &self.metadata.topics[name];
+        let partitions = ids.iter().zip(metadata.partitions.values()).map(|(id, known)| Partition {
+            partition: id.partition,
+            leader: known.leader,
+            epoch: known.leader_epoch,
+            replicas: known.replicas.clone(),
+            isr: known.isr.clone(),
+            first: firsts.get(id).copied(),
+            next: nexts.get(id).copied(),
+            bytes: usage.bytes.get(id).copied(),
+            rates: usage.rates_of(id),
+        });
+        let TopicSummary { bytes, rates, marks, .. } = TopicSummary::new(name, metadata, &usage);
+        Ok(Topic {
+            topic: name.clone(),
+            id: metadata.id.to_string(),
+            partitions: partitions.collect(),
+            configs: config::changed(&configs),
+            retention,
+            compaction,
+            oldest_record: oldest.iter().map(|(_, _, time)| *time).filter(|time| time.raw() >= 0).min(),
+            groups: groups.into_iter().map(|group| group.summary).collect(),
+            bytes,
+            rates,
+            marks,
+        })
+    }
+
+    async fn compaction(&self, name: &TopicName) -> Vec<Compaction> {
+        // The admin client would wait for a broker that doesn't respond.
+        if self.responsive.len() < self.metadata.brokers.len() {
+            return Vec::new();
+        }
+        let statuses = self.admin.describe_compaction(name).await.unwrap_or_default();
+        statuses
+            .into_iter()
+            .map(|((partition, broker), status)| Compaction { partition, broker, status })
+            .collect()
+    }
+
+    /// Every config of a topic or a broker.
+    pub async fn all_configs(&self, owner: ConfigOwner) -> Vec<Config> {
+        self.configs(&[owner], &[]).await.into_values().next().unwrap_or_default()
+    }
+
+    async fn usage(&self) -> Usage {
+        let (dirs, facts) =
+            tokio::join!(self.log_dirs(), self.all_facts(Query { traffic: true, ..Query::default() }));
+        let mut bytes: BTreeMap<TopicPartition, i64> = BTreeMap::new();
+        for (id, size) in dirs.into_values().flat_map(|dirs| dirs.replicas) {
+            let largest = bytes.entry(id).or_default();
+            *largest = size.max(*largest);
+        }
+        let mut rates: BTreeMap<TopicPartition, Vec<Rates>> = BTreeMap::new();
+        for (topic, partitions) in facts.into_values().flat_map(|facts| facts.traffic) {
+            for (partition, of_broker) in partitions {
+                rates.entry(TopicPartition::new(topic.clone(), partition)).or_default().push(of_broker);
+            }
+        }
+        Usage { bytes, rates: self.has_facts().then_some(rates) }
+    }
+}

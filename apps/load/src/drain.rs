@@ -1,0 +1,407 @@
+//! One partition into its files, from where its manifest says. Called by `mod`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use loggos_client::{ClientError, ConsumerError, OffsetSpec, SimpleConsumer};
+use loggos_protocol::batch::Record;
+use loggos_protocol::ids::{Offset, TopicId, TopicPartition};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::file_limits::{Extent, Limits, weight};
+use crate::format::Format;
+use crate::manifest::{Manifest, Span, Subject, another_topic};
+use crate::staging::Staging;
+use crate::store::{Root, Store, folder_of};
+use crate::store_types::{StoreError, blocking};
+
+/// Bytes of one fetch.
+pub const FETCH_BYTES: usize = 4 * 1024 * 1024;
+/// Between looks for records that weren't there: the first, and the longest.
+const IDLE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+
+/// Why a partition wasn't loaded to its end.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// An error of the brokers.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// An error of the consumer group.
+    #[error("taking part in the group: {0}")]
+    Group(#[from] ConsumerError),
+    /// The store's error.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// A file that can't be written.
+    #[error("writing a file: {0}")]
+    File(#[from] io::Error),
+    /// Something about the files of all partitions, as a sentence.
+    #[error("{0}")]
+    Dataset(String),
+    /// The partition's place holds something else.
+    #[error("{place} {why}")]
+    Refused {
+        /// The partition.
+        place: TopicPartition,
+        /// A sentence's end.
+        why: String,
+    },
+}
+
+/// The result of loading a partition.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Loaded {
+    /// Records in new files.
+    pub records: u64,
+    /// New files.
+    pub files: u64,
+    /// Another run has it, or has taken it over.
+    pub taken: bool,
+}
+
+/// The settings of a run.
+#[derive(Clone, Debug)]
+pub struct Job {
+    /// The records.
+    pub consumer: SimpleConsumer,
+    /// The destination.
+    pub root: Root,
+    /// The file format.
+    pub format: Format,
+    /// The subject of the manifests, apart from the partition's number.
+    pub subject: Subject,
+    /// When files are full.
+    pub limits: Limits,
+    /// Where a partition begins that nothing was loaded of.
+    pub since: OffsetSpec,
+    /// First take back what is from there on.
+    pub rewind: Option<OffsetSpec>,
+    /// Go on with records as they come.
+    pub follow: bool,
+    /// This run's name in manifests.
+    pub run: String,
+    /// Counts the offsets that are read.
+    pub progress: indicatif::ProgressBar,
+}
+
+/// A partition that is ours to load.
+struct Drain<'a> {
+    job: &'a Job,
+    place: &'a TopicPartition,
+    store: Store,
+    manifest: Manifest,
+    loaded: Loaded,
+    clock: Instant,
+}
+
+/// Another run has taken the partition over: everything that this one does to it is over.
+struct Lost;
+
+/// The inner result says whether the partition is still ours.
+type Held<T = ()> = Result<Result<T, Lost>, Failure>;
+
+/// The names of the visible files of each span.
+type Files = BTreeMap<Span, Vec<String>>;
+
+/// A span on its way.
+struct Open {
+    staging: Staging,
+    extent: Extent,
+}
+
+macro_rules! held {
+    ($held:expr) => {
+        match $held? {
+            Ok(value) => value,
+            Err(Lost) => return Ok(Err(Lost)),
+        }
+    };
+}
+
+impl Job {
+    /// Fails if the name now belongs to another topic. Fetches go by name, so this follows each that found something.
+    async fn check_topic(&self, place: &TopicPartition) -> Result<(), Failure> {
+        let cluster = self.consumer.cluster();
+        let deadline = Instant::now() + cluster.config().request_timeout;
+        let metadata = loop {
+            match cluster.refresh_now(std::slice::from_ref(&place.topic)).await {
+                Err(error) if error.retriable() && Instant::now() < deadline => sleep(IDLE.0).await,
+                outcome => break outcome?,
+            }
+        };
+        let id = metadata.topics.get(&place.topic).map(|topic| topic.id).filter(|id| *id != TopicId::NONE);
+        if !self.subject.topic_id.is_empty() && id.is_some_and(|id| id.to_string() != self.subject.topic_id) {
+            return Err(refused(place, another_topic(&self.subject.topic)));
+        }
+        Ok(())
+    }
+
+    /// Where a partition without a manifest begins. All records of one that was added after the first load are new.
+    fn start_of(&self, place: &TopicPartition) -> OffsetSpec {
+        let is_added = self.subject.initial_partitions.is_some_and(|count| place.partition.raw() >= count);
+        if is_added { OffsetSpec::Earliest } else { self.since }
+    }
+
+    /// The topic's partitions as they are now; none while the brokers don't answer.
+    pub async fn partitions(&self) -> Vec<TopicPartition> {
+        let topic = self.subject.topic.as_str().into();
+        let metadata =
+            self.consumer.cluster().refresh(std::slice::from_ref(&topic)).await.unwrap_or_default();
+        let numbers = metadata.topics.get(&topic).into_iter().flat_map(|known| known.partitions.keys());
+        numbers.map(|number| TopicPartition { topic: topic.clone(), partition: *number }).collect()
+    }
+
+    /// Whether everything before `goal` is committed, whoever did it.
+    pub async fn is_loaded(&self, place: &TopicPartition, goal: Offset) -> Result<bool, Failure> {
+        let found = self.root.peek(&folder_of(place)).await?;
+        let manifest = found.map(|bytes| parse(place, &bytes)).transpose()?;
+        Ok(manifest.is_some_and(|manifest| manifest.next() >= goal))
+    }
+
+    /// Shows a progress bar over the offsets that are left before `goals`, if there is a terminal.
+    pub async fn show_progress(&mut self, goals: &BTreeMap<TopicPartition, Offset>) -> Result<(), Failure> {
+        let bar = loggos_runtime::progress::records(0);
+        if bar.is_hidden() {
+            return Ok(());
+        }
+        for (place, goal) in goals {
+            let manifest = self.root.peek(&folder_of(place)).await?;
+            let start = match (manifest, self.rewind) {
+                (Some(manifest), None) => parse(place, &manifest)?.next(),
+                (_, rewind) => self.consumer.offset(place, rewind.unwrap_or(self.start_of(place))).await?,
+            };
+            bar.inc_length(distance(start, *goal));
+        }
+        self.progress = bar;
+        Ok(())
+    }
+
+    /// Loads a partition up to `goal`, or with `follow` until it's told to stop; what has come is committed then too.
+    pub async fn drain(
+        &self,
+        place: &TopicPartition,
+        goal: Offset,
+        mut stop: watch::Receiver<bool>,
+    ) -> Result<Loaded, Failure> {
+        let taken = Loaded { taken: true, ..Loaded::default() };
+        let Some(mut store) = self.root.claim(&folder_of(place))? else { return Ok(taken) };
+        let Some((manifest, files)) = self.claim(place, &mut store).await? else { return Ok(taken) };
+        let clock = Instant::now();
+        let mut drain = Drain { job: self, place, store, manifest, loaded: Loaded::default(), clock };
+        let held = match drain.recover(&files).await? {
+            Ok(()) => drain.run(goal, &mut stop).await?,
+            lost => lost,
+        };
+        drain.loaded.taken = held.is_err();
+        Ok(drain.loaded)
+    }
+
+    /// Writes this run's name into the manifest, and gives the files that were there before; `None` when another run was
+    /// quicker.
+    async fn claim(
+        &self,
+        place: &TopicPartition,
+        store: &mut Store,
+    ) -> Result<Option<(Manifest, Files)>, Failure> {
+        let subject = Subject { partition: place.partition.raw(), ..self.subject.clone() };
+        let known = store.manifest().await?.map(|bytes| parse(place, &bytes)).transpose()?;
+        let names = store.names().await?;
+        let mut files = Files::new();
+        for name in &names {
+            if let Some(span) = Span::parse(name, self.format.extension()) {
+                files.entry(span).or_default().push(name.clone());
+            }
+        }
+        let manifest = match known {
+            Some(known) => {
+                known.is_of(&subject).map_err(|why| refused(place, why))?;
+                known.claimed(&self.run).with_initial_partitions(subject.initial_partitions)
+            }
+            None if !names.is_empty() => {
+                let why = "has files and no manifest: load into another directory".to_owned();
+                return Err(refused(place, why));
+            }
+            None => {
+                Manifest::begun(subject, &self.run, self.consumer.offset(place, self.start_of(place)).await?)
+            }
+        };
+        Ok(store.swap(&manifest.to_bytes()).await?.then_some((manifest, files)))
+    }
+}
+
+fn distance(from: Offset, to: Offset) -> u64 {
+    u64::try_from(to.raw() - from.raw()).unwrap_or(0)
+}
+
+/// Reads a partition's manifest.
+pub fn parse(place: &TopicPartition, bytes: &[u8]) -> Result<Manifest, Failure> {
+    Manifest::parse(bytes).map_err(|why| refused(place, format!("has a manifest that can't be read: {why}")))
+}
+
+/// A failure of one partition; `why` ends a sentence.
+pub fn refused(place: &TopicPartition, why: String) -> Failure {
+    Failure::Refused { place: place.clone(), why }
+}
+
+impl Drain<'_> {
+    async fn swap(&mut self, manifest: Manifest) -> Held {
+        if !self.store.swap(&manifest.to_bytes()).await? {
+            tracing::warn!(place = %self.place, "another run has taken the partition over; this run stops loading it");
+            return Ok(Err(Lost));
+        }
+        self.manifest = manifest;
+        Ok(Ok(()))
+    }
+
+    /// Makes up for what an earlier run or a rewind left half done.
+    async fn recover(&mut self, files: &Files) -> Held {
+        let spans: Vec<Span> = files.keys().copied().collect();
+        if let Some(rewind) = self.job.rewind {
+            let offset = self.job.consumer.offset(self.place, rewind).await?;
+            if let Some(offset) = self.manifest.rewound(&spans, offset) {
+                held!(self.swap(self.manifest.moved(&self.job.run, offset)).await);
+            }
+        }
+        let recovery = self.manifest.recovery(&spans);
+        for gone in recovery.remove.iter().flat_map(|span| &files[span]) {
+            self.store.remove(gone).await?;
+        }
+        if recovery.commit {
+            let records = self.manifest.pending_records();
+            held!(self.swap(self.manifest.committed(&self.job.run, records)).await);
+        }
+        match recovery.repeat {
+            Some(span) => self.repeat(span, files.get(&span).map_or(&[], Vec::as_slice)).await,
+            None => Ok(Ok(())),
+        }
+    }
+
+    /// Makes the declared files again, with the same offsets, except those that are `visible`.
+    async fn repeat(&mut self, span: Span, visible: &[String]) -> Held {
+        let mut open = None;
+        let mut position = span.first;
+        while position < span.next {
+            let (records, next) = self.fetch(position).await?;
+            position = next;
+            let within = records.into_iter().filter(|record| record.offset < span.next);
+            within.map(Ok::<_, io::Error>).try_for_each(|record| self.put(&mut open, record?))?;
+        }
+        match open {
+            None => self.swap(self.manifest.moved(&self.job.run, span.next)).await,
+            Some(open) => self.show(open, span, visible).await,
+        }
+    }
+
+    /// Records from `position` on, and what to ask for next. Records that retention has deleted are skipped.
+    async fn fetch(&self, position: Offset) -> Result<(Vec<Record>, Offset), Failure> {
+        let outcome = self.job.consumer.fetch(self.place, position, FETCH_BYTES, Duration::ZERO).await;
+        if outcome.as_ref().map_or_else(
+            |error| !error.retriable() || error.code().is_some(),
+            |fetched| fetched.next != position,
+        ) {
+            self.job.check_topic(self.place).await?;
+        }
+        match outcome {
+            Ok(fetched) => Ok((fetched.records, fetched.next)),
+            Err(ClientError::OffsetOutOfRange { log_start, offset, .. }) if offset < log_start => {
+                tracing::error!(place = %self.place, %offset, %log_start, "records were deleted before they were loaded; continuing at the log start");
+                Ok((Vec::new(), log_start))
+            }
+            Err(ClientError::OffsetOutOfRange { offset, end, .. }) => {
+                let why =
+                    format!("is loaded up to {offset}, and the topic ends at {end}: it isn't the same topic");
+                Err(refused(self.place, why))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn run(&mut self, goal: Offset, stop: &mut watch::Receiver<bool>) -> Held {
+        let mut open: Option<Open> = None;
+        let mut position = self.manifest.next();
+        let mut idle = IDLE.0;
+        while (self.job.follow || position < goal) && !*stop.borrow() {
+            let (records, next) = match self.fetch(position).await {
+                Ok(fetched) => fetched,
+                Err(failure) => {
+                    // If the topic was deleted, this is the last copy of these records.
+                    held!(self.end(open).await);
+                    return Err(failure);
+                }
+            };
+            if next == position {
+                tokio::select! {
+                    () = sleep(idle) => idle = (idle * 2).min(IDLE.1),
+                    _ = stop.wait_for(|stop| *stop) => {}
+                }
+            } else {
+                idle = IDLE.0;
+            }
+            self.job.progress.inc(distance(position, next.min(goal)));
+            position = next;
+            for record in records {
+                if !self.job.follow && record.offset >= goal {
+                    break;
+                }
+                blocking(|| self.put(&mut open, record))?;
+                if open
+                    .as_ref()
+                    .is_some_and(|open| open.extent.is_full(&self.job.limits) || open.staging.is_full())
+                {
+                    held!(self.end(open.take()).await);
+                }
+            }
+            let now = self.clock.elapsed();
+            if open.as_ref().is_some_and(|open| open.extent.is_due(&self.job.limits, now)) {
+                held!(self.end(open.take()).await);
+            }
+        }
+        held!(self.end(open).await);
+        // Markers of transactions at the end are no records, and are loaded all the same.
+        if !self.job.follow && position >= goal && self.manifest.next() < goal {
+            held!(self.swap(self.manifest.moved(&self.job.run, goal)).await);
+        }
+        Ok(Ok(()))
+    }
+
+    fn put(&self, open: &mut Option<Open>, record: Record) -> io::Result<()> {
+        let (offset, bytes) = (record.offset, weight(&record));
+        if let Some(open) = open {
+            open.extent.add(offset, bytes);
+            return open.staging.write(&self.store, record);
+        }
+        let mut staging = Staging::new(self.job.format, self.job.subject.layout, self.place.partition.raw());
+        staging.write(&self.store, record)?;
+        *open = Some(Open { staging, extent: Extent::begin(offset, bytes, self.clock.elapsed()) });
+        Ok(())
+    }
+
+    /// Ends a file: it's declared, becomes visible, and is committed.
+    async fn end(&mut self, open: Option<Open>) -> Held {
+        let Some(open) = open else { return Ok(Ok(())) };
+        let Extent { first, next, records, .. } = open.extent;
+        held!(self.swap(self.manifest.declared(&self.job.run, (first, next), records)).await);
+        let span = self.manifest.pending().expect("it was declared just now");
+        self.show(open, span, &[]).await
+    }
+
+    async fn show(&mut self, mut open: Open, span: Span, visible: &[String]) -> Held {
+        let records = open.extent.records;
+        while let Some((folder, hidden)) = blocking(|| open.staging.finish_next(&self.store))? {
+            let name = folder + &span.name(self.job.format.extension());
+            if visible.contains(&name) {
+                // The visible one may hold records that retention has deleted since.
+                hidden.discard()?;
+            } else {
+                self.store.publish(hidden, &name).await?;
+                self.loaded.files += 1;
+            }
+        }
+        held!(self.swap(self.manifest.committed(&self.job.run, records)).await);
+        self.loaded.records += records;
+        tracing::info!(place = %self.place, first = %span.first, next = %span.next, records, "file committed");
+        Ok(Ok(()))
+    }
+}

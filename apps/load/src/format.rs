@@ -1,0 +1,103 @@
+//! Records as bytes of a file: JSON lines, values alone, or Parquet (`columns`). Called by `staging`.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use clap::ValueEnum;
+use loggos_protocol::batch::Record;
+use serde_json::{Map, Value, json};
+
+use crate::columns::Columns;
+use crate::layout::TextColumns;
+
+/// A file format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// Columns offset, timestamp, key, value, headers
+    Parquet,
+    /// An object a line: partition, offset, timestamp, key, value, headers
+    Jsonl,
+    /// The value and a newline
+    Raw,
+}
+
+impl Format {
+    /// How a file's name ends.
+    pub const fn extension(self) -> &'static str {
+        match self {
+            Self::Parquet => "parquet",
+            Self::Jsonl => "jsonl",
+            Self::Raw => "raw",
+        }
+    }
+}
+
+/// Writes one file.
+pub enum Encoder {
+    /// Parquet.
+    Parquet(Box<Columns>),
+    /// The others.
+    Lines(Format, i32, BufWriter<File>),
+}
+
+impl Encoder {
+    /// Begins a file of a partition's records.
+    pub fn begin(format: Format, text: Option<TextColumns>, file: File, partition: i32) -> io::Result<Self> {
+        match format {
+            Format::Parquet => Ok(Self::Parquet(Box::new(Columns::begin(file, text)?))),
+            _ => Ok(Self::Lines(format, partition, BufWriter::with_capacity(256 * 1024, file))),
+        }
+    }
+
+    /// Appends a record.
+    pub fn write(&mut self, record: Record) -> io::Result<()> {
+        match self {
+            Self::Parquet(columns) => columns.write(record),
+            Self::Lines(Format::Raw, _, file) => {
+                file.write_all(record.value.as_deref().unwrap_or_default())?;
+                file.write_all(b"\n")
+            }
+            Self::Lines(_, partition, file) => {
+                serde_json::to_writer(&mut *file, &object(*partition, &record))?;
+                file.write_all(b"\n")
+            }
+        }
+    }
+
+    /// Ends the content; the file isn't synced.
+    pub fn finish(self) -> io::Result<File> {
+        match self {
+            Self::Parquet(columns) => columns.finish(),
+            Self::Lines(_, _, file) => file.into_inner().map_err(io::IntoInnerError::into_error),
+        }
+    }
+}
+
+/// Text as it is; bytes that aren't text in base64, under another name.
+fn put(object: &mut Map<String, Value>, name: &str, bytes: Option<&Bytes>) {
+    match bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| BASE64.encode(bytes))) {
+        None => object.insert(name.to_owned(), Value::Null),
+        Some(Ok(text)) => object.insert(name.to_owned(), text.into()),
+        Some(Err(encoded)) => object.insert(format!("{name}_base64"), encoded.into()),
+    };
+}
+
+fn object(partition: i32, record: &Record) -> Value {
+    let mut object = Map::new();
+    object.insert("partition".to_owned(), json!(partition));
+    object.insert("offset".to_owned(), json!(record.offset.raw()));
+    object.insert("timestamp".to_owned(), json!(record.timestamp.raw()));
+    put(&mut object, "key", record.key.as_ref());
+    put(&mut object, "value", record.value.as_ref());
+    let headers = record.headers.iter().map(|header| {
+        let mut object = Map::new();
+        object.insert("key".to_owned(), header.key_text().into());
+        put(&mut object, "value", header.value.as_ref());
+        Value::Object(object)
+    });
+    object.insert("headers".to_owned(), headers.collect());
+    Value::Object(object)
+}

@@ -1,0 +1,243 @@
+//! `loggos load`: partitions into files, each record once.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `manifest` (P) | what is loaded, what is in doubt after a kill, what a rewind takes back |
+//! | `file_limits` (P) | where a file ends |
+//! | `layout` (P), `dataset` | folders by time and column types; which of them a dataset has |
+//! | `staging` | the files of one range of offsets, before they are visible |
+//! | `environment` (P) | the variables that configure an object store |
+//! | `drain` | one partition, from its manifest's offset on |
+//! | `group` | several runs as members of a group |
+//! | `store`, `store_types`, `local`, `object` | a partition's place: in a directory, in a bucket |
+//! | `format`, `columns` | JSON lines, raw; Parquet |
+//!
+//! It is a client like any other. Called by `main`.
+
+mod columns;
+mod dataset;
+mod drain;
+#[cfg(any(test, feature = "cloud"))]
+mod environment;
+mod file_limits;
+mod format;
+mod group;
+mod layout;
+mod local;
+mod manifest;
+#[cfg(feature = "cloud")]
+mod object;
+mod staging;
+mod store;
+mod store_types;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use loggos_client::{ConsumerConfig, Isolation, OffsetSpec, SimpleConsumer};
+use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
+use loggos_runtime::client_config::{self, Target};
+use loggos_runtime::instant;
+use loggos_runtime::share::Share;
+use loggos_runtime::{exit, signals, telemetry};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+
+use self::drain::{Failure, Job, Loaded};
+use self::file_limits::Limits;
+use self::format::Format;
+use self::layout::{ColumnType, Period};
+use self::store::Root;
+
+/// How often a follower looks for new partitions.
+const DISCOVERY: Duration = Duration::from_secs(2);
+
+/// Options of `loggos load`.
+#[derive(Args, Clone, Debug)]
+pub struct Options {
+    /// The topic
+    topic: String,
+
+    /// A directory, or a URL: s3://BUCKET/PREFIX, gs://…, az://…; files are TOPIC/partition=N/FIRST-NEXT.parquet in it
+    #[arg(long, value_name = "DIR|URL")]
+    to: String,
+
+    /// The file format
+    #[arg(long, value_enum, default_value = "parquet")]
+    format: Format,
+
+    /// Whether Parquet's keys, values and headers are text or bytes; fixed by the first run
+    #[arg(long, value_enum, value_name = "TYPE", default_value = "auto")]
+    column_type: ColumnType,
+
+    /// Folders by the records' date in UTC, as Hive, Spark and DuckDB read them; fixed by the first run
+    #[arg(long, value_enum, value_name = "PERIOD")]
+    partition_by: Option<Period>,
+
+    /// A file is cut when its keys, values and headers have this size
+    #[arg(long, value_name = "BYTES", default_value_t = 128 * 1024 * 1024, value_parser = clap::value_parser!(u64).range(1..))]
+    max_bytes: u64,
+
+    /// A file is cut when it holds so many records
+    #[arg(long, value_name = "N", default_value_t = 5_000_000, value_parser = clap::value_parser!(u64).range(1..))]
+    max_records: u64,
+
+    /// With --follow, a file is cut when its first record has waited so long
+    #[arg(long, value_name = "S", default_value_t = 60)]
+    max_seconds: u64,
+
+    /// Go on with records as they come; by default it ends with what was there when it began
+    #[arg(long)]
+    follow: bool,
+
+    /// Where a partition without files begins: beginning, end, an offset, @milliseconds or a time such as
+    /// 2026-01-31T12:00:00Z
+    #[arg(long, value_name = "PLACE", default_value = "beginning", value_parser = instant::place)]
+    since: OffsetSpec,
+
+    /// First take back the files that hold records from there on, and load them again
+    #[arg(long, value_name = "PLACE", value_parser = instant::place)]
+    rewind: Option<OffsetSpec>,
+
+    /// Be one of several runs that divide the partitions: a member of this consumer group
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["share", "rewind"])]
+    group: Option<String>,
+
+    /// Be one of several that divide the partitions by a fixed rule, as 2/3
+    #[arg(long, value_name = "I/N", value_parser = Share::parse)]
+    share: Option<Share>,
+
+    /// Partitions that are loaded side by side (with --follow all are)
+    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
+    parallel: u32,
+
+    /// Bootstrap brokers [default: those of the client config, or 127.0.0.1:9092]
+    #[arg(long, env = "LOGGOS_BOOTSTRAP", value_name = "HOST:PORT,...")]
+    bootstrap: Option<String>,
+
+    /// Addresses, TLS and login, in a properties file for Java or librdkafka
+    #[arg(long, env = "LOGGOS_CLIENT_CONFIG", value_name = "FILE")]
+    client_config: Option<PathBuf>,
+}
+
+/// Runs a load to its end; the error is a sentence.
+pub fn run(options: &Options) -> Result<ExitCode, String> {
+    telemetry::start_for_tool();
+    if !TopicName::is_valid(&options.topic) {
+        return Err(format!("'{}' is not a topic's name", options.topic));
+    }
+    let root = Root::parse(&options.to)?;
+    let source =
+        Target::new(&client_config::read(options.client_config.as_deref())?, options.bootstrap.as_deref());
+    let work = async {
+        let done = load(options, source, root)
+            .await
+            .map_err(|failure| exit::Failure::Failed(failure.to_string()))?;
+        let taken = done.iter().filter(|one| one.taken).count();
+        let records: u64 = done.iter().map(|one| one.records).sum();
+        let files: u64 = done.iter().map(|one| one.files).sum();
+        let others = match taken {
+            0 => String::new(),
+            taken => format!("; {taken} partitions are another run's"),
+        };
+        telemetry::complain(&format!("{records} records in {files} files{others}"));
+        Ok(())
+    };
+    Ok(exit::run(&mut tokio::runtime::Builder::new_multi_thread(), work))
+}
+
+async fn load(options: &Options, source: Target, root: Root) -> Result<Vec<Loaded>, Failure> {
+    let config = ConsumerConfig {
+        cluster: source.cluster,
+        isolation: Isolation::ReadCommitted,
+        ..ConsumerConfig::default()
+    };
+    let age = options.follow.then(|| Duration::from_secs(options.max_seconds));
+    let consumer = SimpleConsumer::with_security(config, source.security);
+    let mut job = Job {
+        subject: dataset::describe(options, &consumer, &root).await?,
+        consumer,
+        root,
+        format: options.format,
+        limits: Limits { bytes: options.max_bytes, records: options.max_records, age },
+        since: options.since,
+        rewind: options.rewind,
+        follow: options.follow,
+        run: format!("{:016x}", rand::random::<u64>()),
+        progress: indicatif::ProgressBar::hidden(),
+    };
+    let (stop, stopped) = watch::channel(false);
+    tokio::spawn(async move {
+        signals::wait().await;
+        stop.send_replace(true);
+    });
+    let topic = TopicName::new(options.topic.as_str());
+    let goals = job.consumer.offsets(&topic, OffsetSpec::Latest).await?;
+    let goals: BTreeMap<TopicPartition, Offset> = goals
+        .into_iter()
+        .filter(|(partition, _)| options.share.is_none_or(|share| share.has(&topic, *partition)))
+        .map(|(partition, goal)| (TopicPartition { topic: topic.clone(), partition }, goal))
+        .collect();
+    // A follower has no end, and a member of a group does not know its share.
+    if !options.follow && options.group.is_none() {
+        job.show_progress(&goals).await?;
+    }
+    let job = Arc::new(job);
+    match &options.group {
+        Some(group) => group::load(&job, group, goals, options.parallel as usize, stopped).await,
+        None => alone(&job, goals, options, stopped).await,
+    }
+}
+
+/// Loads partitions, so many side by side; a follower all of them, and those that are added later.
+async fn alone(
+    job: &Arc<Job>,
+    goals: BTreeMap<TopicPartition, Offset>,
+    options: &Options,
+    mut stopped: watch::Receiver<bool>,
+) -> Result<Vec<Loaded>, Failure> {
+    let side_by_side = if job.follow { Semaphore::MAX_PERMITS } else { options.parallel as usize };
+    let mut begun: BTreeSet<TopicPartition> = goals.keys().cloned().collect();
+    let mut goals: Vec<_> = goals.into_iter().collect();
+    // Runs that begin together begin with different ones.
+    let turn = std::process::id() as usize % goals.len().max(1);
+    goals.rotate_left(turn);
+    let places = Arc::new(Semaphore::new(side_by_side));
+    let mut running = JoinSet::new();
+    let (stop, mut done) = (watch::Sender::new(false), Vec::new());
+    loop {
+        for (place, goal) in goals.drain(..) {
+            let (job, places, stopped) = (Arc::clone(job), Arc::clone(&places), stop.subscribe());
+            running.spawn(async move {
+                let _turn = places.acquire().await.expect("nobody closes the semaphore");
+                if *stopped.borrow() { Ok(Loaded::default()) } else { job.drain(&place, goal, stopped).await }
+            });
+        }
+        let goes_on = !*stop.borrow();
+        // A follower whose share is still empty waits for the topic to grow.
+        let waits = job.follow && goes_on && begun.is_empty();
+        let discovery = async {
+            tokio::time::sleep(DISCOVERY).await;
+            job.partitions().await
+        };
+        tokio::select! {
+            ended = running.join_next(), if !waits => {
+                let Some(ended) = ended else { return done.into_iter().collect() };
+                let outcome = ended.map_err(std::io::Error::other)?;
+                // After a failure the other partitions commit what they have.
+                stop.send_modify(|stop| *stop |= outcome.is_err());
+                done.push(outcome);
+            }
+            mut found = discovery, if job.follow && goes_on => {
+                found.retain(|place| options.share.is_none_or(|share| share.has(&place.topic, place.partition)));
+                found.retain(|place| begun.insert(place.clone()));
+                goals.extend(found.into_iter().map(|place| (place, Offset::ZERO)));
+            }
+            _ = stopped.wait_for(|stop| *stop), if goes_on => stop.send_modify(|stop| *stop = true),
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! One partition's directory: a lock says whose it is, a rename makes a file visible. Called by `store`.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rustix::fs::{FlockOperation, flock};
+
+use crate::store_types::{MANIFEST, StoreError, TempFile, is_data, is_time_folder};
+
+/// The name prefix of incomplete files.
+const HIDDEN: &str = "_tmp-";
+/// Held by the run that loads.
+const LOCK: &str = "_lock";
+
+/// A directory that is ours until this is dropped.
+#[derive(Debug)]
+pub struct Directory {
+    path: PathBuf,
+    begun: AtomicU64,
+    _lock: File,
+}
+
+/// The manifest in a partition's directory, if there is one.
+pub fn read_manifest(directory: &Path) -> Result<Option<Vec<u8>>, StoreError> {
+    let path = directory.join(MANIFEST);
+    match fs::read(&path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(StoreError::disk(path.display().to_string())(error)),
+    }
+}
+
+impl Directory {
+    /// Claims a partition's directory, and removes what a killed run left; `None` while another run has it.
+    pub fn claim(path: PathBuf) -> Result<Option<Self>, StoreError> {
+        let failed = || StoreError::disk(path.display().to_string());
+        fs::create_dir_all(&path).map_err(failed())?;
+        let lock = File::create(path.join(LOCK)).map_err(failed())?;
+        match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => {}
+            Err(rustix::io::Errno::WOULDBLOCK) => return Ok(None),
+            Err(error) => return Err(StoreError::disk(format!("locking {}", path.display()))(error.into())),
+        }
+        let directory = Self { path, begun: AtomicU64::new(0), _lock: lock };
+        for name in directory.entries("")?.iter().filter(|name| name.starts_with(HIDDEN)) {
+            directory.remove(name)?;
+        }
+        Ok(Some(directory))
+    }
+
+    fn failed(&self, name: &str) -> impl FnOnce(io::Error) -> StoreError {
+        StoreError::disk(self.path.join(name).display().to_string())
+    }
+
+    fn entries(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+        let names = || -> io::Result<Vec<String>> {
+            let mut names = Vec::new();
+            for entry in fs::read_dir(self.path.join(folder))? {
+                names.extend(entry?.file_name().into_string());
+            }
+            Ok(names)
+        };
+        names().map_err(self.failed(folder))
+    }
+
+    /// The names of all visible files.
+    pub fn names(&self) -> Result<Vec<String>, StoreError> {
+        let (mut names, mut folders) = (Vec::new(), vec![String::new()]);
+        while let Some(folder) = folders.pop() {
+            for entry in self.entries(&folder)? {
+                let name = format!("{folder}{entry}");
+                if is_time_folder(&entry) && self.path.join(&name).is_dir() {
+                    folders.push(name + "/");
+                } else if is_data(&name) {
+                    names.push(name);
+                }
+            }
+        }
+        Ok(names)
+    }
+
+    /// The manifest, if there is one.
+    pub fn manifest(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        read_manifest(&self.path)
+    }
+
+    /// Writes the manifest: as long as the lock is held nobody else does.
+    pub fn swap(&self, manifest: &[u8]) -> Result<(), StoreError> {
+        let mut hidden = self.begin()?;
+        hidden.file.write_all(manifest).map_err(self.failed(MANIFEST))?;
+        self.publish(&hidden, MANIFEST)
+    }
+
+    /// Begins a file that nobody sees.
+    pub fn begin(&self) -> Result<TempFile, StoreError> {
+        let name = format!("{HIDDEN}{}", self.begun.fetch_add(1, Ordering::Relaxed));
+        let path = self.path.join(&name);
+        let file = File::create(&path).map_err(self.failed(&name))?;
+        Ok(TempFile { path: Some(path), file })
+    }
+
+    /// Syncs a file and renames it; the directory is synced too, so that what comes after it finds it there.
+    pub fn publish(&self, hidden: &TempFile, name: &str) -> Result<(), StoreError> {
+        let shown = || -> io::Result<()> {
+            hidden.file.sync_all()?;
+            let path = hidden.path.as_ref().ok_or(io::ErrorKind::InvalidInput)?;
+            if let Some((folder, _)) = name.rsplit_once('/') {
+                fs::create_dir_all(self.path.join(folder))?;
+            }
+            fs::rename(path, self.path.join(name))?;
+            self.sync_folders(name)
+        };
+        shown().map_err(self.failed(name))
+    }
+
+    /// Syncs each folder from the file's up to the partition's.
+    fn sync_folders(&self, name: &str) -> io::Result<()> {
+        Path::new(name)
+            .ancestors()
+            .skip(1)
+            .try_for_each(|folder| File::open(self.path.join(folder))?.sync_all())
+    }
+
+    /// Removes a file; one that is gone already is as well.
+    pub fn remove(&self, name: &str) -> Result<(), StoreError> {
+        match fs::remove_file(self.path.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            outcome => outcome.and_then(|()| self.sync_folders(name)).map_err(self.failed(name)),
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! A partition's manifest, its transitions, and the recovery after an interrupted run. Pure.
+//!
+//! A file is *declared* in the manifest before it becomes visible, and *committed* after. So whatever kills a run,
+//! at most one file is in doubt, and everybody knows which offsets it holds: the next run sees whether it's there, or
+//! makes it again. Two runs that both believe that a partition is theirs can't make two files of the same records: the
+//! manifest is changed by compare-and-set, and the one that loses stops. With folders by time, a declared span
+//! has one file of the same name in each folder that its records belong to. Called by `drain`.
+
+use loggos_protocol::ids::Offset;
+use serde::{Deserialize, Serialize};
+
+use crate::layout::{Layout, Period};
+
+/// The version of a manifest with the default layout.
+const PLAIN_VERSION: u32 = 1;
+/// The version with any other layout, so that a program that knows no layouts refuses to add files.
+const VERSION: u32 = 2;
+
+/// The offsets that one file covers, and the turn in which it was declared: no name is given twice, so that a run that
+/// is late in removing a file can't remove another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "(i64, i64, u64)", try_from = "(i64, i64, u64)")]
+pub struct Span {
+    /// The first offset.
+    pub first: Offset,
+    /// The one behind the last.
+    pub next: Offset,
+    /// The turn of the manifest that declared it.
+    pub turn: u64,
+}
+
+impl From<Span> for (i64, i64, u64) {
+    fn from(span: Span) -> Self {
+        (span.first.raw(), span.next.raw(), span.turn)
+    }
+}
+
+impl TryFrom<(i64, i64, u64)> for Span {
+    type Error = String;
+
+    fn try_from((first, next, turn): (i64, i64, u64)) -> Result<Self, String> {
+        if first < 0 || first >= next {
+            return Err(format!("{first} to {next} are no offsets of a file"));
+        }
+        Ok(Self { first: Offset::new(first), next: Offset::new(next), turn })
+    }
+}
+
+impl Span {
+    /// The name of the file.
+    pub fn name(self, extension: &str) -> String {
+        format!("{:020}-{:020}-{}.{extension}", self.first.raw(), self.next.raw(), self.turn)
+    }
+
+    /// Reads a name, which may have folders in front; `None` for files that are not ours.
+    pub fn parse(name: &str, extension: &str) -> Option<Self> {
+        let stem = name.rsplit('/').next()?.strip_suffix(extension)?.strip_suffix('.')?;
+        let [first, next, turn] = stem.split('-').collect::<Vec<&str>>().try_into().ok()?;
+        let offset = |text: &str| {
+            let digits = text.len() == 20 && text.bytes().all(|byte| byte.is_ascii_digit());
+            digits.then(|| text.parse::<i64>().ok()).flatten()
+        };
+        Self::try_from((offset(first)?, offset(next)?, turn.parse().ok()?)).ok()
+    }
+}
+
+/// Which records a manifest speaks of, and as what they are written.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subject {
+    /// The topic.
+    pub topic: String,
+    /// Its identity: one that was deleted and made again is another. Empty from brokers that don't tell.
+    pub topic_id: String,
+    /// The partition.
+    pub partition: i32,
+    /// How files' names end.
+    pub format: String,
+    /// Folders and column types.
+    #[serde(default)]
+    pub layout: Layout,
+    /// How many partitions the topic had at the first load. `--since` doesn't skip records of later ones.
+    pub initial_partitions: Option<i32>,
+}
+
+/// How far a partition is loaded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    version: u32,
+    #[serde(flatten)]
+    subject: Subject,
+    /// The run that wrote it last.
+    run: String,
+    /// Counts what that run wrote: no two manifests are equal.
+    turn: u64,
+    /// Where it goes on: everything before it is in committed files.
+    next: i64,
+    /// The file that becomes visible now, and how many records it has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pending: Option<Span>,
+    #[serde(default)]
+    pending_records: u64,
+    /// Files and records that were committed, those that a rewind took back included.
+    files: u64,
+    records: u64,
+}
+
+/// The repairs that an interrupted run has made necessary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recovery {
+    /// Files that nobody vouches for: what a rewind didn't get to, the last one first.
+    pub remove: Vec<Span>,
+    /// The declared file is visible, so that only its commit is missing.
+    pub commit: bool,
+    /// The declared file isn't visible: these offsets come first, as one file.
+    pub repeat: Option<Span>,
+}
+
+impl Manifest {
+    /// Of a partition that nothing was loaded of yet.
+    pub fn begun(subject: Subject, run: &str, start: Offset) -> Self {
+        let (run, next) = (run.to_owned(), start.raw());
+        Self {
+            version: if subject.layout == Layout::default() { PLAIN_VERSION } else { VERSION },
+            subject,
+            run,
+            turn: 0,
+            next,
+            pending: None,
+            pending_records: 0,
+            files: 0,
+            records: 0,
+        }
+    }
+
+    /// Reads one; the error says what is wrong with it.
+    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
+        let manifest: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+        if !(PLAIN_VERSION..=VERSION).contains(&manifest.version) {
+            return Err(format!("it has version {}, and this program knows {VERSION}", manifest.version));
+        }
+        let behind = manifest.pending.is_some_and(|pending| pending.first.raw() < manifest.next);
+        if manifest.next < 0 || behind {
+            return Err("its offsets contradict one another".to_owned());
+        }
+        Ok(manifest)
+    }
+
+    /// As it is written.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = serde_json::to_vec(self).expect("numbers and texts are JSON");
+        bytes.push(b'\n');
+        bytes
+    }
+
+    /// Whether it speaks of these records; the error is a sentence.
+    pub fn is_of(&self, subject: &Subject) -> Result<(), String> {
+        let ours = &self.subject;
+        if ours.format != subject.format {
+            return Err(format!("holds {} files: load {} elsewhere", ours.format, subject.format));
+        }
+        let another =
+            !ours.topic_id.is_empty() && !subject.topic_id.is_empty() && ours.topic_id != subject.topic_id;
+        if another || ours.topic != subject.topic || ours.partition != subject.partition {
+            return Err(another_topic(&subject.topic));
+        }
+        if ours.layout != subject.layout {
+            let flag =
+                if ours.layout.text == subject.layout.text { "--partition-by" } else { "--column-type" };
+            return Err(format!(
+                "was loaded with another {flag}: leave the flag out, or load into another directory"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Which records it speaks of.
+    pub const fn subject(&self) -> &Subject {
+        &self.subject
+    }
+
+    /// With the number of partitions filled in, if it had none.
+    pub fn with_initial_partitions(mut self, count: Option<i32>) -> Self {
+        self.subject.initial_partitions = self.subject.initial_partitions.or(count);
+        self
+    }
+
+    /// Where it goes on.
+    pub const fn next(&self) -> Offset {
+        Offset::new(self.next)
+    }
+
+    /// The file that is declared and not committed.
+    pub const fn pending(&self) -> Option<Span> {
+        self.pending
+    }
+
+    /// How many records the declared file was declared with.
+    pub const fn pending_records(&self) -> u64 {
+        self.pending_records
+    }
+
+    fn turned(&self, run: &str) -> Self {
+        Self { run: run.to_owned(), turn: self.turn + 1, ..self.clone() }
+    }
+
+    /// Taken over by a run, so that an earlier one that still believes in it loses its next compare-and-set.
+    pub fn claimed(&self, run: &str) -> Self {
+        self.turned(run)
+    }
+
+    /// A file of these offsets becomes visible after this, with so many records.
+    pub fn declared(&self, run: &str, (first, next): (Offset, Offset), records: u64) -> Self {
+        assert!(self.pending.is_none(), "one file at a time");
+        assert!(first >= self.next() && first < next, "no offset is loaded twice");
+        let mut declared = self.turned(run);
+        declared.pending = Some(Span { first, next, turn: declared.turn });
+        declared.pending_records = records;
+        declared
+    }
+
+    /// The declared file is visible, with so many records.
+    pub fn committed(&self, run: &str, records: u64) -> Self {
+        let pending = self.pending.expect("a file is declared before it is committed");
+        let (files, records) = (self.files + 1, self.records + records);
+        Self {
+            next: pending.next.raw(),
+            pending: None,
+            pending_records: 0,
+            files,
+            records,
+            ..self.turned(run)
+        }
+    }
+
+    /// Goes on at `offset`: before what is loaded, so that files from there on are no longer vouched for, or behind
+    /// offsets that hold no records (any more).
+    pub fn moved(&self, run: &str, offset: Offset) -> Self {
+        Self { next: offset.raw(), pending: None, pending_records: 0, ..self.turned(run) }
+    }
+
+    /// The repairs to make before anything new is loaded. `files` are those that were visible before this run
+    /// claimed the manifest, and after it read it: what it doesn't vouch for then, it never will.
+    pub fn recovery(&self, files: &[Span]) -> Recovery {
+        let mut remove: Vec<Span> = files
+            .iter()
+            .copied()
+            .filter(|span| span.next > self.next() && Some(*span) != self.pending)
+            .collect();
+        remove.sort_unstable();
+        remove.dedup();
+        remove.reverse();
+        // With folders by time, one visible file doesn't prove that the span's others are visible.
+        let commit = self.subject.layout.partition_by == Period::None
+            && self.pending.is_some_and(|pending| files.contains(&pending));
+        Recovery { remove, commit, repeat: self.pending.filter(|_| !commit) }
+    }
+
+    /// Where a rewind to `offset` goes on: as whole files go, at the beginning of the one that holds it. `None` when
+    /// nothing from there on was loaded.
+    pub fn rewound(&self, files: &[Span], offset: Offset) -> Option<Offset> {
+        let visible = files.iter().chain(&self.pending);
+        visible.filter(|span| span.next > offset).map(|span| span.first).min()
+    }
+}
+
+/// Why a folder takes no records of a topic that was created again, and the choices; the end of a sentence.
+pub fn another_topic(topic: &str) -> String {
+    format!(
+        "was loaded from another topic (or one that has been deleted and made again): load with another --to, or move \
+         the folder {topic} away to begin again"
+    )
+}
+
+#[cfg(test)]
+#[path = "manifest_tests.rs"]
+mod tests;

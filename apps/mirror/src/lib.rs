@@ -1,0 +1,289 @@
+//! `loggos mirror`: topics of other clusters into one, at the same offsets.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `plan` (P) | which topics, whose share, gaps, loops |
+//! | `recreated` (P) | source topics that were deleted and created again |
+//! | `source` | which partitions of a source are whose; what is carried beside the records |
+//! | `copier` | copies partitions, record by record |
+//! | `groups` | offsets of consumer groups, and where topics have come from |
+//! | `status`, `error` | progress; why a session ends |
+//!
+//! It is a client like any other, of Kafka's protocol on both sides. Called by `main`.
+
+mod copier;
+mod error;
+mod groups;
+mod plan;
+mod recreated;
+mod source;
+mod status;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use loggos_client::{ClusterConfig, ConsumerConfig, ProducerConfig, SimpleConsumer};
+use loggos_protocol::batch::Compression;
+use loggos_runtime::client_config::{self, Target};
+use loggos_runtime::share::Share;
+use loggos_runtime::{config_file, exit, http, signals, telemetry};
+use serde::{Deserialize, Deserializer, de};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+pub use self::plan::ORIGINS_GROUP;
+use self::plan::{Selection, whole};
+use self::recreated::OnRecreated;
+use self::source::{Source, reading};
+use self::status::Status;
+
+/// The name of the source given on the command line.
+const ONLY: &str = "source";
+/// A mirror never gives a record up.
+const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
+/// The largest record that is mirrored.
+const RECORD_LIMIT: usize = 64 * 1024 * 1024;
+
+/// Options of `loggos mirror`.
+#[derive(Args, Clone, Debug)]
+pub struct Options {
+    /// Brokers of the source
+    #[arg(long, value_name = "HOST:PORT,...", required_unless_present_any = ["config", "from_config"])]
+    from: Option<String>,
+
+    /// Brokers of the target
+    #[arg(long, env = "LOGGOS_BOOTSTRAP", value_name = "HOST:PORT,...")]
+    to: Option<String>,
+
+    /// Addresses, TLS and login of the source, in a properties file for Java or librdkafka
+    #[arg(long, value_name = "FILE")]
+    from_config: Option<PathBuf>,
+
+    /// The same for the target
+    #[arg(long, env = "LOGGOS_CLIENT_CONFIG", value_name = "FILE")]
+    to_config: Option<PathBuf>,
+
+    /// Which topics: a regular expression that matches the whole name
+    #[arg(long, value_name = "REGEX", default_value = ".*")]
+    topics: String,
+
+    /// Topics to exclude, by such an expression
+    #[arg(long, value_name = "REGEX")]
+    exclude: Option<String>,
+
+    /// The prefix of topic names in the target
+    #[arg(long, value_name = "TEXT", default_value = "")]
+    prefix: String,
+
+    /// Mirror the committed offsets of these consumer groups
+    #[arg(long, value_name = "REGEX")]
+    groups: Option<String>,
+
+    /// How to handle a source topic that was deleted and created again
+    #[arg(long, value_enum, value_name = "ACTION", default_value = "pause")]
+    on_recreated: OnRecreated,
+
+    /// Mirror what is there, and end
+    #[arg(long)]
+    once: bool,
+
+    /// Be one of several that divide the partitions: a member of this group in the target
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
+
+    /// Be one of several that divide the partitions by a fixed rule, as 2/3
+    #[arg(long, value_name = "I/N", value_parser = Share::parse, conflicts_with = "group")]
+    share: Option<Share>,
+
+    /// How batches are compressed: none, gzip, snappy, lz4 or zstd
+    #[arg(long, value_name = "CODEC", default_value = "lz4")]
+    compression: String,
+
+    /// A TOML file with several [[source]]s: see docs/guides/mirror.md
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+
+    /// Where /status and /metrics are served over HTTP
+    #[arg(long, value_name = "ADDR:PORT")]
+    http_listen: Option<SocketAddr>,
+
+    /// The log level or filter on stderr
+    #[arg(long, env = "LOGGOS_LOG", value_name = "FILTER", default_value = telemetry::DEFAULT_FILTER)]
+    log: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+struct File {
+    #[serde(default, deserialize_with = "config_file::addresses")]
+    to: Option<String>,
+    to_config: Option<PathBuf>,
+    #[serde(rename = "source")]
+    sources: Vec<FromFile>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+struct FromFile {
+    name: String,
+    /// Required in a file.
+    #[serde(deserialize_with = "config_file::addresses")]
+    from: Option<String>,
+    from_config: Option<PathBuf>,
+    #[serde(default = "everything", deserialize_with = "patterns")]
+    topics: String,
+    #[serde(default, deserialize_with = "patterns")]
+    exclude: Option<String>,
+    #[serde(default, deserialize_with = "prefix")]
+    prefix: String,
+    #[serde(default, deserialize_with = "patterns")]
+    groups: Option<String>,
+    on_recreated: Option<OnRecreated>,
+}
+
+impl FromFile {
+    /// The source's cluster, which has no default address.
+    fn cluster(&self) -> Result<Target, String> {
+        let file = client_config::read(self.from_config.as_deref())?;
+        if self.from.is_none() && file.bootstrap().is_none() {
+            return Err("--from-config has no bootstrap.servers: name the source with --from".to_owned());
+        }
+        Ok(Target::new(&file, self.from.as_deref()))
+    }
+}
+
+/// A regular expression, or a list of them.
+fn patterns<'de, D: Deserializer<'de>, T: From<String>>(value: D) -> Result<T, D::Error> {
+    let pattern = Vec::<String>::deserialize(value)?.join("|");
+    whole("expected a regular expression", &pattern).map_err(de::Error::custom)?;
+    Ok(pattern.into())
+}
+
+fn prefix<'de, D: Deserializer<'de>>(value: D) -> Result<String, D::Error> {
+    let prefix = String::deserialize(value)?;
+    match Selection::new("", None, &prefix) {
+        Ok(_) => Ok(prefix),
+        Err(_) => Err(de::Error::custom(format!("expected only a-z A-Z 0-9 . _ -, found {prefix:?}"))),
+    }
+}
+
+fn everything() -> String {
+    ".*".to_owned()
+}
+
+impl Options {
+    /// The sources and the target; the error is a sentence.
+    fn settle(&self) -> Result<(Vec<FromFile>, Target), String> {
+        let (mut to, mut to_config) = (self.to.clone(), self.to_config.clone());
+        let mut sources = Vec::new();
+        if let Some(path) = &self.config {
+            let file = config_file::read(path, |root| File::deserialize(root))?;
+            to = to.or(file.to);
+            to_config = to_config.or(file.to_config);
+            sources = file.sources;
+        }
+        if self.from.is_some() || self.from_config.is_some() {
+            sources.push(FromFile {
+                name: ONLY.to_owned(),
+                from: self.from.clone(),
+                from_config: self.from_config.clone(),
+                topics: self.topics.clone(),
+                exclude: self.exclude.clone(),
+                prefix: self.prefix.clone(),
+                groups: self.groups.clone(),
+                on_recreated: None,
+            });
+        }
+        for (place, one) in sources.iter().enumerate() {
+            let others = sources.iter().enumerate().filter(|(other, _)| *other != place);
+            if let Some((_, other)) =
+                others.into_iter().find(|(_, other)| other.prefix.starts_with(&one.prefix))
+            {
+                return Err(format!(
+                    "the topics of '{}' and '{}' could get the same names: give each source a prefix of its own",
+                    one.name, other.name
+                ));
+            }
+        }
+        if sources.is_empty() {
+            return Err("nothing to mirror: name a source with --from, or [[source]] in --config".to_owned());
+        }
+        Ok((sources, Target::new(&client_config::read(to_config.as_deref())?, to.as_deref())))
+    }
+}
+
+/// Runs the mirror to its end; the error is a sentence.
+pub fn run(options: &Options) -> Result<ExitCode, String> {
+    telemetry::start_for_server(&options.log)?;
+    let (sources, to) = options.settle()?;
+    let sources = sources.into_iter().map(|one| Ok((one.cluster()?, one))).collect::<Result<_, String>>()?;
+    let work = async { mirror(options, sources, to).await.map_err(exit::Failure::Failed) };
+    Ok(exit::run(&mut tokio::runtime::Builder::new_multi_thread(), work))
+}
+
+async fn mirror(options: &Options, sources: Vec<(Target, FromFile)>, to: Target) -> Result<(), String> {
+    let status = Arc::new(Status::default());
+    let (stop, stopped) = watch::channel(false);
+    if let Some(address) = options.http_listen {
+        let (listener, shown) = (http::bind(address).await?, Arc::clone(&status));
+        http::serve_status(listener, move || shown.to_json(), stopped.clone())?;
+    }
+    let producer = ProducerConfig {
+        cluster: ClusterConfig { auto_create_topics: false, ..to.cluster },
+        compression: Compression::from_name(&options.compression)
+            .ok_or_else(|| "--compression must be none, gzip, snappy, lz4 or zstd".to_owned())?,
+        linger: Duration::from_millis(5),
+        batch_bytes: 256 * 1024,
+        max_request_bytes: RECORD_LIMIT,
+        buffer_bytes: RECORD_LIMIT,
+        max_block: FOREVER,
+        delivery_timeout: FOREVER,
+        ..ProducerConfig::default()
+    };
+    let mut running = JoinSet::new();
+    for (Target { cluster, security }, one) in sources {
+        let source = Source {
+            selection: Selection::new(&one.topics, one.exclude.as_deref(), &one.prefix)?,
+            groups: one.groups.as_deref().map(|pattern| whole("groups", pattern)).transpose()?,
+            share: options.share,
+            member_group: options.group.as_ref().map(|group| group_of(group, &one.name)),
+            once: options.once,
+            on_recreated: one.on_recreated.unwrap_or(options.on_recreated),
+            from: SimpleConsumer::with_security(
+                reading(ConsumerConfig { cluster, ..ConsumerConfig::default() }),
+                security,
+            ),
+            to: producer.clone(),
+            to_security: to.security.clone(),
+            status: Arc::clone(&status),
+            name: one.name,
+        };
+        running.spawn(source.run(stopped.clone()));
+    }
+    tokio::spawn(async move {
+        signals::wait().await;
+        stop.send_replace(true);
+    });
+    let drawing = tokio::spawn(status.draw_progress());
+    // One source that can't go on doesn't stop the others.
+    let mut first = Ok(());
+    while let Some(ended) = running.join_next().await {
+        let outcome = ended.map_err(|error| error.to_string()).and_then(|outcome| outcome);
+        if let Err(sentence) = &outcome {
+            tracing::error!(sentence, "mirroring of a source has failed for good; the others continue");
+        }
+        first = first.and(outcome);
+    }
+    drawing.abort();
+    let _ = drawing.await;
+    first
+}
+
+/// Each source of a file has a group of its own.
+fn group_of(group: &str, source: &str) -> String {
+    if source == ONLY { group.to_owned() } else { format!("{group}.{source}") }
+}

@@ -1,0 +1,104 @@
+//! How far each partition is, as JSON at `/status` and as Prometheus metrics. Written by `copier`.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use loggos_protocol::ids::{Offset, TopicPartition};
+use serde::Serialize;
+
+loggos_metrics::declare! {
+    RECORDS_TOTAL: Counter(Count) = "loggos_mirror_records_total", "Records that the target has acknowledged";
+    PAUSED_PARTITIONS: Gauge(Count) = "loggos_mirror_paused_partitions",
+        "Partitions that are not being mirrored; /status says why";
+    LAG_RECORDS: Gauge(Count) = "loggos_mirror_lag_records",
+        "Records of a partition that aren't mirrored yet";
+}
+
+/// How often the progress bar is updated.
+const DRAW_INTERVAL: Duration = Duration::from_millis(250);
+
+/// One partition's progress.
+#[derive(Clone, Debug, Serialize)]
+struct Progress {
+    mirrored_to: i64,
+    source_end: i64,
+    lag: i64,
+    /// Why it is not mirrored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    paused: Option<String>,
+}
+
+/// Everything's progress.
+#[derive(Debug, Default)]
+pub struct Status {
+    sources: Mutex<BTreeMap<String, BTreeMap<String, Progress>>>,
+}
+
+impl Status {
+    /// Records that the target has acknowledged.
+    pub fn count(records: u64) {
+        RECORDS_TOTAL.increment(records);
+    }
+
+    /// Where a source's partitions are: mirrored up to here, the source's end, and why one is paused. Those that aren't
+    /// named any more are another mirror's.
+    pub fn show<'a>(
+        &self,
+        source: &str,
+        partitions: impl Iterator<Item = (&'a TopicPartition, Offset, Offset, Option<&'a str>)>,
+    ) {
+        let mut shown = BTreeMap::new();
+        for (place, mirrored, end, paused) in partitions {
+            let lag = (end.raw() - mirrored.raw()).max(0);
+            let progress = Progress {
+                mirrored_to: mirrored.raw(),
+                source_end: end.raw(),
+                lag,
+                paused: paused.map(str::to_owned),
+            };
+            lag_of(source, &place.to_string(), lag);
+            shown.insert(place.to_string(), progress);
+        }
+        let paused = shown.values().filter(|progress| progress.paused.is_some()).count();
+        PAUSED_PARTITIONS.with([("source", source.to_owned())]).set(paused as f64);
+        let mut sources = self.sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let before = sources.insert(source.to_owned(), shown).unwrap_or_default();
+        let shown = &sources[source];
+        for gone in before.keys().filter(|place| !shown.contains_key(*place)) {
+            lag_of(source, gone, 0);
+        }
+    }
+
+    /// Shows on a terminal how the mirror catches up with its sources. Runs until it is dropped.
+    pub async fn draw_progress(self: Arc<Self>) {
+        let bar = loggos_runtime::progress::records(0);
+        let mut starts = BTreeMap::new();
+        while !bar.is_hidden() {
+            tokio::time::sleep(DRAW_INTERVAL).await;
+            let (mut copied, mut lag) = (0, 0);
+            for (source, partitions) in
+                &*self.sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+            {
+                for (partition, progress) in partitions {
+                    let start =
+                        starts.entry((source.clone(), partition.clone())).or_insert(progress.mirrored_to);
+                    copied += u64::try_from(progress.mirrored_to - *start).unwrap_or(0);
+                    lag += progress.lag.unsigned_abs();
+                }
+            }
+            bar.set_length(copied + lag);
+            bar.set_position(copied);
+        }
+    }
+
+    /// As JSON.
+    pub fn to_json(&self) -> serde_json::Value {
+        let sources = self.sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        serde_json::to_value(&*sources).unwrap_or_default()
+    }
+}
+
+fn lag_of(source: &str, place: &str, lag: i64) {
+    LAG_RECORDS.with([("source", source.to_owned()), ("partition", place.to_owned())]).set(lag as f64);
+}

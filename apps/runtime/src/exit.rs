@@ -1,0 +1,86 @@
+//! Runs a command on its runtime, and turns the outcome into a message and an exit code.
+
+use std::io;
+use std::process::ExitCode;
+
+use futures::future::LocalBoxFuture;
+use loggos_client::{ClientError, ConsumerError};
+use tokio::runtime::Builder;
+
+use crate::telemetry::{complain, complain_with_list};
+
+/// Why a command didn't do what it was asked to.
+#[derive(Debug)]
+pub enum Failure {
+    /// Invalid usage: exit code 2.
+    Refused(String),
+    /// It didn't work: exit code 1.
+    Failed(String),
+    /// The same, with a line for each item that failed.
+    Listed(String, Vec<String>),
+    /// The reader closed stdout: exit code 0.
+    Unread,
+    /// The command has printed its findings, and ends with this exit code.
+    Reported(u8),
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+impl From<ConsumerError> for Failure {
+    fn from(error: ConsumerError) -> Self {
+        match error {
+            ConsumerError::OtherKind { .. } | ConsumerError::Invalid(_) => Self::Refused(error.to_string()),
+            other => Self::Failed(other.to_string()),
+        }
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::BrokenPipe { Self::Unread } else { Self::Failed(error.to_string()) }
+    }
+}
+
+impl Failure {
+    /// Prints the message, if there is one, and returns the exit code.
+    pub fn report(self) -> ExitCode {
+        let (sentence, code) = match self {
+            Self::Unread => return ExitCode::SUCCESS,
+            Self::Reported(code) => return ExitCode::from(code),
+            Self::Listed(sentence, items) => {
+                complain_with_list(&sentence, &items);
+                return ExitCode::FAILURE;
+            }
+            Self::Failed(sentence) => (sentence, 1),
+            Self::Refused(sentence) => (sentence, 2),
+        };
+        complain(&sentence);
+        ExitCode::from(code)
+    }
+}
+
+/// Runs `command` to its end on a new runtime.
+pub fn run(runtime: &mut Builder, command: impl Future<Output = Result<(), Failure>>) -> ExitCode {
+    run_boxed(runtime, Box::pin(command))
+}
+
+/// Not generic, so that tokio's `block_on` is compiled once.
+fn run_boxed(runtime: &mut Builder, command: LocalBoxFuture<'_, Result<(), Failure>>) -> ExitCode {
+    let runtime = match runtime.enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return Failure::Refused(format!("can't start the runtime: {error}")).report(),
+    };
+    let outcome = runtime.block_on(command);
+    // Reading stdin leaves a blocked thread behind: don't wait for the user's next line.
+    runtime.shutdown_background();
+    code(outcome)
+}
+
+/// Reports a failure, and returns the exit code.
+pub fn code(outcome: Result<(), Failure>) -> ExitCode {
+    outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
+}

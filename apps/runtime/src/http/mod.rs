@@ -1,0 +1,18 @@
+//! The HTTP port of servers, agents, mirrors and the console.
+//!
+//! | file | job |
+//! |---|---|
+//! | `routes` | the server; `/`, `/metrics`, `/healthz` (liveness), `/readyz` (readiness), `/status` |
+//! | `listener`, `guard` | connections; the hooks for TLS, authentication and authorization |
+//! | `origin_check` | protection from cross-site requests |
+//! | `metrics` | the body of `/metrics` |
+
+mod guard;
+mod listener;
+pub mod metrics;
+mod origin_check;
+mod routes;
+
+pub use guard::{Guard, Peer};
+pub use origin_check::Names;
+pub use routes::{ConsoleRoutes, NotReady, Port, Readiness, bind, serve_console, serve_status};

@@ -1,0 +1,403 @@
+//! The HTTP server and its routes: `/`, `/metrics`, `/healthz`, `/readyz`, and `/status` of agents and mirrors.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+use loggos_trust::Trust;
+use metrics_exporter_prometheus::PrometheusHandle;
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{oneshot, watch};
+use tokio::task::{JoinHandle, JoinSet};
+use tower_service::Service as _;
+
+use super::guard::{self, Guard, Peer};
+use super::listener::Listener;
+use super::metrics;
+use super::origin_check::{self, Names};
+
+/// Samples of histograms are put into their buckets so often, whether somebody asks for them or not.
+const UPKEEP_EVERY: Duration = Duration::from_secs(5);
+/// The routes that `/` lists for every process.
+const PAGES: [(&str, &str); 3] = [
+    ("/metrics", "numbers for Prometheus"),
+    ("/healthz", "whether the process lives"),
+    ("/readyz", "whether it serves its clients, and what is wrong"),
+];
+
+/// What `/readyz` adds for a server that serves anonymous clients although it has `--secure`.
+const OPEN_DESPITE_FLAG: &str = "the cluster is OPEN although this server has --secure: anybody may connect without a \
+     login; finish with `loggos security required`";
+
+/// A reason for a 503 from `/readyz`.
+pub struct NotReady {
+    /// Shown to every caller.
+    pub reason: String,
+    /// Shown only to callers that may describe the cluster.
+    pub details: String,
+}
+
+type Condition = Box<dyn Fn() -> Option<NotReady> + Send + Sync>;
+
+/// Whether the process is ready. The roles set it, `/readyz` shows it.
+#[derive(Clone)]
+pub struct Readiness {
+    /// Empty when there is nothing to wait for.
+    why: Arc<Mutex<&'static str>>,
+    condition: Slot<Condition>,
+}
+
+impl Readiness {
+    /// From now on `/readyz` answers 503, and says why; no longer, if `why` is empty.
+    pub fn wait(&self, why: &'static str) {
+        if std::mem::replace(&mut *self.why.lock(), why) == why {
+            return;
+        }
+        crate::systemd::notify(&if why.is_empty() {
+            "READY=1\nSTATUS=ready".to_owned()
+        } else {
+            format!("STATUS={why}")
+        });
+    }
+
+    /// Has each request check `condition` too, which then counts even while no task of the roles can run.
+    pub fn depend_on(&self, condition: Condition) {
+        self.condition.set(condition);
+    }
+
+    fn get(&self) -> &'static str {
+        *self.why.lock()
+    }
+}
+
+impl Default for Readiness {
+    fn default() -> Self {
+        Self { why: Arc::new(Mutex::new("starting")), condition: Slot::default() }
+    }
+}
+
+/// Something that a role provides when it has started, and replaces when it starts again.
+struct Slot<T>(Arc<Mutex<Option<Arc<T>>>>);
+
+impl<T> Slot<T> {
+    fn get(&self) -> Option<Arc<T>> {
+        self.0.lock().clone()
+    }
+
+    fn set(&self, value: T) {
+        *self.0.lock() = Some(Arc::new(value));
+    }
+}
+
+impl<T> Clone for Slot<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T> Default for Slot<T> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+/// The part of the port that a role adds when it has started.
+struct Role {
+    routes: Router,
+    /// Those routes, as `/` lists them.
+    pages: &'static [(&'static str, &'static str)],
+    /// Sentences about what is wrong though this process serves.
+    troubles: fn() -> Vec<String>,
+}
+
+/// The routes of a console.
+pub struct ConsoleRoutes {
+    /// `/ui/` and `/api/`, unless they are turned off.
+    pub pages: Option<Router>,
+    /// `/metrics/kafka`.
+    pub exporter: Router,
+}
+
+/// Renders metrics that the recorder doesn't hold.
+type MetricsText = Box<dyn Fn() -> String + Send + Sync>;
+
+#[derive(Clone)]
+struct Shared {
+    metrics: PrometheusHandle,
+    ready: Readiness,
+    guard: Arc<dyn Guard>,
+    role: Slot<Role>,
+    console: Slot<ConsoleRoutes>,
+    more_metrics: Slot<MetricsText>,
+    /// Where the role's routes run.
+    runtime: Handle,
+    data_dir: Option<PathBuf>,
+    trust: Trust,
+}
+
+impl Shared {
+    fn new(data_dir: Option<PathBuf>) -> Result<Self, String> {
+        Ok(Self {
+            metrics: metrics::install().map_err(|error| format!("can't record metrics: {error}"))?,
+            ready: Readiness::default(),
+            guard: guard::unauthenticated(),
+            role: Slot::default(),
+            console: Slot::default(),
+            more_metrics: Slot::default(),
+            runtime: Handle::current(),
+            data_dir,
+            trust: Trust::default(),
+        })
+    }
+
+    fn add_console(&self, routes: ConsoleRoutes, names: Arc<Names>) {
+        // Prometheus scrapes under any name, so only the pages are behind the origin check.
+        let pages =
+            routes.pages.map(|pages| pages.route_layer(from_fn_with_state(names, origin_check::guard)));
+        self.console.set(ConsoleRoutes { pages, exporter: routes.exporter });
+    }
+
+    fn start(&self, mut role: Role) {
+        if let Some(ConsoleRoutes { pages, exporter }) = self.console.get().as_deref() {
+            role.routes = role.routes.merge(exporter.clone()).merge(pages.clone().unwrap_or_default());
+        }
+        self.role.set(role);
+        self.ready.wait("");
+    }
+}
+
+/// The port of a role that takes its time to start: it answers from the beginning. It has a thread of its own, so that
+/// probes and metrics are answered while a disk blocks the network threads.
+pub struct Port {
+    address: SocketAddr,
+    shared: Shared,
+    names: Arc<Names>,
+    /// Dropped by the thread at its end.
+    ended: oneshot::Receiver<()>,
+    stop: oneshot::Sender<()>,
+}
+
+impl Port {
+    /// Starts serving the routes that need no role.
+    ///
+    /// # Errors
+    /// A sentence that names the option.
+    pub fn open(
+        listener: TcpListener,
+        names: Names,
+        data_dir: PathBuf,
+        trust: Trust,
+        guard: Arc<dyn Guard>,
+    ) -> Result<Self, String> {
+        let address = listener.local_addr().map_err(|error| format!("--http-listen: {error}"))?;
+        let shared = Shared { guard, trust, ..Shared::new(Some(data_dir))? };
+        let ((stop, stopped), (end, ended)) = (oneshot::channel(), oneshot::channel());
+        let theirs = shared.clone();
+        let start = || {
+            let listener = listener.into_std()?;
+            let serve = move || {
+                let _end: oneshot::Sender<()> = end;
+                Builder::new_current_thread().enable_all().build()?.block_on(async {
+                    answer(TcpListener::from_std(listener)?, theirs, async { drop(stopped.await) }).await
+                })
+            };
+            std::thread::Builder::new().name("http".to_owned()).spawn(move || {
+                if let Err(error) = serve() {
+                    tracing::error!(%error, "the HTTP port has failed");
+                }
+            })
+        };
+        start().map_err(|error| format!("--http-listen: {error}"))?;
+        Ok(Self { address, shared, names: Arc::new(names), ended, stop })
+    }
+
+    /// Where it listens.
+    pub const fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// The state behind `/readyz`.
+    pub fn readiness(&self) -> Readiness {
+        self.shared.ready.clone()
+    }
+
+    /// Serves a console from [`start`](Self::start) on.
+    pub fn add_console(&self, routes: ConsoleRoutes) {
+        self.shared.add_console(routes, Arc::clone(&self.names));
+    }
+
+    /// Appends `render`'s text to `/metrics`.
+    pub fn add_metrics(&self, render: MetricsText) {
+        self.shared.more_metrics.set(render);
+    }
+
+    /// After start-up: the process is ready, and `commands` are served behind the origin check.
+    pub fn start(&self, commands: Option<Router>, troubles: fn() -> Vec<String>) {
+        const COMMANDS: &[(&str, &str)] = &[(
+            "/commands/status",
+            "the coordination server and its cell; also leader, configuration, monitor",
+        )];
+        let pages = if commands.is_some() { COMMANDS } else { &[] };
+        let guard = from_fn_with_state(Arc::clone(&self.names), origin_check::guard);
+        self.shared.start(Role { routes: commands.unwrap_or_default().layer(guard), pages, troubles });
+    }
+
+    /// Finishes the answers that are under way.
+    pub async fn close(self) {
+        drop(self.stop);
+        let _ = self.ended.await;
+    }
+}
+
+/// Serves on `listener` until `stop` resolves.
+async fn answer(
+    listener: TcpListener,
+    shared: Shared,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> std::io::Result<()> {
+    let metrics = shared.metrics.clone();
+    let listener = Listener::new(listener, Arc::clone(&shared.guard));
+    let app = Router::new()
+        .route("/", get(index))
+        .route("/metrics", get(render_metrics))
+        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/readyz", get(show_readiness))
+        .fallback(route_of_role)
+        .layer(from_fn_with_state(Arc::clone(&shared.guard), check))
+        .with_state(shared)
+        .into_make_service_with_connect_info::<Peer>();
+    let upkeep = async {
+        loop {
+            tokio::time::sleep(UPKEEP_EVERY).await;
+            metrics.run_upkeep();
+        }
+    };
+    tokio::select! {
+        served = axum::serve(listener, app).with_graceful_shutdown(stop).into_future() => served,
+        () = upkeep => Ok(()),
+    }
+}
+
+/// Serves on `listener` until `stopped` says so, with what `status` gives at `/status`.
+///
+/// # Errors
+/// A sentence.
+pub fn serve_status(
+    listener: TcpListener,
+    status: impl Fn() -> serde_json::Value + Clone + Send + Sync + 'static,
+    mut stopped: watch::Receiver<bool>,
+) -> Result<JoinHandle<std::io::Result<()>>, String> {
+    let shared = Shared::new(None)?;
+    let routes = Router::new().route("/status", get(move || async move { axum::Json(status()) }));
+    shared.start(Role { routes, pages: &[("/status", "how far it is, as JSON")], troubles: Vec::new });
+    let stop = async move {
+        // A sender that is gone is an end too.
+        let _ = stopped.wait_for(|stop| *stop).await;
+    };
+    Ok(tokio::spawn(answer(listener, shared, stop)))
+}
+
+/// Serves a console that has no server beside it; the error is a sentence.
+pub async fn serve_console(listener: TcpListener, routes: ConsoleRoutes, names: Names) -> Result<(), String> {
+    let shared = Shared::new(None)?;
+    shared.add_console(routes, Arc::new(names));
+    shared.start(Role { routes: Router::new(), pages: &[], troubles: Vec::new });
+    answer(listener, shared, std::future::pending()).await.map_err(|error| error.to_string())
+}
+
+/// Binds the HTTP port; the error is a sentence that names the option.
+pub async fn bind(address: SocketAddr) -> Result<TcpListener, String> {
+    TcpListener::bind(address).await.map_err(|error| match error.kind() {
+        std::io::ErrorKind::AddrInUse => {
+            format!("--http-listen: {address} is in use by another process; choose another port, or 0 for a free one")
+        }
+        _ => format!("--http-listen: can't listen on {address}: {error}"),
+    })
+}
+
+async fn check(
+    State(guard): State<Arc<dyn Guard>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
+    guard.check(peer, request, next).await
+}
+
+async fn route_of_role(State(shared): State<Shared>, request: Request) -> Response {
+    let Some(role) = shared.role.get() else { return not_ready(shared.ready.get()).into_response() };
+    let unknown = (StatusCode::NOT_FOUND, "there is no such page; / names those that there are\n");
+    // The set cancels the request when its client leaves.
+    let mut task = JoinSet::new();
+    task.spawn_on(role.routes.clone().fallback(unknown).call(request), &shared.runtime);
+    match task.join_next().await {
+        Some(Ok(response)) => response.into_response(),
+        _ => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
+}
+
+fn not_ready(why: &str) -> (StatusCode, String) {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n"))
+}
+
+/// Sends browsers to the console, and lists the routes for everybody else.
+async fn index(State(shared): State<Shared>, headers: HeaderMap) -> Response {
+    let vary = [(header::VARY, "Accept")];
+    let mut pages = [&PAGES[..], shared.role.get().map_or(&[][..], |role| role.pages)].concat();
+    pages.extend(
+        shared
+            .console
+            .get()
+            .map(|_| ("/metrics/kafka", "the cluster's numbers under kafka_exporter's names")),
+    );
+    if shared.console.get().is_some_and(|console| console.pages.is_some()) {
+        let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+        if accepted.is_some_and(|types| types.contains("text/html")) {
+            return (vary, Redirect::temporary("ui/")).into_response();
+        }
+        pages.extend([
+            ("/ui/", "the console"),
+            ("/api/now", "its pages as JSON; also topics, groups, brokers"),
+        ]);
+    }
+    let lines: String = pages.iter().map(|(path, meaning)| format!("{path:<20}{meaning}\n")).collect();
+    (vary, format!("Loggos {}\n\n{lines}", env!("CARGO_PKG_VERSION"))).into_response()
+}
+
+async fn render_metrics(State(shared): State<Shared>) -> Response {
+    // It asks the file system for its free space, which a probe must not wait for.
+    let rendered = tokio::task::spawn_blocking(move || {
+        let mut text = metrics::render(&shared.metrics, shared.data_dir.as_deref());
+        text.extend(shared.more_metrics.get().map(|render| render()));
+        ([("content-type", "text/plain; version=0.0.4; charset=utf-8")], text)
+    });
+    rendered.await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR).into_response()
+}
+
+async fn show_readiness(State(shared): State<Shared>, request: Request) -> (StatusCode, String) {
+    let shows_details = shared.guard.shows_details(request.extensions());
+    let unmet = shared.ready.condition.get().and_then(|condition| condition());
+    let unmet = unmet.map(
+        |NotReady { reason, details }| if shows_details { format!("{reason}: {details}") } else { reason },
+    );
+    let awaited = Some(shared.ready.get()).filter(|why| !why.is_empty());
+    let reasons: Vec<&str> = unmet.as_deref().into_iter().chain(awaited).collect();
+    if !reasons.is_empty() {
+        return not_ready(&reasons.join("; "));
+    }
+    // Problems elsewhere are no reason to send clients away from here.
+    let troubles = shared.role.get().filter(|_| shows_details).into_iter().flat_map(|role| (role.troubles)());
+    // Still ready, or a rolling restart that adds the flag would stop at the first server.
+    let troubles =
+        shared.trust.is_open_despite_flag().then(|| OPEN_DESPITE_FLAG.to_owned()).into_iter().chain(troubles);
+    (StatusCode::OK, format!("ready\n{}", troubles.map(|trouble| trouble + "\n").collect::<String>()))
+}

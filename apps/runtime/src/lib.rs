@@ -1,0 +1,17 @@
+//! What the commands of `loggos` share: logging, signals, exit codes, config files and the HTTP port.
+
+pub mod client_config;
+pub mod config_file;
+pub mod data_dir;
+pub mod exit;
+pub mod exposition;
+pub mod http;
+pub mod instant;
+pub mod progress;
+pub mod share;
+pub mod signals;
+pub mod systemd;
+pub mod telemetry;
+pub mod terminal;
+
+mod json_log;

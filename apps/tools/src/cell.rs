@@ -1,0 +1,208 @@
+//! `loggos coordinator status, members, add, remove, replace, transfer`: asks a coordination server over its HTTP port.
+
+use std::fmt::Write as _;
+
+use clap::{Args, Subcommand};
+use serde_json::Value;
+
+use crate::Failure;
+use crate::http::{Response, Server};
+use crate::json::{self, Shown};
+
+/// The subcommands of `loggos coordinator`.
+#[derive(Subcommand)]
+pub enum Command {
+    /// Print the state of the server and its cell: the leader, the progress
+    Status(Shown<Server>),
+    /// Print the cell's members, with their roles and addresses
+    Members(Shown<Server>),
+    /// Make servers that were let in (with --join) voters, beside those that vote already; one that was started with
+    /// --witness becomes a witness
+    Add(Some),
+    /// Take servers out of the cell; their numbers are never used again
+    Remove(Some),
+    /// Give a voter's vote to a spare, and take the voter out of the cell
+    Replace(Swap),
+    /// Make a new cell out of this stopped server, after a majority is lost for good; shows first what may be lost
+    Recover(super::recover::Options),
+    /// Transfer leadership to a server, or to the best one
+    Transfer(Maybe),
+}
+
+/// The server to ask, and the servers to change.
+#[derive(Args)]
+pub struct Some {
+    #[command(flatten)]
+    server: Server,
+    /// Numbers of servers, as `members` shows them
+    #[arg(value_name = "NUMBER", required = true)]
+    numbers: Vec<u16>,
+}
+
+/// The server to ask, and the servers to swap.
+#[derive(Args)]
+pub struct Swap {
+    #[command(flatten)]
+    server: Server,
+    /// The number of the voter that leaves
+    #[arg(value_name = "OLD")]
+    old: u16,
+    /// The number of the spare, which was started with --join
+    #[arg(value_name = "NEW")]
+    new: u16,
+}
+
+/// The server to ask, and the new leader, if one is named.
+#[derive(Args)]
+pub struct Maybe {
+    #[command(flatten)]
+    server: Server,
+    /// The number of the server that shall lead
+    #[arg(value_name = "NUMBER")]
+    number: Option<u16>,
+}
+
+/// Runs it.
+pub async fn run(command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Status(Shown { options: server, json }) => {
+            let status = ask(&server, "GET", "status").await?;
+            if json { json::print(&status) } else { print(&show_status(&status)) }
+        }
+        Command::Members(Shown { options: server, json }) => {
+            let status = ask(&server, "GET", "status").await?;
+            if json { json::print(&status["members"]) } else { print(&show_members(&status)) }
+        }
+        Command::Add(change) => {
+            let status = ask(&change.server, "GET", "status").await?;
+            let mut voters = voters(&status);
+            voters.extend(change.numbers.iter().map(|number| u64::from(*number)));
+            request_change(&change.server, "voters", voters).await
+        }
+        Command::Replace(Swap { server, old, new }) => {
+            let status = ask(&server, "GET", "status").await?;
+            request_change(&server, "voters", swapped(&status, old.into(), new.into())?).await
+        }
+        Command::Recover(options) => super::recover::run(options).await,
+        Command::Remove(change) => {
+            request_change(&change.server, "remove", change.numbers.iter().map(|number| u64::from(*number)))
+                .await?;
+            loggos_runtime::telemetry::complain(
+                "in a secured cluster a removed server still has the secret: stop it, then run `loggos secret replace`",
+            );
+            Ok(())
+        }
+        Command::Transfer(change) => {
+            request_change(&change.server, "transfer", change.number.map(u64::from)).await
+        }
+    }
+}
+
+fn print(text: &str) -> Result<(), Failure> {
+    use std::io::Write as _;
+    std::io::stdout().lock().write_all(text.as_bytes())?;
+    Ok(())
+}
+
+async fn request_change(
+    server: &Server,
+    name: &str,
+    numbers: impl IntoIterator<Item = u64>,
+) -> Result<(), Failure> {
+    let numbers: Vec<String> = numbers.into_iter().map(|number| number.to_string()).collect();
+    ask(server, "POST", &format!("{name}?servers={}", numbers.join(","))).await?;
+    print("done\n")
+}
+
+fn members(status: &Value) -> impl Iterator<Item = &Value> {
+    status["members"].as_array().into_iter().flatten()
+}
+
+fn voters(status: &Value) -> Vec<u64> {
+    let voting = members(status).filter(|member| member["role"] == "voter" || member["role"] == "witness");
+    voting.filter_map(|member| member["server"].as_u64()).collect()
+}
+
+/// The voters with `new` in place of `old`.
+fn swapped(status: &Value, old: u64, new: u64) -> Result<Vec<u64>, Failure> {
+    let voters = voters(status);
+    let why = if !voters.contains(&old) {
+        format!("server {old} is no voter")
+    } else if voters.contains(&new) {
+        format!("server {new} votes already")
+    } else if !members(status).any(|member| member["server"] == new) {
+        format!("server {new} is no member: start it with --join")
+    } else {
+        return Ok(voters.into_iter().map(|voter| if voter == old { new } else { voter }).collect());
+    };
+    Err(Failure::Failed(format!("{why}; see `loggos coordinator members`")))
+}
+
+fn text(value: &Value) -> String {
+    loggos_protocol::printable::escape(&value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+        .into()
+}
+
+fn show_status(status: &Value) -> String {
+    let mut shown = String::new();
+    let fields = [
+        ("cell", "cell"),
+        ("server", "server"),
+        ("mode", "mode"),
+        ("leader", "leader"),
+        ("leader's clients", "leader_client"),
+        ("ballot", "ballot"),
+        ("lease left, ms", "lease_left_ms"),
+        ("applied slot", "applied"),
+        ("zxid", "zxid"),
+        ("sessions", "sessions"),
+        ("connections here", "connections"),
+    ];
+    for (label, key) in fields {
+        let _ = writeln!(shown, "{label:<18}{}", text(&status[key]));
+    }
+    if status["mode"] == "witness" {
+        let _ = writeln!(shown, "{:<18}{}", "votes kept", text(&status["votes_kept"]));
+    }
+    if let Option::Some(millis @ 1..) = status["round_trip_ms"].as_u64() {
+        let _ = writeln!(shown, "{:<18}{millis}", "round trip, ms");
+    }
+    if status["uncertain"] == true {
+        let _ = writeln!(shown, "this disk has lost votes; the others make up for them");
+    }
+    shown
+}
+
+fn show_members(status: &Value) -> String {
+    let zones = members(status).any(|member| member["zone"] != "");
+    let zone = |text: &str| if zones { format!("{text:<12}") } else { String::new() };
+    let mut shown =
+        format!("{:<8}{:<10}{:<8}{}{:<28}clients\n", "server", "role", "leads", zone("zone"), "peer");
+    for member in members(status) {
+        let leads = if member["leader"] == true { "yes" } else { "" };
+        let _ = writeln!(
+            shown,
+            "{:<8}{:<10}{leads:<8}{}{:<28}{}",
+            text(&member["server"]),
+            text(&member["role"]),
+            zone(&text(&member["zone"])),
+            text(&member["peer"]),
+            text(&member["client"]),
+        );
+    }
+    shown
+}
+
+/// One request: the answer's JSON, or what it says is wrong.
+async fn ask(server: &Server, method: &str, path: &str) -> Result<Value, Failure> {
+    let Response { status, body } = server.request(method, &format!("/commands/{path}")).await?;
+    let told: Value = serde_json::from_str(&body).map_err(|_| {
+        Failure::Failed(format!(
+            "--http: the port answers something else than a coordination server's commands (status {status})"
+        ))
+    })?;
+    match &told["error"] {
+        Value::Null => Ok(told),
+        error => Err(Failure::Failed(text(error))),
+    }
+}

@@ -1,0 +1,217 @@
+//! `loggos consume`: records to lines on stdout, as text or as JSON. As a member of a group: see `consume_group`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::Args;
+use loggos_client::{ClientError, ConsumerConfig, Isolation, OffsetSpec, Reader, SimpleConsumer};
+use loggos_protocol::batch::Record;
+use loggos_protocol::ids::{Offset, PartitionId, TopicName, TopicPartition};
+use loggos_runtime::instant::place;
+
+use crate::Failure;
+use crate::consume_group::{self, Member, Selection};
+use crate::ends::{self, Ends};
+use crate::options::{Bootstrap, topic_name};
+use crate::output::{Format, Output};
+
+/// How long one poll waits.
+const POLL: Duration = Duration::from_secs(1);
+
+/// Options of `loggos consume`.
+#[derive(Args)]
+pub struct Options {
+    /// The topic
+    #[arg(value_parser = topic_name)]
+    topic: TopicName,
+
+    #[command(flatten)]
+    member: Member,
+
+    /// Only this partition
+    #[arg(long, value_name = "P", conflicts_with = "group", value_parser = clap::value_parser!(i32).range(0..))]
+    partition: Option<i32>,
+
+    /// Where to begin: beginning, end, an offset, @MILLISECONDS since 1970, or a time like 2024-01-31T12:00:00Z. As a
+    /// member of a group: beginning or end, for partitions that the group has not read yet
+    #[arg(long, value_name = "PLACE", default_value = "end", value_parser = place)]
+    from: OffsetSpec,
+
+    /// Go on with records as they come, which is the default
+    #[arg(long, conflicts_with = "stop_at_end")]
+    follow: bool,
+
+    /// End behind the last record that was there when the command began
+    #[arg(long)]
+    stop_at_end: bool,
+
+    /// End after this many records
+    #[arg(long, value_name = "N")]
+    max: Option<u64>,
+
+    /// Whether to print the records of open and aborted transactions: read_uncommitted, or read_committed
+    #[arg(long, value_name = "LEVEL", default_value = "read_uncommitted", value_parser = isolation)]
+    isolation_level: Isolation,
+
+    /// How a record becomes a line
+    #[arg(long, value_enum, default_value = "raw")]
+    format: Format,
+
+    #[command(flatten)]
+    bootstrap: Bootstrap,
+}
+
+fn isolation(text: &str) -> Result<Isolation, &'static str> {
+    match text.to_ascii_lowercase().replace('-', "_").as_str() {
+        "read_uncommitted" => Ok(Isolation::ReadUncommitted),
+        "read_committed" => Ok(Isolation::ReadCommitted),
+        _ => Err("use read_committed or read_uncommitted"),
+    }
+}
+
+/// Runs the command.
+pub async fn run(options: Options) -> Result<(), Failure> {
+    let isolation = options.isolation_level;
+    if let Some(group) = options.member.group.clone() {
+        let output = Output::new(options.format, options.max);
+        let wanted = Selection { from: options.from, stop_at_end: options.stop_at_end, isolation };
+        return consume_group::run(options.member, group, options.topic, wanted, options.bootstrap, output)
+            .await;
+    }
+    let cluster = options.bootstrap.cluster().await?;
+    let config = ConsumerConfig { cluster: cluster.config().clone(), isolation, ..ConsumerConfig::default() };
+    let consumer = SimpleConsumer::with_cluster(cluster, config);
+    let partitions = chosen_partitions(&consumer, &options).await?;
+    let ends = if options.stop_at_end {
+        Some(ends::offsets(&consumer, partitions.clone(), OffsetSpec::Latest).await.or_error()?)
+    } else {
+        None
+    };
+    // With `--stop-at-end`, unavailable partitions are skipped; otherwise they are read when they return.
+    let partitions = ends.as_ref().map_or(partitions, |ends| ends.known.keys().cloned().collect());
+    let found = ends::offsets(&consumer, partitions, options.from).await;
+    let found = if options.stop_at_end { found.or_error()? } else { found };
+    let (mut starts, mut awaited) = (found.known.clone(), Awaited::of(&found));
+    let missing = ends.as_ref().and_then(Ends::missing).or_else(|| found.missing());
+    if let Some(missing) = missing.as_ref().filter(|_| !options.stop_at_end) {
+        loggos_runtime::telemetry::complain(&format!(
+            "{missing}; it is read when it has one, the others are now"
+        ));
+    }
+    let ends = ends.map(|ends| ends.known);
+    if let (OffsetSpec::Exactly(offset), Some(ends)) = (options.from, &ends) {
+        check_not_behind(consumer.clone(), offset, ends).await?;
+    }
+    let mut output = Output::new(options.format, options.max);
+    let mut reader = Reader::new(consumer.clone(), starts.clone());
+    while !output.is_full() && !is_at_end(&reader, ends.as_ref()) {
+        if !options.stop_at_end {
+            for (partition, offset) in awaited.returned(&consumer, options.from).await {
+                starts.insert(partition.clone(), offset);
+                reader.seek(partition, offset);
+            }
+        }
+        match reader.poll(POLL).await {
+            Ok(found) => {
+                for (partition, fetched) in found {
+                    let end = ends.as_ref().and_then(|ends| ends.get(&partition));
+                    let wanted = |record: &&Record| end.is_none_or(|end| record.offset < *end);
+                    for record in fetched.records.iter().take_while(wanted) {
+                        output.print(partition.partition, record)?;
+                    }
+                }
+                output.flush()?;
+            }
+            Err(error) => recover(&mut reader, &starts, &options, error)?,
+        }
+    }
+    output.flush()?;
+    match missing.filter(|_| options.stop_at_end) {
+        Some(missing) => Err(Failure::Failed(format!("some records are not here: {missing}"))),
+        None => Ok(()),
+    }
+}
+
+/// Partitions that nobody leads, until somebody does.
+struct Awaited(Vec<TopicPartition>);
+
+impl Awaited {
+    fn of(found: &Ends) -> Self {
+        Self(found.unknown.keys().cloned().collect())
+    }
+
+    /// Those that can be read again, and from where.
+    async fn returned(
+        &mut self,
+        consumer: &SimpleConsumer,
+        from: OffsetSpec,
+    ) -> BTreeMap<TopicPartition, Offset> {
+        let known = consumer.cluster().known();
+        let is_led = |place: &TopicPartition| known.leader(&place.topic, place.partition).is_some();
+        if !self.0.iter().any(is_led) {
+            return BTreeMap::new();
+        }
+        let (led, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.0).into_iter().partition(is_led);
+        let found = ends::offsets(consumer, led, from).await;
+        self.0 = rest;
+        self.0.extend(found.unknown.into_keys());
+        found.known
+    }
+}
+
+fn is_at_end(reader: &Reader, ends: Option<&BTreeMap<TopicPartition, Offset>>) -> bool {
+    let behind = |(partition, end): (&TopicPartition, &Offset)| {
+        reader.position(partition).is_none_or(|position| position >= *end)
+    };
+    ends.is_some_and(|ends| ends.iter().all(behind))
+}
+
+async fn chosen_partitions(
+    consumer: &SimpleConsumer,
+    options: &Options,
+) -> Result<Vec<TopicPartition>, ClientError> {
+    let at = |partition| TopicPartition { topic: options.topic.clone(), partition };
+    let all = consumer.cluster().partitions(&options.topic).await?;
+    match options.partition.map(PartitionId::new) {
+        None => Ok(all.into_iter().map(at).collect()),
+        Some(partition) if all.contains(&partition) => Ok(vec![at(partition)]),
+        Some(partition) => Err(ClientError::UnknownPartition { partition: at(partition) }),
+    }
+}
+
+/// An offset behind the end of every partition is a mistake, and not an empty answer.
+async fn check_not_behind(
+    consumer: SimpleConsumer,
+    offset: Offset,
+    ends: &BTreeMap<TopicPartition, Offset>,
+) -> Result<(), ClientError> {
+    match ends.iter().max_by_key(|(_, end)| **end) {
+        Some((partition, &end)) if end < offset => {
+            let log_start = consumer.offset(partition, OffsetSpec::Earliest).await?;
+            Err(ClientError::OffsetOutOfRange { partition: partition.clone(), offset, log_start, end })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Retention may overtake a reader: then it goes on with the first record that is left. An offset that was typed
+/// is another matter.
+fn recover(
+    reader: &mut Reader,
+    starts: &BTreeMap<TopicPartition, Offset>,
+    options: &Options,
+    error: ClientError,
+) -> Result<(), Failure> {
+    let ClientError::OffsetOutOfRange { partition, offset, log_start, .. } = &error else {
+        return Err(error.into());
+    };
+    let typed = matches!(options.from, OffsetSpec::Exactly(_)) && starts.get(partition) == Some(offset);
+    if typed || offset >= log_start {
+        return Err(error.into());
+    }
+    loggos_runtime::telemetry::complain(&format!(
+        "records {offset} to before {log_start} of {partition} are gone; going on"
+    ));
+    reader.seek(partition.clone(), *log_start);
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! Who a tool is: the user of `--client-config`, or else the server whose data directory it can read.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use loggos_client::Security;
+use loggos_runtime::{client_config, data_dir};
+use loggos_trust::SECRET_FILE;
+use loggos_trust::client::ClientConfigFile;
+use serde_json::Value;
+
+use crate::Failure;
+
+/// Where `loggos serve` and the packaged service keep their data.
+const USUAL_DATA_DIRS: [&str; 2] = ["./loggos-data", "/var/lib/loggos"];
+
+/// The options that say who a tool is.
+#[derive(Args, Clone, Debug, Default)]
+pub struct Credentials {
+    /// Addresses, TLS and login, in a properties file for Java or librdkafka
+    #[arg(long, alias = "command-config", env = "LOGGOS_CLIENT_CONFIG", value_name = "FILE")]
+    client_config: Option<PathBuf>,
+
+    /// Act as the server that has this data directory. Without this or --client-config, $LOGGOS_DATA_DIR,
+    /// ./loggos-data and /var/lib/loggos are tried
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+}
+
+/// One way to reach a cluster.
+#[derive(Default)]
+pub struct Access {
+    /// The client config, or what stands for it.
+    pub file: ClientConfigFile,
+    /// The cluster's keys, if the tool acts as a server.
+    pub server: Option<loggos_trust::Credentials>,
+    /// Whether nobody asked for this identity. It may belong to another cluster, so a plain connection is tried next.
+    pub is_guess: bool,
+    /// The local server's `addresses.json`.
+    addresses: Value,
+}
+
+fn usual_data_dirs() -> impl Iterator<Item = PathBuf> {
+    let named = std::env::var_os("LOGGOS_DATA_DIR").filter(|name| !name.is_empty()).map(PathBuf::from);
+    named.into_iter().chain(USUAL_DATA_DIRS.map(PathBuf::from))
+}
+
+impl Credentials {
+    /// The given data directory, or the first usual one that exists.
+    pub fn data_dir(&self) -> Option<PathBuf> {
+        self.data_dir.clone().or_else(|| usual_data_dirs().find(|directory| directory.is_dir()))
+    }
+
+    /// For a command that has these options under other terms.
+    pub const fn of_data_dir(data_dir: Option<PathBuf>) -> Self {
+        Self { client_config: None, data_dir }
+    }
+
+    /// Reads the files that the options name.
+    pub fn resolve(&self) -> Result<Access, Failure> {
+        match (&self.data_dir, self.client_config.as_deref()) {
+            (Some(directory), _) => {
+                Access::of_server(directory).map_err(|error| Failure::Refused(format!("--data-dir: {error}")))
+            }
+            (None, None) => Ok(Access::guess().unwrap_or_default()),
+            (None, path) => {
+                Ok(Access { file: client_config::read(path).map_err(Failure::Refused)?, ..Access::default() })
+            }
+        }
+    }
+}
+
+impl Access {
+    fn of_server(directory: &Path) -> Result<Self, String> {
+        let (secret, addresses) =
+            (directory.join(SECRET_FILE), std::fs::read(directory.join(data_dir::ADDRESSES_FILE)));
+        let mut access = Self::default();
+        // A server that listens only on loopback has addresses but no secret.
+        if secret.exists() || addresses.is_err() {
+            let server = loggos_trust::Credentials::load(&secret).map_err(|error| error.to_string())?;
+            access.file.security = Security::tls(server.client_config());
+            access.server = Some(server);
+        }
+        access.addresses = serde_json::from_slice(&addresses.unwrap_or_default()).unwrap_or_default();
+        Ok(access)
+    }
+
+    fn guess() -> Option<Self> {
+        let access = usual_data_dirs().find_map(|directory| Self::of_server(&directory).ok())?;
+        access.server.is_some().then_some(Self { is_guess: true, ..access })
+    }
+
+    /// Where the local server's `kafka`, `coordinator` or `http` port is.
+    pub fn local_address(&self, port: &str) -> Option<String> {
+        let mut address: SocketAddr = self.addresses[port].as_str()?.parse().ok()?;
+        if address.ip().is_unspecified() {
+            address.set_ip(if address.is_ipv4() {
+                Ipv4Addr::LOCALHOST.into()
+            } else {
+                Ipv6Addr::LOCALHOST.into()
+            });
+        }
+        Some(address.to_string())
+    }
+}

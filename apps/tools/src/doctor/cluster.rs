@@ -1,0 +1,240 @@
+//! Checks of a cluster: what the console finds, and the settings under which the next failure would lose data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_client::admin::ConfigOwner;
+use loggos_inspect::model::config;
+use loggos_inspect::model::health::Overview;
+use loggos_inspect::model::humanize::{count, some_of};
+use loggos_inspect::{Inspector, Severity, wire_text};
+use loggos_protocol::facts::{Query, UNSECURED_TAG};
+use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_protocol::kafka::corruption::{MISSING_TAG, MissingOffsets};
+use loggos_protocol::kafka::messages::describe_quorum_request::{PartitionData, TopicData};
+use loggos_protocol::kafka::messages::{
+    DescribeClusterRequest, DescribeLogDirsRequest, DescribeQuorumRequest,
+};
+use loggos_registry::clock;
+use loggos_runtime::exit::Failure;
+use serde::Serialize;
+
+use super::check::Check;
+use crate::options::Bootstrap;
+
+/// A greater difference shows in timestamps, retention and lag.
+const CLOCK_SKEW_MAX_MS: i64 = 1000;
+/// Topics whose configs one request asks for.
+const TOPICS_AT_ONCE: usize = 200;
+
+/// The configs that differ from their defaults.
+type Changed = BTreeMap<String, Option<String>>;
+
+/// What the brokers answered.
+#[derive(Serialize)]
+pub struct Survey {
+    overview: Overview,
+    clock_skews_ms: BTreeMap<BrokerId, i64>,
+    broker_configs: BTreeMap<BrokerId, Changed>,
+    topics: BTreeMap<TopicName, Topic>,
+    voters: Option<usize>,
+    missing: Vec<(BrokerId, MissingOffsets)>,
+    /// The brokers that run with `--secure` in an open cluster.
+    unsecured: Vec<BrokerId>,
+}
+
+#[derive(Serialize)]
+struct Topic {
+    replicas: usize,
+    configs: Changed,
+}
+
+impl Topic {
+    fn config(&self, name: &str) -> Option<&str> {
+        self.configs.get(name)?.as_deref()
+    }
+}
+
+impl Survey {
+    /// Asks every broker, at its advertised address.
+    pub async fn take(bootstrap: &Bootstrap) -> Result<Self, Failure> {
+        let collect = async |inspector: &Inspector| {
+            let (mut clock_skews_ms, mut broker_configs) = (BTreeMap::new(), BTreeMap::new());
+            let (mut missing, mut unsecured) = (Vec::new(), Vec::new());
+            for &id in inspector.metadata.brokers.keys() {
+                missing
+                    .extend(missing_offsets(inspector, id).await.into_iter().flatten().map(|one| (id, one)));
+                unsecured.extend(is_unsecured(inspector, id).await.then_some(id));
+                broker_configs
+                    .insert(id, config::changed(&inspector.all_configs(ConfigOwner::Broker(id)).await));
+                clock_skews_ms.extend(clock_skew_ms(inspector, id).await.map(|skew| (id, skew)));
+            }
+            let (topics, voters) = (topics(inspector).await, voters(inspector).await);
+            Ok(Self {
+                overview: inspector.overview().await,
+                clock_skews_ms,
+                broker_configs,
+                topics,
+                voters,
+                missing,
+                unsecured,
+            })
+        };
+        Ok(Inspector::settled(&bootstrap.cluster().await?, collect).await?)
+    }
+
+    /// Judges the answers.
+    pub fn checks(&self) -> Vec<Check> {
+        let findings = self.overview.findings.iter().map(|finding| {
+            let group = finding.group.as_ref().map(|group| format!("group {group}: ")).unwrap_or_default();
+            Check::ok(finding.reason, group + &finding.sentence)
+                .warn_if(finding.severity == Severity::Warning, &finding.remedy)
+                .fail_if(finding.severity == Severity::Critical, &finding.remedy)
+        });
+        findings
+            .chain(self.server_checks())
+            .chain(self.topic_checks())
+            .chain(self.corruption_checks())
+            .collect()
+    }
+
+    fn corruption_checks(&self) -> impl Iterator<Item = Check> {
+        self.missing.iter().map(|(broker, MissingOffsets { topic, partition, first, next, .. })| {
+            let last = next.plus(-1);
+            Check::error(
+                "corruption",
+                format!("offsets {first} to {last} of {topic}-{partition} are corrupt or missing on broker {broker}"),
+                &format!(
+                    "start a broker that has them; or move consumers to offset {next}; or give them up: \
+                     loggos topic alter {topic} --config unclean.leader.election.enable=true"
+                ),
+            )
+        })
+    }
+
+    fn server_checks(&self) -> Vec<Check> {
+        let responding: Vec<_> = self.overview.brokers.iter().filter(|broker| broker.responds).collect();
+        let reached = format!("{} answered at the advertised address", count(responding.len(), "broker"));
+        let advertise = "give each broker an --advertise that clients can reach";
+        let mut checks = vec![Check::ok("addresses", reached).fail_if(responding.is_empty(), advertise)];
+        let versions =
+            responding.iter().map(|broker| broker.process.as_ref().map_or("unknown", |known| &known.version));
+        let versions = Vec::from_iter(versions.collect::<BTreeSet<_>>());
+        if versions.len() > 1 {
+            checks.push(Check::warning(
+                "versions",
+                format!("brokers run versions {}", some_of(&versions)),
+                "finish the upgrade",
+            ));
+        }
+        if !self.unsecured.is_empty() {
+            checks.push(Check::error(
+                "security",
+                format!("the cluster is open to anybody, without a login, although these brokers have --secure: {}", some_of(&self.unsecured)),
+                "finish on a server's machine: loggos security required",
+            ));
+        }
+        checks.extend(self.clock_skews_ms.iter().max_by_key(|(_, skew)| **skew).map(|(broker, skew)| {
+            Check::ok(
+                "clocks",
+                format!("the clock furthest from this machine's is broker {broker}'s, by {skew} ms"),
+            )
+            .warn_if(*skew > CLOCK_SKEW_MAX_MS, "run NTP on every machine: timedatectl set-ntp true")
+        }));
+        checks.extend(self.voters.map(|voters| {
+            Check::ok(
+                "voters",
+                format!("the quorum has {}, and needs {}", count(voters, "voter"), voters / 2 + 1),
+            )
+            .warn_if(
+                voters % 2 == 0,
+                "one voter fewer would do the same; add one: loggos coordinator --witness --join HOST:PORT",
+            )
+        }));
+        checks
+    }
+
+    fn topic_checks(&self) -> impl Iterator<Item = Check> {
+        let warn = |name, is_at_risk: &dyn Fn(&Topic) -> bool, risk: &str, remedy| {
+            let topics: Vec<_> =
+                self.topics.iter().filter(|(_, topic)| is_at_risk(topic)).map(|(name, _)| name).collect();
+            (!topics.is_empty())
+                .then(|| Check::warning(name, format!("{risk}: {}", some_of(&topics)), remedy))
+        };
+        let warnings = [
+            warn(
+                "one_replica",
+                &|topic| topic.replicas == 1 && self.overview.brokers.len() > 1,
+                "topics with one replica are lost with its disk",
+                "loggos topic reassign TOPIC --replication-factor N",
+            ),
+            warn(
+                "missing_replicas",
+                &|topic| topic.config("loggos.replicas.grow") == Some("true"),
+                "topics created while brokers were absent lack replicas",
+                "start the other brokers; in a smaller cluster, set default.replication.factor",
+            ),
+            warn(
+                "min_insync_replicas",
+                &|topic| topic.replicas >= 3 && topic.config("min.insync.replicas").unwrap_or("1") == "1",
+                "topics can acknowledge acks=all with a single copy",
+                "loggos topic alter TOPIC --config min.insync.replicas=2",
+            ),
+            warn(
+                "unflushed",
+                &|topic| topic.config("loggos.expose") == Some("appended"),
+                "topics acknowledge records that a power cut can lose",
+                "loggos topic alter TOPIC --config loggos.expose=flushed",
+            ),
+        ];
+        warnings.into_iter().flatten()
+    }
+}
+
+/// How far a broker's time lies outside the span of the request that asked for it.
+async fn clock_skew_ms(inspector: &Inspector, broker: BrokerId) -> Option<i64> {
+    let before = clock::now().raw();
+    let theirs = inspector.facts(broker, &Query::default()).await?.now.raw();
+    Some(before.saturating_sub(theirs).max(theirs.saturating_sub(clock::now().raw())).max(0))
+}
+
+async fn is_unsecured(inspector: &Inspector, broker: BrokerId) -> bool {
+    let request =
+        DescribeClusterRequest::default().with_unknown_tagged_field(UNSECURED_TAG, bytes::Bytes::new());
+    let response = inspector.ask(broker, &request).await;
+    response.is_some_and(|response| response.unknown_tagged_fields.contains_key(&UNSECURED_TAG))
+}
+
+async fn missing_offsets(inspector: &Inspector, broker: BrokerId) -> Option<Vec<MissingOffsets>> {
+    let request = DescribeLogDirsRequest::default()
+        .with_topics(Some(Vec::new()))
+        .with_unknown_tagged_field(MISSING_TAG, bytes::Bytes::new());
+    let response = inspector.ask(broker, &request).await?;
+    MissingOffsets::decode(response.results.first()?.unknown_tagged_fields.get(&MISSING_TAG)?)
+}
+
+async fn topics(inspector: &Inspector) -> BTreeMap<TopicName, Topic> {
+    let owners: Vec<_> = inspector.metadata.topics.keys().cloned().map(ConfigOwner::Topic).collect();
+    let mut topics = BTreeMap::new();
+    for chunk in owners.chunks(TOPICS_AT_ONCE) {
+        for (name, configs) in inspector.configs(chunk, &[]).await {
+            let name = TopicName::new(name);
+            let Some(known) = inspector.metadata.topics.get(&name).filter(|known| !known.internal) else {
+                continue;
+            };
+            let replicas =
+                known.partitions.values().map(|partition| partition.replicas.len()).min().unwrap_or(0);
+            topics.insert(name, Topic { replicas, configs: config::changed(&configs) });
+        }
+    }
+    topics
+}
+
+async fn voters(inspector: &Inspector) -> Option<usize> {
+    let log = TopicData::default()
+        .with_topic_name(wire_text("__cluster_metadata"))
+        .with_partitions(vec![PartitionData::default()]);
+    let response = inspector
+        .ask(inspector.any_broker(), &DescribeQuorumRequest::default().with_topics(vec![log]))
+        .await?;
+    Some(response.topics.first()?.partitions.first()?.current_voters.len()).filter(|voters| *voters > 0)
+}

@@ -1,0 +1,84 @@
+//! `loggos doctor`: what is wrong or risky on this machine and in its cluster, and what to do about it.
+//!
+//! | file | job |
+//! |---|---|
+//! | `check` | one result |
+//! | `machine` | limits, free space, the disk's latency |
+//! | `cluster` | the console's findings, clocks, versions, risky settings |
+//! | `bundle` | the file for a bug report |
+
+mod bundle;
+mod check;
+mod cluster;
+mod machine;
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+
+use clap::Args;
+use loggos_runtime::exit::Failure;
+use serde_json::json;
+
+use self::check::{Check, Status};
+use self::cluster::Survey;
+use self::machine::Machine;
+use super::http::Server;
+use super::options::Bootstrap;
+
+/// Options of `loggos doctor`.
+#[derive(Args)]
+pub struct Options {
+    #[command(flatten)]
+    bootstrap: Bootstrap,
+
+    /// Also write the findings, configs, metrics and last log lines to this JSON file; never records or passwords
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<PathBuf>,
+
+    /// The HTTP port whose metrics go into the bundle [default: that of the data directory, or 127.0.0.1:9644]
+    #[arg(long, env = "LOGGOS_HTTP", value_name = "HOST:PORT")]
+    http: Option<String>,
+
+    /// Print JSON, for scripts
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs all checks. The exit code is 1 for warnings and 2 for errors.
+pub async fn run(options: Options) -> Result<(), Failure> {
+    let credentials = options.bootstrap.credentials();
+    let mut checks = match credentials.data_dir() {
+        Some(directory) => Machine::measure(&directory)
+            .map_err(|error| Failure::Refused(format!("--data-dir: {}: {error}", directory.display())))?
+            .checks(),
+        None => {
+            vec![Check::ok("machine", "this machine is not checked: it has no known --data-dir".to_owned())]
+        }
+    };
+    let survey = match Survey::take(&options.bootstrap).await {
+        Err(Failure::Failed(why)) => {
+            checks.push(Check::error(
+                "cluster",
+                why,
+                "start the server, or give its address with --bootstrap",
+            ));
+            None
+        }
+        survey => Some(survey?),
+    };
+    checks.extend(survey.iter().flat_map(Survey::checks));
+    checks.sort_by_key(|check| check.status);
+    if options.json {
+        super::json::print(&json!(checks))?;
+    } else {
+        checks.iter().try_for_each(|check| writeln!(io::stdout(), "{check}"))?;
+    }
+    if let Some(file) = &options.bundle {
+        bundle::write(file, &checks, survey.as_ref(), &Server::new(options.http, credentials.clone()))
+            .await?;
+    }
+    match checks.last().map(|worst| worst.status) {
+        None | Some(Status::Ok) => Ok(()),
+        Some(status) => Err(Failure::Reported(status as u8)),
+    }
+}

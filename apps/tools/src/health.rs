@@ -1,0 +1,66 @@
+//! `loggos health`: asks `/readyz`, for container images that have no shell and no curl.
+
+use std::fmt::Display;
+use std::io::Write;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use clap::Args;
+use loggos_runtime::exit::Failure;
+use loggos_runtime::terminal;
+use loggos_trust::listen_address;
+use tokio::net::TcpStream;
+
+use crate::http;
+
+/// Options of `loggos health`.
+#[derive(Args)]
+pub struct Options {
+    /// The server's HTTP address; a wildcard address means this machine
+    #[arg(long, env = "LOGGOS_HTTP_LISTEN", value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
+    http: String,
+
+    /// Ask only whether the process answers, also while it starts
+    #[arg(long)]
+    live: bool,
+
+    /// How long to wait for the answer, in milliseconds
+    #[arg(long, value_name = "MS", default_value_t = 2000)]
+    timeout_ms: u64,
+}
+
+/// Prints the server's answer, and fails unless it is healthy.
+pub async fn run(options: &Options) -> Result<(), Failure> {
+    let address = dialable(&options.http);
+    let failed = |why: &dyn Display| Failure::Failed(format!("{address} does not answer: {why}"));
+    let request = async {
+        let socket = TcpStream::connect(&address).await.map_err(|error| failed(&error))?;
+        let path = if options.live { "/healthz" } else { "/readyz" };
+        http::send(socket.into(), "GET", path, None).await.map_err(|error| match error {
+            http::Error::NotHttp => {
+                Failure::Failed(format!("{address} does not speak HTTP; give the address of --http-listen"))
+            }
+            error => failed(&error),
+        })
+    };
+    let timeout = Duration::from_millis(options.timeout_ms);
+    let response = tokio::time::timeout(timeout, request).await.map_err(|elapsed| failed(&elapsed))??;
+    if response.status != 200 {
+        return Err(Failure::Failed(response.body.trim_end().to_owned()));
+    }
+    Ok(response.body.lines().try_for_each(|line| writeln!(terminal::stdout(), "{line}"))?)
+}
+
+fn dialable(text: &str) -> String {
+    let text = text.trim_start_matches("http://").trim_end_matches('/');
+    match listen_address::parse(text) {
+        Ok(SocketAddr::V4(any)) if any.ip().is_unspecified() => {
+            format!("{}:{}", Ipv4Addr::LOCALHOST, any.port())
+        }
+        Ok(SocketAddr::V6(any)) if any.ip().is_unspecified() => {
+            format!("[{}]:{}", Ipv6Addr::LOCALHOST, any.port())
+        }
+        Ok(address) => address.to_string(),
+        Err(_) => text.to_owned(),
+    }
+}

@@ -1,0 +1,151 @@
+//! Short-lived commands: administration, lines in and out, measurements, and a look into segment files.
+//!
+//! | file | command |
+//! |---|---|
+//! | `topic`, `reassign` | `loggos topic create, list, describe, alter, delete, reassign` |
+//! | `broker` | `loggos broker list, describe, drain` |
+//! | `placement` | which brokers are to keep what, for `reassign` and `drain` (pure) |
+//! | `produce`, `input_lines` | `loggos produce`: lines to records |
+//! | `group` | `loggos group list, describe, reset-offsets, delete` |
+//! | `transaction` | `loggos transaction list, describe, abort, find-hanging` |
+//! | `consume`, `consume_group`, `output` | `loggos consume`: records to lines; as a member of a group; the printing |
+//! | `user` | `loggos user create, renew, refresh, list, describe, delete` |
+//! | `credentials`, `http` | who a tool is; requests to the HTTP port |
+//! | `perf` | `loggos perf`, `loggos perf produce, consume` |
+//! | `registry` | `loggos registry ls, get, set, watch`: the tree as files |
+//! | `registry_user`, `registry_access` | `loggos registry user`; sessions with TLS and a login |
+//! | `security` | `loggos security`, `loggos secret` |
+//! | `dump_log` | `loggos dump-log` |
+//! | `cell` | `loggos coordinator status, members, add, remove, replace, transfer` |
+//! | `recover` | `loggos coordinator recover` |
+//! | `doctor`, `health` | `loggos doctor`, `loggos health` |
+//! | `ends` | offsets of many partitions, each by itself |
+//! | `options`, `table`, `json` | what several of them take and print |
+//!
+//! All but `dump-log`, `cell` and `recover` are clients like any other: they see Kafka's wire, or ZooKeeper's, and nothing else.
+
+pub mod broker;
+pub mod cell;
+mod compaction;
+mod consume;
+mod consume_group;
+mod credentials;
+mod doctor;
+mod dump_log;
+mod ends;
+mod group;
+mod health;
+mod http;
+mod input_lines;
+pub mod json;
+pub mod options;
+mod output;
+mod perf;
+mod placement;
+mod produce;
+pub mod reassign;
+mod recover;
+mod registry;
+mod registry_access;
+mod registry_user;
+mod security;
+pub mod table;
+mod topic;
+mod transaction;
+mod user;
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use loggos_runtime::exit::{self, Failure};
+use loggos_runtime::telemetry;
+
+/// A command about topics, brokers, records, groups, users or transactions.
+#[derive(Subcommand)]
+pub enum ClientTool {
+    /// Create, list, describe, alter and delete topics
+    #[command(subcommand)]
+    Topic(topic::Command),
+    /// List, describe and drain brokers
+    #[command(subcommand)]
+    Broker(broker::Command),
+    /// Send lines of files or of stdin to a topic, one record each
+    Produce(Box<produce::Options>),
+    /// Print a topic's records, one line each
+    Consume(Box<consume::Options>),
+    /// List, describe and delete consumer groups, and reset their offsets
+    #[command(subcommand)]
+    Group(group::Command),
+    /// Create, renew, list and delete users, and write the files that their clients need
+    #[command(subcommand)]
+    User(user::Command),
+    /// List, describe and abort transactions
+    #[command(subcommand)]
+    Transaction(transaction::Command),
+}
+
+/// A command about machines, servers and their files.
+#[derive(Subcommand)]
+pub enum OperatorTool {
+    /// Measure this machine and a broker on it; or, with a subcommand, a running cluster
+    Perf(perf::Options),
+    /// Look at the coordinator's tree, and change it, as if it were files
+    #[command(subcommand)]
+    Registry(registry::Command),
+    /// Show whether the cluster requires TLS and logins, or change that while it runs
+    Security(security::Options),
+    /// Make, show and rotate the cluster secret
+    #[command(subcommand)]
+    Secret(security::secret::Command),
+    /// Show the batches in segment files (.log)
+    DumpLog(dump_log::Options),
+    /// Check this machine and its cluster, and say what to do; exits with 1 for warnings and 2 for errors
+    Doctor(doctor::Options),
+    /// Exit with 0 if a server is ready, and with 1 otherwise
+    Health(health::Options),
+    /// Stands below `loggos coordinator`
+    #[command(skip)]
+    Cell(cell::Command),
+}
+
+impl ClientTool {
+    /// Runs the command to its end.
+    pub fn run(self) -> ExitCode {
+        run(async {
+            match self {
+                Self::Topic(command) => topic::run(command).await,
+                Self::Broker(command) => broker::run(command).await,
+                Self::Produce(options) => produce::run(*options).await,
+                Self::Consume(options) => consume::run(*options).await,
+                Self::Group(command) => group::run(command).await,
+                Self::User(command) => user::run(command).await,
+                Self::Transaction(command) => transaction::run(command).await,
+            }
+        })
+    }
+}
+
+impl OperatorTool {
+    /// Runs the command to its end.
+    pub fn run(self) -> ExitCode {
+        run(async {
+            match self {
+                Self::Perf(options) => perf::run(options).await,
+                Self::Registry(command) => registry::run(command).await,
+                Self::Security(options) => security::run(options).await,
+                Self::Secret(command) => security::secret::run(command).await,
+                Self::DumpLog(options) => dump_log::run(&options),
+                Self::Doctor(options) => doctor::run(options).await,
+                Self::Health(options) => health::run(&options).await,
+                Self::Cell(command) => cell::run(command).await,
+            }
+        })
+    }
+}
+
+/// Starts logging and a runtime, and runs a command to its end.
+pub fn run(command: impl Future<Output = Result<(), Failure>>) -> ExitCode {
+    telemetry::start_for_tool();
+    // One worker thread beside the caller's is plenty for all but `perf`.
+    exit::run(tokio::runtime::Builder::new_multi_thread().worker_threads(2), command)
+}

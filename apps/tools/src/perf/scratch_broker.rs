@@ -1,0 +1,169 @@
+//! A broker of the measurement's own on loopback, and a producer that costs little: its requests are encoded once.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use loggos_client::admin::{Admin, NewTopic};
+use loggos_client::{Cluster, ClusterConfig, ConsumerConfig, OffsetSpec, SimpleConsumer};
+use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+use loggos_protocol::ids::Timestamp;
+use loggos_protocol::kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use loggos_protocol::kafka::messages::{ProduceRequest, TopicName};
+use loggos_protocol::kafka::{StrBytes, decode_response, encode_request};
+use loggos_runtime::data_dir;
+use loggos_storage::probe::incompressible;
+
+use super::hardware::cpu_time;
+use super::report::BrokerFigures;
+use super::workload::{APPEND_BYTES, Budget, FILES, RECORD_BYTES, time_lone_writes};
+use crate::Failure;
+
+const TOPIC: &str = "perf";
+const PRODUCE_VERSION: i16 = 9;
+/// Requests in flight.
+const WINDOW: usize = 16;
+/// How long the broker may take to start, and to answer.
+const DEADLINE: Duration = Duration::from_secs(30);
+const START_POLL: Duration = Duration::from_millis(20);
+
+/// A `loggos serve` with its defaults. It is killed when the value is dropped.
+pub struct ScratchBroker {
+    process: Child,
+    address: String,
+}
+
+impl ScratchBroker {
+    pub async fn start(dir: &Path) -> Result<Self, Failure> {
+        let mut command = Command::new(std::env::current_exe()?);
+        // The environment may describe a real cluster, which this one must not join.
+        command.env_clear().args(["serve", "--log", "error", "--data-dir"]).arg(dir);
+        for flag in ["--listen", "--coordinator-listen", "--peer-listen", "--http-listen"] {
+            command.args([flag, "127.0.0.1:0"]);
+        }
+        let process = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
+        let mut broker = Self { process, address: String::new() };
+        broker.address = broker.wait_for_address(dir).await?;
+        let cluster = Cluster::new(ClusterConfig::new(&broker.address));
+        let topic = NewTopic {
+            name: TOPIC.into(),
+            partitions: Some(FILES as i32),
+            replication_factor: None,
+            configs: Default::default(),
+        };
+        Admin::new(cluster.clone()).create_topic(&topic).await?;
+        // This is answered once every partition is led.
+        SimpleConsumer::with_cluster(cluster, ConsumerConfig::default())
+            .offsets(&topic.name, OffsetSpec::Latest)
+            .await?;
+        Ok(broker)
+    }
+
+    async fn wait_for_address(&mut self, dir: &Path) -> Result<String, Failure> {
+        let deadline = Instant::now() + DEADLINE;
+        while self.process.try_wait()?.is_none() && Instant::now() < deadline {
+            let text = std::fs::read(dir.join(data_dir::ADDRESSES_FILE)).unwrap_or_default();
+            if let Some(address) =
+                serde_json::from_slice::<serde_json::Value>(&text).unwrap_or_default()["kafka"].as_str()
+            {
+                return Ok(address.to_owned());
+            }
+            tokio::time::sleep(START_POLL).await;
+        }
+        Err(Failure::Failed("the broker for the measurement did not start".to_owned()))
+    }
+
+    pub fn client(&self) -> Client {
+        Client { address: self.address.clone(), broker_pid: self.process.id() }
+    }
+}
+
+impl Drop for ScratchBroker {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// The producer. It blocks its thread.
+pub struct Client {
+    address: String,
+    broker_pid: u32,
+}
+
+impl Client {
+    pub fn measure(&self, budget: Budget) -> io::Result<BrokerFigures> {
+        let mut socket = TcpStream::connect(&self.address)?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(DEADLINE))?;
+        socket.set_write_timeout(Some(DEADLINE))?;
+        let large =
+            (0..FILES).map(|partition| request(partition, APPEND_BYTES)).collect::<io::Result<Vec<_>>>()?;
+        stream(&mut socket, &large, budget.warm_up())?;
+        let (began, before) = (Instant::now(), cpu_time(self.broker_pid)?);
+        let bytes = stream(&mut socket, &large, budget)?;
+        let (seconds, cpu) = (began.elapsed().as_secs_f64(), cpu_time(self.broker_pid)? - before);
+        let small = request(0, RECORD_BYTES)?;
+        let latency =
+            time_lone_writes(|| socket.write_all(&small).and_then(|()| read_acknowledgement(&mut socket)))?;
+        Ok(BrokerFigures {
+            bytes_per_second: bytes as f64 / seconds,
+            processors_used: cpu.as_secs_f64() / seconds,
+            latency,
+        })
+    }
+}
+
+/// Sends large requests in turn; returns the bytes of their records once all are acknowledged.
+fn stream(socket: &mut TcpStream, requests: &[Bytes], budget: Budget) -> io::Result<usize> {
+    let mut sent = 0;
+    for (_, request) in budget.appends(1).zip(requests.iter().cycle()) {
+        if sent >= WINDOW {
+            read_acknowledgement(socket)?;
+        }
+        socket.write_all(request)?;
+        sent += 1;
+    }
+    (0..sent.min(WINDOW)).try_for_each(|_| read_acknowledgement(socket))?;
+    Ok(sent * APPEND_BYTES)
+}
+
+/// A Produce with `acks=all` and so many bytes of records.
+fn request(partition: usize, bytes: usize) -> io::Result<Bytes> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let (mut batch, timestamp) =
+        (BatchBuilder::new(BatchOptions::default()), Timestamp::new(now.as_millis() as i64));
+    for value in incompressible(bytes).chunks(RECORD_BYTES) {
+        batch.push(&RecordView { key: None, value: Some(value), headers: &[], timestamp });
+    }
+    let data = PartitionProduceData::default()
+        .with_index(partition as i32)
+        .with_records(Some(batch.build().to_bytes()));
+    let topic = TopicProduceData::default()
+        .with_name(TopicName(StrBytes::from_static_str(TOPIC)))
+        .with_partition_data(vec![data]);
+    let request = ProduceRequest::default()
+        .with_acks(-1)
+        .with_timeout_ms(DEADLINE.as_millis() as i32)
+        .with_topic_data(vec![topic]);
+    encode_request(PRODUCE_VERSION, 0, None, &request).map_err(io::Error::other)
+}
+
+fn read_acknowledgement(socket: &mut TcpStream) -> io::Result<()> {
+    let mut length = [0; 4];
+    socket.read_exact(&mut length)?;
+    let mut frame = Vec::new();
+    socket.take(u32::from_be_bytes(length).into()).read_to_end(&mut frame)?;
+    let (_, response) =
+        decode_response::<ProduceRequest>(frame.into(), PRODUCE_VERSION).map_err(io::Error::other)?;
+    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    match partitions.find(|partition| partition.error_code != 0) {
+        Some(refused) => {
+            Err(io::Error::other(format!("it refused a batch with error code {}", refused.error_code)))
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,121 @@
+//! `loggos coordinator recover`: shows what a stopped survivor has, and makes a new cell out of it.
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::Args;
+use loggos_coordinator::recovery::{PeerState, Preview, RecoveryError, Survivor};
+use loggos_inspect::model::humanize;
+use loggos_storage::disk::{Disk, FsDisk};
+use loggos_trust::{Trust, TrustOptions};
+
+use crate::Failure;
+
+const CONSEQUENCES: &str = "
+Whatever the cell decided after this server's last entry is lost: topics, configs, ACLs, users, committed
+offsets, transactions and ISR changes. If several servers survive, recover the one with the highest slot.
+All sessions end. Epochs and ids skip ahead, so that none is issued twice.
+The other servers must stay down: two of them that cannot reach this one would go on as the old cell.
+";
+
+/// The survivor, and the confirmation.
+#[derive(Args)]
+pub struct Options {
+    /// The data directory of the surviving server, which must be stopped
+    #[arg(long, env = "LOGGOS_DATA_DIR", value_name = "DIR", default_value = "./loggos-data")]
+    data_dir: PathBuf,
+
+    /// Recover; without this, only show what may be lost
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Runs it.
+pub async fn run(Options { data_dir, yes }: Options) -> Result<(), Failure> {
+    let refused = |why: &dyn std::fmt::Display| Failure::Refused(format!("--data-dir: {why}"));
+    let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(FsDisk), data_dir.join("coordinator"));
+    if !dir.is_dir() {
+        return Err(refused(&RecoveryError::NoMember(data_dir)));
+    }
+    let _lock = loggos_runtime::data_dir::claim(&data_dir).map_err(Failure::Refused)?;
+    refuse_other_user(&dir)?;
+    let survivor = Survivor::open(&disk, &dir).map_err(|error| refused(&error))?;
+    let mut text = describe(survivor.preview());
+    if survivor.is_standalone() {
+        return Ok(writeln!(io::stdout(), "{text}\nThis server is a cell of its own already: start it.")?);
+    }
+    let names = vec!["localhost".to_owned()];
+    let trust = Trust::open(TrustOptions { data_dir: Some(data_dir), names, ..TrustOptions::default() });
+    let peers = survivor.peers(&trust.map_err(|error| refused(&error))?).await;
+    for (member, state) in &peers {
+        let state = match state {
+            PeerState::Lost => "does not answer as a member",
+            PeerState::Running => "runs without a leader, and may have more: stop it, and compare",
+            PeerState::Serving => "runs and has a leader",
+            PeerState::Recovered => "has been recovered already",
+        };
+        text += &format!("{:<18}{} {state}\n", format!("server {}", member.id), member.peer);
+    }
+    // A closed pipe must not pass for a finished recovery.
+    let unprinted = |error: io::Error| Failure::Failed(format!("nothing is changed: {error}"));
+    write!(io::stdout(), "{text}{CONSEQUENCES}").map_err(unprinted)?;
+    let any = |wanted| peers.iter().any(|(_, state)| *state == wanted);
+    let obstacle = if any(PeerState::Recovered) {
+        Some(format!("move {} away, and this server joins the recovered cell", dir.display()))
+    } else if any(PeerState::Serving) || survivor.has_majority(&peers) {
+        Some("the cell still has a majority; start this server again".to_owned())
+    } else if any(PeerState::Running) {
+        Some("stop the other servers of the cell first".to_owned())
+    } else {
+        (!yes).then(|| "repeat with --yes".to_owned())
+    };
+    if let Some(obstacle) = obstacle {
+        return Err(Failure::Failed(format!("nothing is changed; {obstacle}")));
+    }
+    let cell =
+        survivor.recover().map_err(|error| Failure::Failed(format!("{error}; run the recovery again")))?;
+    let next = "Start it as before, and then its replacements on empty directories.";
+    Ok(writeln!(io::stdout(), "\nThis server is now the only member of cell {cell}.\n{next}")?)
+}
+
+/// Files that root creates would be closed to the server's own user.
+fn refuse_other_user(dir: &std::path::Path) -> Result<(), Failure> {
+    let owner = std::os::unix::fs::MetadataExt::uid(&dir.metadata()?);
+    if owner == rustix::process::geteuid().as_raw() {
+        return Ok(());
+    }
+    Err(Failure::Refused(format!(
+        "--data-dir: run this as the directory's owner: sudo -u '#{owner}' loggos …"
+    )))
+}
+
+fn describe(preview: &Preview) -> String {
+    let time =
+        preview.time.map_or_else(|| "none".to_owned(), |at| humanize::time(at, "%Y-%m-%d %H:%M:%S UTC"));
+    let mut rows = vec![
+        ("cell".to_owned(), preview.ensemble.to_string()),
+        ("this server".to_owned(), preview.server.to_string()),
+        (
+            "last slot".to_owned(),
+            format!("{} ({} not known to be chosen)", preview.slot, preview.unconfirmed),
+        ),
+        ("last zxid".to_owned(), preview.zxid.to_string()),
+        ("last entry".to_owned(), time),
+        ("nodes".to_owned(), preview.nodes.to_string()),
+        ("sessions".to_owned(), preview.sessions.to_string()),
+    ];
+    if preview.has_lost_votes {
+        rows.push((
+            "corruption".to_owned(),
+            "votes on this disk are lost, so earlier entries may be too".to_owned(),
+        ));
+    }
+    for (broker, count) in &preview.in_sync {
+        rows.push((
+            format!("broker {broker}"),
+            format!("in sync for {count} of {} partitions", preview.partitions),
+        ));
+    }
+    rows.iter().map(|(label, value)| format!("{label:<18}{value}\n")).collect()
+}

@@ -1,0 +1,203 @@
+//! A cluster as the holder of its secret sees it: its policy, and the servers that follow it.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use loggos_registry::{Registry, RegistryError, RegistrySecurity, SessionOptions};
+use loggos_runtime::exit::Failure;
+use loggos_runtime::telemetry::complain;
+use loggos_trust::{Credentials, Mode, Policy, Recipient, Trust, TrustOptions};
+
+use crate::credentials::{self, Access};
+
+const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the servers may take to apply a policy,
+const APPLY_DEADLINE: Duration = Duration::from_secs(60);
+/// and the pause between two checks.
+const APPLY_POLL: Duration = Duration::from_millis(200);
+
+/// The server whose secret a command uses.
+#[derive(Args)]
+pub struct Target {
+    /// The data directory of a running server. Without it, $LOGGOS_DATA_DIR, ./loggos-data and /var/lib/loggos are tried
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+
+    /// An external ZooKeeper, as the brokers name it
+    #[arg(long, env = "LOGGOS_COORDINATOR", value_name = "HOST:PORT,…[/CHROOT]")]
+    coordinator: Option<String>,
+
+    /// TLS and login for that ZooKeeper
+    #[arg(long, env = "LOGGOS_COORDINATOR_CONFIG", value_name = "FILE", requires = "coordinator")]
+    coordinator_config: Option<PathBuf>,
+}
+
+/// A cluster that has a secret, in any mode.
+pub struct SecuredCluster {
+    pub registry: Registry,
+    /// The policy at the time of connecting.
+    pub policy: Policy,
+    pub credentials: Credentials,
+    /// The local server's peer address; `None` with an external ZooKeeper.
+    peer: Option<String>,
+}
+
+/// A coordination server or a broker.
+pub struct Server {
+    pub name: String,
+    /// Why it isn't at the policy's epoch.
+    pub problem: Option<String>,
+    /// Whether it runs with the secret, and so will catch up.
+    pub follows: bool,
+    /// Whether it has a later policy than the server that this command has asked.
+    pub is_ahead: bool,
+    /// How it receives a replaced secret; `None` if it is too old for that, or not ready.
+    pub recipient: Option<Recipient>,
+    /// Whether it may have handed the secret to servers that joined while the cluster was open.
+    pub shares_secret: bool,
+    /// The addresses of its ZooKeeper clients without TLS or a login.
+    pub unauthenticated: Vec<String>,
+}
+
+/// A failure with an error's own text.
+pub fn failed(error: impl ToString) -> Failure {
+    Failure::Failed(error.to_string())
+}
+
+impl Target {
+    /// Reads the data directory.
+    pub fn read(&self) -> Result<(Credentials, Access), Failure> {
+        let mut access = credentials::Credentials::of_data_dir(self.data_dir.clone()).resolve()?;
+        let own = access.server.take().filter(|own| !own.secret().is_witness()).ok_or_else(|| {
+            Failure::Refused(
+                "found no cluster secret: run this on a server's machine, as a user who can read its --data-dir. A cell makes \
+                 its secret when all its servers run this version; servers on loopback need --secure, and a witness has none"
+                    .to_owned(),
+            )
+        })?;
+        Ok((own, access))
+    }
+
+    /// Connects as that server.
+    pub async fn connect(&self) -> Result<SecuredCluster, Failure> {
+        let (credentials, access) = self.read()?;
+        let (address, peer) = match self.coordinator_config {
+            Some(_) => (self.coordinator.clone(), None),
+            None => (access.local_address("coordinator"), access.local_address("peer")),
+        };
+        let address = address.ok_or_else(|| {
+            Failure::Refused("give the --data-dir of a coordination server, or for an external ZooKeeper --coordinator and --coordinator-config".to_owned())
+        })?;
+        let mut policy = Policy { epoch: 0, mode: Mode::Open, secret: credentials.secret().clone() };
+        let options =
+            TrustOptions { coordinator_config: self.coordinator_config.clone(), ..TrustOptions::default() };
+        let trust =
+            Trust::open(options).and_then(|trust| trust.apply(&policy).map(|()| trust)).map_err(failed)?;
+        let security = RegistrySecurity::of_server(&trust, false).map_err(Failure::Refused)?;
+        let registry = Registry::connect_with(&address, SessionOptions::new(SESSION_TIMEOUT, security))
+            .await
+            .map_err(failed)?;
+        if let Some(record) = registry.policy().await.map_err(failed)? {
+            policy = Policy::open(&record, &policy.secret)
+                .ok_or_else(|| failed("the cluster has another secret than this data directory"))?;
+        }
+        Ok(SecuredCluster { registry, policy, credentials, peer })
+    }
+}
+
+impl SecuredCluster {
+    /// All coordination servers and live brokers, compared with `policy`.
+    pub async fn servers(&self, policy: &Policy) -> Result<Vec<Server>, Failure> {
+        let server = |name, epoch: Result<u64, String>, recipient| Server {
+            name,
+            follows: epoch.is_ok(),
+            is_ahead: epoch.as_ref().is_ok_and(|epoch| *epoch > policy.epoch),
+            problem: epoch.map_or_else(Some, |epoch| {
+                (epoch < policy.epoch).then(|| "has not applied the last change yet".to_owned())
+            }),
+            recipient,
+            shares_secret: false,
+            unauthenticated: Vec::new(),
+        };
+        let mut servers = Vec::new();
+        if let Some(peer) = &self.peer {
+            let cell = loggos_coordinator::security_status(peer, &policy.secret).await;
+            for one in cell.map_err(|error| failed(format!("can't ask the cell at {peer}: {error}")))? {
+                servers.push(Server {
+                    shares_secret: one.epoch.is_ok() && !one.is_supplied,
+                    unauthenticated: one.unauthenticated,
+                    ..server(
+                        format!("server {} at {}", one.server, one.address),
+                        one.epoch.map_err(|error| error.to_string()),
+                        one.recipient,
+                    )
+                });
+            }
+        }
+        for (id, epoch) in self.registry.policy_epochs().await.map_err(failed)? {
+            let epoch = epoch.ok_or_else(|| "has no cluster secret yet; if that lasts, restart it with this version (a broker alone with --secret)".to_owned());
+            let key = self.registry.exchange_key(id).await.map_err(failed)?;
+            servers.push(server(
+                format!("broker {id}"),
+                epoch,
+                key.map(|key| Recipient { key, is_witness: false }),
+            ));
+        }
+        Ok(servers)
+    }
+
+    /// The servers, before a change that would cut off one that isn't ready.
+    pub async fn ready_servers(&self, force: bool) -> Result<Vec<Server>, Failure> {
+        let servers = self.servers(&self.policy).await?;
+        match problems(&servers) {
+            problems if problems.is_empty() || force => Ok(servers),
+            problems => Err(failed(format!(
+                "nothing is changed, since not all servers are ready (--force goes on without them):{problems}"
+            ))),
+        }
+    }
+
+    /// Stores the next policy, and waits for every server that can follow it.
+    pub async fn change(&self, policy: Policy) -> Result<(), Failure> {
+        self.change_for(policy, &[]).await
+    }
+
+    /// The same for a policy that replaces the secret, which only `recipients` learn.
+    pub async fn change_for(&self, policy: Policy, recipients: &[Recipient]) -> Result<(), Failure> {
+        let policy = Policy { epoch: self.policy.epoch + 1, ..policy };
+        self.registry.set_policy_for(&self.policy, &policy, recipients).await.map_err(
+            |error| match error {
+                RegistryError::Conflict => {
+                    failed("another command is changing the security settings; try again")
+                }
+                error => failed(format!("{error}; `loggos security` shows whether the change was made")),
+            },
+        )?;
+        let deadline = Instant::now() + APPLY_DEADLINE;
+        loop {
+            tokio::time::sleep(APPLY_POLL).await;
+            match self.servers(&policy).await {
+                Ok(servers) if !servers.iter().any(|server| server.follows && server.problem.is_some()) => {
+                    if servers.iter().any(|server| !server.follows) {
+                        complain(&format!("these servers don't have the change yet:{}", problems(&servers)));
+                    }
+                    return Ok(());
+                }
+                servers if Instant::now() > deadline => {
+                    return Err(failed(format!(
+                        "the change is stored, but see the logs of these servers:{}",
+                        problems(&servers?)
+                    )));
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+fn problems(servers: &[Server]) -> String {
+    let problems =
+        servers.iter().filter_map(|server| Some(format!(" {} {}", server.name, server.problem.as_ref()?)));
+    problems.collect::<Vec<_>>().join(";")
+}

@@ -1,0 +1,134 @@
+//! Hands a user's files over. They are written under temporary names before the cluster is changed, and renamed after:
+//! no password is set that could not be saved, and no working file is replaced by one that does not work.
+
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use loggos_runtime::exit::Failure;
+use loggos_runtime::terminal;
+
+use super::profile::{File, Format, Profile};
+
+/// Which files to write.
+#[derive(Args)]
+pub struct Destination {
+    /// The clients to write a file for [default: java]
+    #[arg(long = "for", value_enum, value_name = "CLIENTS", value_delimiter = ',', ignore_case = true)]
+    formats: Vec<Format>,
+
+    /// The file or directory to write to, or - for stdout [default: the current directory]
+    #[arg(long, short, value_name = "PATH")]
+    output: Option<PathBuf>,
+}
+
+/// Files that wait under temporary names, and are removed unless they are delivered.
+pub struct Delivery {
+    files: Vec<File>,
+    to_stdout: bool,
+}
+
+impl Destination {
+    /// Prepares the files of `profile`.
+    pub fn stage(&self, profile: &Profile, default: Format) -> Result<Delivery, Failure> {
+        let formats = if self.formats.is_empty() { &[default] } else { &self.formats[..] };
+        let to_stdout = self.output.as_deref() == Some(Path::new("-"));
+        let output = std::path::absolute(self.output.as_deref().unwrap_or(Path::new(".")))?;
+        if !output.is_dir() && (formats.len() > 1 || output.exists() && !output.is_file()) {
+            return Err(Failure::Refused(
+                "--output must be a directory, or for one format a regular file or -".to_owned(),
+            ));
+        }
+        let stem = profile.user.replace(|next: char| !next.is_alphanumeric() && !"-.@".contains(next), "_");
+        let mut files = Vec::new();
+        for format in formats {
+            let path = if output.is_dir() {
+                output.join(format!("{stem}.{}", format.extension()))
+            } else {
+                output.clone()
+            };
+            files.extend(profile.files(*format, &path).map_err(Failure::Refused)?);
+        }
+        files.sort_by(|one, other| other.path.cmp(&one.path));
+        files.dedup_by(|one, other| one.path == other.path);
+        if to_stdout && files.len() > 1 {
+            return Err(Failure::Refused(
+                "--output: these clients need several files; name a directory".to_owned(),
+            ));
+        }
+        Delivery::stage(files, to_stdout)
+    }
+}
+
+impl Delivery {
+    /// Writes the files under their temporary names.
+    pub fn stage(files: Vec<File>, to_stdout: bool) -> Result<Self, Failure> {
+        let delivery = Self { files, to_stdout };
+        for file in delivery.on_disk() {
+            loggos_trust::write_private(&staged(file), file.text.expose().as_bytes())
+                .map_err(|error| unwritten(file, &error))?;
+        }
+        Ok(delivery)
+    }
+
+    /// Fails if a file with other content would be replaced.
+    pub fn refuse_to_replace(&self) -> Result<(), Failure> {
+        let is_same =
+            |file: &File| std::fs::read(&file.path).is_ok_and(|old| old == file.text.expose().as_bytes());
+        match self.on_disk().iter().find(|file| file.path.exists() && !is_same(file)) {
+            Some(file) => {
+                Err(Failure::Refused(format!("{} exists: remove it, or use --output", file.path.display())))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Puts the files in place, and prints `summary` and their names.
+    pub fn deliver(self, summary: &str) -> Result<(), Failure> {
+        if self.to_stdout {
+            self.files.iter().try_for_each(|file| io::stdout().write_all(file.text.expose().as_bytes()))?;
+            return Ok(writeln!(terminal::Escaping(io::stderr()), "{summary}")?);
+        }
+        for file in &self.files {
+            replace(file).map_err(|error| unwritten(file, &error))?;
+        }
+        let (mut out, here) = (terminal::stdout(), std::env::current_dir().unwrap_or_default());
+        writeln!(out, "{summary}")?;
+        for File { path, purpose, .. } in &self.files {
+            writeln!(out, "wrote {}: {purpose}", path.strip_prefix(&here).unwrap_or(path).display())?;
+        }
+        Ok(())
+    }
+
+    fn on_disk(&self) -> &[File] {
+        if self.to_stdout { &[] } else { &self.files }
+    }
+}
+
+impl Drop for Delivery {
+    fn drop(&mut self) {
+        for file in self.on_disk() {
+            // It is gone if it was delivered.
+            let _ = std::fs::remove_file(staged(file));
+        }
+    }
+}
+
+/// Whoever could read the old file can read the new one, if this process may arrange that.
+fn replace(file: &File) -> io::Result<()> {
+    if let Ok(old) = file.path.metadata()
+        && chown(staged(file), Some(old.uid()), Some(old.gid())).is_ok()
+    {
+        std::fs::set_permissions(staged(file), old.permissions())?;
+    }
+    std::fs::rename(staged(file), &file.path)
+}
+
+fn staged(file: &File) -> PathBuf {
+    file.path.with_added_extension(format!("{}.tmp", std::process::id()))
+}
+
+fn unwritten(file: &File, error: &io::Error) -> Failure {
+    Failure::Failed(format!("can't write {}: {error}", file.path.display()))
+}

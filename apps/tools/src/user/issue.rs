@@ -1,0 +1,153 @@
+//! Makes a user's new password or certificate, and gathers what else its client must know.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use loggos_client::cluster::Node;
+use loggos_client::{Admin, Cluster, ClusterConfig, Security};
+use loggos_protocol::acl::Acl;
+use loggos_runtime::exit::Failure;
+use loggos_runtime::telemetry::complain;
+use loggos_trust::client::ClientConfigFile;
+use loggos_trust::password::Password;
+
+use super::grants;
+use super::profile::{Login, Profile};
+use crate::credentials::Access;
+
+const DEFAULT_HTTP_PORT: &str = "9644";
+const PASSWORD_FILE_LIMIT: u64 = 16 * 1024;
+
+/// How the user logs in. The default is a generated password.
+#[derive(Args)]
+pub struct LoginOptions {
+    /// Take the password, or the OAuth client's secret, from this file (- for stdin)
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+
+    /// Log in with a client certificate, valid for a year (needs a server's data directory)
+    #[arg(long, conflicts_with_all = ["password_file", "oauth"])]
+    certificate: bool,
+
+    /// Log in with tokens from this token endpoint; NAME is their subject
+    #[arg(long, value_name = "URL", requires = "password_file", value_parser = endpoint)]
+    oauth: Option<String>,
+
+    /// The OAuth client's id [default: NAME]
+    #[arg(long, value_name = "ID", requires = "oauth")]
+    oauth_client_id: Option<String>,
+
+    /// The authority for the client to trust, if the listener has its own certificate
+    #[arg(long, value_name = "FILE")]
+    ca: Option<String>,
+}
+
+fn endpoint(url: &str) -> Result<String, &'static str> {
+    let is_url = url.starts_with("https://") || url.starts_with("http://");
+    is_url.then(|| url.to_owned()).ok_or("it must begin with https://")
+}
+
+impl LoginOptions {
+    /// The settings of the client of a user with these ACLs. Changes nothing in the cluster.
+    pub async fn profile(
+        &self,
+        user: &str,
+        acls: &[Acl],
+        admin: &Admin,
+        access: &Access,
+    ) -> Result<Profile, Failure> {
+        let http = access.local_address("http").unwrap_or_default();
+        let connect_group = grants::connect_group(acls);
+        Ok(Profile {
+            user: user.to_owned(),
+            login: self.login(user, access).map_err(Failure::Refused)?,
+            brokers: admin.describe_cluster().await?.brokers.iter().map(Node::address).collect(),
+            http_port: http.rsplit_once(':').map_or(DEFAULT_HTTP_PORT, |(_, port)| port).to_owned(),
+            is_tls: self.ca.is_some() || access.file.security.settings().tls.is_some(),
+            authority: authority(self.ca.as_deref(), access)?,
+            is_connect_worker: connect_group.is_some(),
+            group: connect_group.or_else(|| grants::only_group(acls)),
+        })
+    }
+
+    fn login(&self, user: &str, access: &Access) -> Result<Login, String> {
+        if self.certificate {
+            let server =
+                access.server.as_ref().ok_or("--certificate needs the --data-dir of a secured server")?;
+            let issued = server.authority().issue_client(user).map_err(|error| error.to_string())?;
+            return Ok(Login::Certificate {
+                chain: issued.chain_pem.clone(),
+                key: issued.key_pem.as_str().into(),
+            });
+        }
+        let secret = match &self.password_file {
+            Some(path) => {
+                read_password(path).map_err(|error| format!("--password-file {}: {error}", path.display()))?
+            }
+            None => Password::generate(),
+        };
+        let client_id = self.oauth_client_id.as_deref().unwrap_or(user).to_owned();
+        Ok(match self.oauth.clone() {
+            Some(url) => Login::OAuth { url, client_id, secret },
+            None => Login::Password(secret),
+        })
+    }
+}
+
+/// The authorities for a client to trust, in PEM: those of `--ca`, or else those that this tool trusts.
+pub fn authority(ca: Option<&str>, access: &Access) -> Result<Option<String>, Failure> {
+    let pem = match (ca, &access.server) {
+        (Some(path), _) => {
+            let mut file = ClientConfigFile::default();
+            file.properties.set("ssl.ca.location", path);
+            file.trusted_pem()
+        }
+        (None, Some(server)) => Ok(Some(server.authority().pem().to_owned())),
+        (None, None) => access.file.trusted_pem(),
+    };
+    pem.map_err(|error| Failure::Refused(error.to_string()))
+}
+
+fn read_password(path: &Path) -> Result<Password, String> {
+    let mut bytes = Vec::new();
+    let read = match path == Path::new("-") {
+        true => std::io::stdin().take(PASSWORD_FILE_LIMIT).read_to_end(&mut bytes),
+        false => {
+            std::fs::File::open(path).and_then(|file| file.take(PASSWORD_FILE_LIMIT).read_to_end(&mut bytes))
+        }
+    };
+    let is_cut = read.map_err(|error| error.to_string())? as u64 == PASSWORD_FILE_LIMIT;
+    let text = Password::from(loggos_trust::text::decode(&bytes).map_err(|error| error.to_string())?);
+    let line = text.expose().trim();
+    match is_cut || line.is_empty() || line.contains(char::is_control) {
+        true => Err("expected one line with the password".to_owned()),
+        false => Ok(line.into()),
+    }
+}
+
+/// Connects as the user's client will, and says what stands in its way.
+pub async fn try_out(profile: &Profile) {
+    if let Login::OAuth { url, .. } = &profile.login {
+        return complain(&format!(
+            "Java clients from 4.0 on also need -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={url}"
+        ));
+    }
+    if !profile.is_tls {
+        complain(
+            "this connection has no TLS, so the file has none; `loggos serve --secure` starts a secured cluster",
+        );
+    }
+    let lines = profile.java();
+    let pairs: Vec<_> = lines.iter().map(|(key, value)| (*key, value.as_str())).collect();
+    let login = async {
+        let config = ClusterConfig::new(&profile.brokers.join(","));
+        Ok::<_, loggos_client::AnyError>(
+            Cluster::with_security(config, Security::from_properties(&pairs)?).any().await?,
+        )
+    };
+    if let Err(error) = login.await {
+        complain(&format!("warning: the new login does not work from here: {error}"));
+        complain("if the listener has its own certificate, run `loggos user renew` with --ca FILE");
+    }
+}

@@ -1,0 +1,236 @@
+//! `loggos user create, renew, refresh, list, describe, delete`. A user is its SCRAM credentials and its ACLs, as in Kafka.
+//!
+//! | file | job |
+//! |---|---|
+//! | `grants` | from `--produce` and its kin to ACLs |
+//! | `issue` | the new password or certificate |
+//! | `profile`, `delivery` | the text of the client's files; writing them |
+//! | `refresh` | a new authority in files that exist |
+
+mod delivery;
+mod grants;
+mod issue;
+mod profile;
+mod refresh;
+
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use clap::{Args, Subcommand};
+use loggos_client::{Admin, ClientError, ErrorCode};
+use loggos_protocol::acl::{Acl, AclFilter, Permission, WILDCARD};
+use loggos_protocol::printable;
+use loggos_runtime::terminal;
+use loggos_trust::password::Password;
+use serde_json::{Value, json};
+
+use self::profile::{Format, Login, Profile};
+use super::json::{self, Shown};
+use super::options::Bootstrap;
+use super::{Failure, table};
+
+/// The subcommands of `loggos user`.
+#[derive(Subcommand)]
+pub enum Command {
+    /// Create a user with its ACLs, and write the file that its client needs
+    Create(Box<Create>),
+    /// Give a user a new password or certificate, and write its file again. The old password stops working at once
+    Renew(Box<Issue>),
+    /// Put the cluster's current authority into users' files, after `loggos secret rotate`. Passwords stay
+    Refresh(refresh::Options),
+    /// List the users that have a password, a certificate or ACLs
+    List(Shown<Bootstrap>),
+    /// Print a user's mechanisms and ACLs
+    Describe(Shown<Named>),
+    /// Delete a user: its password, its certificates and the ACLs that allow it something
+    Delete(Named),
+}
+
+/// A user of a cluster.
+#[derive(Args)]
+pub struct Named {
+    /// The user's name
+    #[arg(value_parser = user_name)]
+    name: String,
+
+    #[command(flatten)]
+    bootstrap: Bootstrap,
+}
+
+/// A user, its new login, and where that goes.
+#[derive(Args)]
+pub struct Issue {
+    #[command(flatten)]
+    user: Named,
+    #[command(flatten)]
+    login: issue::LoginOptions,
+    #[command(flatten)]
+    destination: delivery::Destination,
+}
+
+/// Options of `loggos user create`.
+#[derive(Args)]
+pub struct Create {
+    #[command(flatten)]
+    grants: grants::Grants,
+    #[command(flatten)]
+    issue: Issue,
+}
+
+fn user_name(text: &str) -> Result<String, &'static str> {
+    match text.strip_prefix("User:").unwrap_or(text) {
+        "ANONYMOUS" | "<default>" => Err("this name is reserved"),
+        name if name.is_empty()
+            || name != name.trim()
+            || name.contains(printable::is_control)
+            || name.contains(WILDCARD) =>
+        {
+            Err("a name is not empty, and has no *, no control characters and no spaces at its ends")
+        }
+        name => Ok(name.to_owned()),
+    }
+}
+
+/// Runs it.
+pub async fn run(command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Create(options) => create(*options).await,
+        Command::Renew(options) => renew(*options).await,
+        Command::Refresh(options) => refresh::run(&options).await,
+        Command::List(options) => list(options).await,
+        Command::Describe(options) => describe(options).await,
+        Command::Delete(user) => delete(user).await,
+    }
+}
+
+async fn create(Create { grants, issue: options }: Create) -> Result<(), Failure> {
+    grants.check()?;
+    let (cluster, access) = options.user.bootstrap.connect().await?;
+    let (admin, name) = (Admin::new(cluster), &options.user.name);
+    if admin.list_users().await?.contains_key(name) {
+        return Err(Failure::Failed(format!(
+            "User:{name} exists: `loggos user renew` gives it a new password and file, `loggos acl allow` more permissions"
+        )));
+    }
+    let acls = grants.acls(name);
+    let profile = options.login.profile(name, &acls, &admin, &access).await?;
+    let delivery = options
+        .destination
+        .stage(&profile, if grants.metrics { Format::Prometheus } else { Format::Java })?;
+    delivery.refuse_to_replace()?;
+    // The credentials come last, so that an interrupted command can be repeated.
+    if !acls.is_empty() {
+        admin.create_acls(&acls).await?;
+    }
+    store_login(&admin, &profile, &User::default()).await?;
+    delivery.deliver(&grants.summary(name))?;
+    issue::try_out(&profile).await;
+    Ok(())
+}
+
+async fn renew(options: Issue) -> Result<(), Failure> {
+    let (cluster, access) = options.user.bootstrap.connect().await?;
+    let (admin, name) = (Admin::new(cluster), &options.user.name);
+    let user = users(&admin).await?.remove(name).ok_or_else(|| unknown(name))?;
+    let profile = options.login.profile(name, &user.acls, &admin, &access).await?;
+    let delivery = options.destination.stage(&profile, Format::Java)?;
+    store_login(&admin, &profile, &user).await?;
+    delivery.deliver(&match profile.login {
+        Login::Password(_) => format!("User:{name} has a new password; the old one no longer works"),
+        Login::Certificate { .. } => {
+            format!("User:{name} has a new certificate; older ones work until they expire")
+        }
+        Login::OAuth { .. } => format!("User:{name} is unchanged, since its issuer keeps the secret"),
+    })?;
+    issue::try_out(&profile).await;
+    Ok(())
+}
+
+async fn store_login(admin: &Admin, profile: &Profile, before: &User) -> Result<(), ClientError> {
+    match &profile.login {
+        Login::Password(password) => admin.set_password(&profile.user, password.expose()).await,
+        // Brokers revoke a user's certificates when its credentials are deleted, so it gets some that nobody knows.
+        Login::Certificate { .. } if before.mechanisms.is_empty() => {
+            admin.set_password(&profile.user, Password::generate().expose()).await
+        }
+        Login::Certificate { .. } | Login::OAuth { .. } => Ok(()),
+    }
+}
+
+/// What the cluster has about one name.
+#[derive(Default)]
+struct User {
+    mechanisms: Vec<&'static str>,
+    acls: Vec<Acl>,
+}
+
+impl User {
+    fn credentials(&self) -> String {
+        if self.mechanisms.is_empty() { "none".to_owned() } else { self.mechanisms.join(",") }
+    }
+
+    fn to_json(&self, name: &str) -> Value {
+        let acls: Vec<String> = self.acls.iter().map(Acl::to_string).collect();
+        json!({ "user": name, "mechanisms": self.mechanisms, "acls": acls })
+    }
+}
+
+async fn users(admin: &Admin) -> Result<BTreeMap<String, User>, ClientError> {
+    let mut users = BTreeMap::<String, User>::new();
+    for (name, mechanisms) in admin.list_users().await? {
+        users.entry(name).or_default().mechanisms = mechanisms;
+    }
+    for acl in none_without_authorizer(admin.describe_acls(&AclFilter::default()).await)? {
+        if let Some(name) = acl.entry.principal.strip_prefix("User:").filter(|name| *name != WILDCARD) {
+            users.entry(name.to_owned()).or_default().acls.push(acl);
+        }
+    }
+    Ok(users)
+}
+
+fn none_without_authorizer(acls: Result<Vec<Acl>, ClientError>) -> Result<Vec<Acl>, ClientError> {
+    match acls {
+        Err(error) if error.code() == Some(ErrorCode::SECURITY_DISABLED) => Ok(Vec::new()),
+        acls => acls,
+    }
+}
+
+fn unknown(name: &str) -> Failure {
+    Failure::Failed(format!("there is no User:{name}; `loggos user list` shows the users"))
+}
+
+async fn list(Shown { options, json }: Shown<Bootstrap>) -> Result<(), Failure> {
+    let users = users(&Admin::new(options.cluster().await?)).await?;
+    if json {
+        return json::print(&users.iter().map(|(name, user)| user.to_json(name)).collect());
+    }
+    let mut rows = vec![["USER", "CREDENTIALS", "ACLS"].map(str::to_owned)];
+    rows.extend(
+        users.into_iter().map(|(name, user)| [name, user.credentials(), user.acls.len().to_string()]),
+    );
+    Ok(table::print(&mut terminal::stdout(), &rows)?)
+}
+
+async fn describe(Shown { options: Named { name, bootstrap }, json }: Shown<Named>) -> Result<(), Failure> {
+    let user =
+        users(&Admin::new(bootstrap.cluster().await?)).await?.remove(&name).ok_or_else(|| unknown(&name))?;
+    if json {
+        return json::print(&user.to_json(&name));
+    }
+    let mut out = terminal::stdout();
+    writeln!(out, "User:{name}, credentials: {}", user.credentials())?;
+    Ok(user.acls.iter().try_for_each(|acl| writeln!(out, "  {acl}"))?)
+}
+
+async fn delete(Named { name, bootstrap }: Named) -> Result<(), Failure> {
+    let admin = Admin::new(bootstrap.cluster().await?);
+    let had_credentials = admin.delete_user(&name).await?;
+    // A token or a foreign certificate may still carry the name, so ACLs that deny it something stay.
+    let allowing =
+        AclFilter { permission: Some(Permission::Allow), ..AclFilter::principal(&format!("User:{name}")) };
+    let acls = none_without_authorizer(admin.delete_acls(&[allowing]).await)?;
+    if !had_credentials && acls.is_empty() {
+        return Err(unknown(&name));
+    }
+    Ok(writeln!(terminal::stdout(), "deleted User:{name} and {} of its ACLs", acls.len())?)
+}

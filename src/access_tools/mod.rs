@@ -1,0 +1,43 @@
+//! `loggos acl`, `why`, `quota` and `audit`. They use the broker's authorizer and audit chain, so they are not in
+//! `loggos-tools`, which does not depend on the broker.
+
+mod acl;
+mod audit;
+mod quota;
+mod why;
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use loggos_runtime::exit::Failure;
+use loggos_tools::{json, options, table};
+
+/// A command about access control.
+#[derive(Subcommand)]
+pub enum AccessTool {
+    /// Allow and deny operations, and list and delete ACLs
+    #[command(subcommand)]
+    Acl(acl::Command),
+    /// Explain whether a user may do something: why shop write payments
+    Why(json::Shown<why::Options>),
+    /// Set, list and delete client quotas, and see who is throttled
+    #[command(subcommand)]
+    Quota(quota::Command),
+    /// Verify the audit log
+    #[command(subcommand)]
+    Audit(audit::Command),
+}
+
+impl AccessTool {
+    /// Runs the command to its end.
+    pub fn run(self) -> ExitCode {
+        loggos_tools::run(async {
+            match self {
+                Self::Acl(command) => acl::run(command).await,
+                Self::Why(options) => why::run(options).await,
+                Self::Quota(command) => quota::run(command).await,
+                Self::Audit(command) => audit::run(command).await,
+            }
+        })
+    }
+}

@@ -1,0 +1,121 @@
+//! The console and the lag sampler of `loggos serve`. They reach brokers at the addresses that followers use, because
+//! those that clients are given may not work from inside a container.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
+use std::sync::{Arc, Weak};
+
+use axum::http::Extensions;
+use loggos_broker::facts::Collector;
+use loggos_broker::{BrokerHandle, Dialer, delegation, security};
+use loggos_client::{Cluster, ClusterConfig};
+use loggos_console::{Backend, Cell, Console, Policy, User, cluster_config, routes};
+use loggos_protocol::acl::{Operation, Resource};
+use loggos_protocol::ids::{BrokerId, TopicName};
+use loggos_runtime::http::Port;
+use tokio::task::JoinHandle;
+
+use crate::http_login::Caller;
+use crate::monitor::Sampler;
+
+/// The broker of this process. Only the sampler's task owns it, so that open pages don't delay a shutdown.
+struct Local {
+    id: BrokerId,
+    address: SocketAddr,
+    facts: Arc<Collector>,
+    sampler: Sampler,
+    dialer: Dialer,
+    security: Arc<security::Security>,
+}
+
+/// A running console.
+pub struct Embedded(JoinHandle<()>);
+
+impl Embedded {
+    /// Adds the console and the broker's metrics to `port`, and starts sampling.
+    pub fn start(broker: &BrokerHandle, port: &Port, policy: Policy, data_dir: &Path, cell: Cell) -> Self {
+        let (id, facts) = (broker.broker_id(), broker.facts());
+        facts.keep_history(data_dir.join("history"));
+        let sampler = Sampler::new(id, Arc::clone(&facts));
+        let listener = broker.listeners().iter().find(|listener| listener.is_inter_broker);
+        let address = dialable(listener.map_or(broker.kafka_addr(), |listener| listener.listen));
+        let local = Arc::new(Local {
+            id,
+            address,
+            facts,
+            sampler,
+            dialer: broker.dialer(),
+            security: broker.security(),
+        });
+        let weak = Arc::downgrade(&local);
+        port.add_console(routes(Console::new(Box::new(LocalBackend(Weak::clone(&weak))), policy, port.address(), cell)));
+        port.add_metrics(Box::new(move || {
+            weak.upgrade().map(|local| local.sampler.metrics()).unwrap_or_default()
+        }));
+        Self(tokio::spawn(async move { local.sampler.run(|| local.connect(local.dialer.client_id())).await }))
+    }
+
+    /// Stops sampling, and lets go of the broker.
+    pub async fn stop(self) {
+        self.0.abort();
+        let _ = self.0.await;
+    }
+}
+
+fn dialable(bound: SocketAddr) -> SocketAddr {
+    match bound {
+        _ if !bound.ip().is_unspecified() => bound,
+        SocketAddr::V4(_) => (Ipv4Addr::LOCALHOST, bound.port()).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::LOCALHOST, bound.port()).into(),
+    }
+}
+
+impl Local {
+    fn connect(self: &Arc<Self>, client_id: String) -> Cluster {
+        let config = ClusterConfig { client_id, ..cluster_config(vec![self.address.to_string()]) };
+        let cluster = Cluster::with_security(config, self.dialer.security());
+        LocalBackend(Arc::downgrade(self)).redirect(&cluster);
+        cluster
+    }
+
+    fn address_of(&self, broker: BrokerId) -> Option<String> {
+        if broker == self.id {
+            Some(self.address.to_string())
+        } else {
+            self.facts.replication_address(broker)
+        }
+    }
+}
+
+/// The console's view of the broker, which does not keep it alive.
+struct LocalBackend(Weak<Local>);
+
+impl Backend for LocalBackend {
+    fn user(&self, request: &Extensions) -> User {
+        let Some((local, caller)) = self.0.upgrade().zip(request.get::<Caller>()) else { return User::NOBODY };
+        let (principal, host) = (caller.identity().principal.clone(), caller.address().ip());
+        let may = |operation| local.security.allows(&principal, host, operation, Resource::CLUSTER);
+        User {
+            may_describe_cluster: may(Operation::Describe),
+            may_alter_cluster: may(Operation::Alter),
+            principal,
+            host,
+        }
+    }
+
+    fn connect(&self, user: &User) -> Result<Cluster, String> {
+        let local = self.0.upgrade().ok_or("the broker is stopping")?;
+        Ok(local.connect(delegation::client_id(&local.dialer.client_id(), &user.principal, user.host)))
+    }
+
+    fn may_read(&self, user: &User, topic: &TopicName) -> bool {
+        let topic = Resource::topic(topic.as_str());
+        self.0.upgrade()
+            .is_some_and(|local| local.security.allows(&user.principal, user.host, Operation::Read, topic))
+    }
+
+    fn redirect(&self, cluster: &Cluster) {
+        let local = Weak::clone(&self.0);
+        cluster.redirect(move |broker| local.upgrade()?.address_of(broker));
+    }
+}

@@ -1,0 +1,376 @@
+//! Authenticates HTTP requests by Basic, Bearer or a client certificate, and authorizes the operators' routes. Every
+//! route finds the [`Caller`] among the request's extensions. The console's responses end with their logins. Called by
+//! `routes`.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::Poll;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::Request;
+use axum::http::{Extensions, HeaderValue, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
+use loggos_broker::BrokerHandle;
+use loggos_broker::authentication::{Authentication, Authenticator, Grant, log_failed_handshake};
+use loggos_broker::security::{Identity, Principal, Security};
+use loggos_protocol::acl::{Operation, Resource};
+use loggos_runtime::http;
+use loggos_trust::stream::{Stream, starts_with_tls};
+use loggos_trust::{Mode, Subject, Trust};
+use rustls::pki_types::CertificateDer;
+use tokio::net::TcpStream;
+use tokio::sync::{oneshot, watch};
+
+/// Who sent a request.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    identity: Identity,
+    address: SocketAddr,
+    grant: Grant,
+}
+
+impl Caller {
+    /// The principal, and how it logged in.
+    pub const fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// The client's address.
+    pub const fn address(&self) -> SocketAddr {
+        self.address
+    }
+}
+
+/// The other end of a connection.
+#[derive(Clone, Debug)]
+struct Peer {
+    address: SocketAddr,
+    is_encrypted: bool,
+    /// What the broker made of its certificate.
+    grant: Option<Grant>,
+    /// Its certificates, if there was no broker to ask.
+    chain: Vec<CertificateDer<'static>>,
+}
+
+impl Peer {
+    const fn plain(address: SocketAddr) -> Self {
+        Self { address, is_encrypted: false, grant: None, chain: Vec::new() }
+    }
+
+    fn calls_with(&self, grant: Grant, mechanism: &'static str) -> Caller {
+        let (principal, is_encrypted) = (grant.principal.clone(), self.is_encrypted);
+        let identity = Identity { principal, listener: "HTTP".into(), mechanism, is_encrypted };
+        Caller { identity, address: self.address, grant }
+    }
+
+    /// A caller that no broker has checked: it has a certificate of the cluster's authority, or no login.
+    fn calls_as(&self, principal: Principal, mechanism: &'static str) -> Caller {
+        let grant = match principal {
+            Principal::Guest => Grant::guest(),
+            _ => Grant::by_certificate(principal, self.chain.clone()),
+        };
+        self.calls_with(grant, mechanism)
+    }
+}
+
+/// The kinds of routes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Route {
+    /// Answered for anybody, also without TLS.
+    Probe,
+    /// What a browser asks for first; a login is enough.
+    Entrance,
+    /// The console, which acts as the caller.
+    Console,
+    Metrics,
+    Cluster(Operation),
+}
+
+impl Route {
+    fn of(request: &Request) -> Self {
+        let path = request.uri().path();
+        match (path, path.split('/').nth(1)) {
+            ("/healthz" | "/readyz", _) => Self::Probe,
+            ("/" | "/favicon.ico", _) => Self::Entrance,
+            (_, Some("ui" | "api")) => Self::Console,
+            _ if !request.method().is_safe() => Self::Cluster(Operation::Alter),
+            ("/metrics", _) => Self::Metrics,
+            _ => Self::Cluster(Operation::Describe),
+        }
+    }
+}
+
+enum Refusal {
+    Plaintext,
+    Starting,
+    NoLogin,
+    NoUsers,
+    Denied(Principal, Operation),
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        let forbidden = |why: &str| (StatusCode::FORBIDDEN, format!("{why}\n")).into_response();
+        match self {
+            Self::Plaintext => {
+                forbidden("this server requires TLS: use https:// and trust <data-dir>/ca.pem")
+            }
+            Self::NoUsers => forbidden(
+                "a server without a broker takes the cluster's secret, or for /metrics a client certificate",
+            ),
+            Self::Denied(principal, operation) => {
+                forbidden(&format!("{principal} may not {operation:?} the cluster: see loggos acl"))
+            }
+            Self::Starting => {
+                (StatusCode::SERVICE_UNAVAILABLE, "not ready: logins can't be checked now\n").into_response()
+            }
+            Self::NoLogin => {
+                let challenge = [(header::WWW_AUTHENTICATE, r#"Basic realm="Loggos", charset="UTF-8""#)];
+                let why =
+                    "log in with a valid user and password, token or certificate: see loggos user create\n";
+                (StatusCode::UNAUTHORIZED, challenge, why).into_response()
+            }
+        }
+    }
+}
+
+/// What runs behind the port.
+#[derive(Clone, Default)]
+enum Backend {
+    /// The process starts or stops.
+    #[default]
+    Unavailable,
+    WithoutBroker,
+    Broker(Broker),
+}
+
+#[derive(Clone)]
+struct Broker {
+    authentication: Arc<Authentication>,
+    security: Arc<Security>,
+}
+
+/// Decides who may use the port.
+pub struct Guard {
+    trust: Trust,
+    backend: watch::Sender<Backend>,
+}
+
+impl Guard {
+    pub fn new(trust: Trust) -> Self {
+        Self { trust, backend: watch::Sender::default() }
+    }
+
+    /// From now on the broker's users and ACLs apply.
+    pub fn started(&self, broker: Option<&BrokerHandle>) {
+        let parts = |broker: &BrokerHandle| Broker {
+            authentication: broker.authentication(),
+            security: broker.security(),
+        };
+        self.backend.send_replace(broker.map(parts).map_or(Backend::WithoutBroker, Backend::Broker));
+    }
+
+    /// Lets go of the broker, whose session ends only with its last handle.
+    pub fn stopping(&self) {
+        self.backend.send_replace(Backend::Unavailable);
+    }
+
+    fn backend(&self) -> Backend {
+        self.backend.borrow().clone()
+    }
+
+    /// Tells when a caller's login ends, or can no longer be checked. A task waits for that, because the response to a
+    /// client that doesn't read is not polled, and must not keep a stopping broker alive.
+    fn watch_login(&self, caller: &Caller) -> oneshot::Receiver<Refusal> {
+        let (mut sender, receiver) = oneshot::channel();
+        let (mut backends, Caller { grant, identity, .. }) = (self.backend.subscribe(), caller.clone());
+        let backend = backends.borrow_and_update().clone();
+        let ended = async move {
+            match backend {
+                Backend::Broker(broker) => {
+                    broker.authentication.http().ended(&grant, identity.is_encrypted).await
+                }
+                Backend::WithoutBroker => std::future::pending().await,
+                Backend::Unavailable => return Refusal::Starting,
+            }
+            Refusal::NoLogin
+        };
+        tokio::spawn(async move {
+            let refusal = tokio::select! {
+                refusal = ended => refusal,
+                _ = backends.changed() => Refusal::Starting,
+                () = sender.closed() => return,
+            };
+            let _ = sender.send(refusal);
+        });
+        receiver
+    }
+
+    /// Performs the TLS handshake, if the client begins one.
+    async fn handshake(&self, tcp: TcpStream, address: SocketAddr) -> Option<(Stream, Peer)> {
+        if !starts_with_tls(&tcp).await.ok()? {
+            return Some((tcp.into(), Peer::plain(address)));
+        }
+        tcp.set_nodelay(true).ok()?;
+        let peer = Peer { is_encrypted: true, ..Peer::plain(address) };
+        if let Backend::Broker(broker) = self.backend() {
+            let (stream, grant) = broker.authentication.http().accept_tls(tcp, address).await?;
+            return Some((stream, Peer { grant, ..peer }));
+        }
+        let accepted = Stream::accept(tcp, self.trust.credentials()?.server_config()).await;
+        let stream = accepted.inspect_err(|error| log_failed_handshake(address, error)).ok()?;
+        let chain = stream.peer_certificates();
+        Some((stream, Peer { chain, ..peer }))
+    }
+
+    async fn admit(&self, peer: &Peer, route: Route, login: Option<&HeaderValue>) -> Result<Caller, Refusal> {
+        let is_required = self.trust.mode() == Mode::Required;
+        if is_required && !peer.is_encrypted {
+            return Err(Refusal::Plaintext);
+        }
+        let subject =
+            self.trust.credentials().and_then(|credentials| credentials.authority().identify(&peer.chain));
+        match (self.backend(), subject) {
+            (_, Some(Subject::Server)) => Ok(peer.calls_as(Principal::Server, "certificate")),
+            (Backend::Broker(broker), _) => broker.admit(peer, route, login, is_required).await,
+            (Backend::Unavailable, _) if is_required || route == Route::Console => Err(Refusal::Starting),
+            _ if !is_required => Ok(peer.calls_as(Principal::Guest, "none")),
+            (
+                _,
+                Some(
+                    Subject::User { name, .. }
+                    | Subject::RegistryUser { name, .. }
+                    | Subject::UnmarkedUser { name, .. },
+                ),
+            ) if route == Route::Metrics => Ok(peer.calls_as(Principal::user(&name), "certificate")),
+            _ => Err(Refusal::NoUsers),
+        }
+    }
+}
+
+impl http::Guard for Guard {
+    fn open(&self, tcp: TcpStream, address: SocketAddr) -> BoxFuture<'_, Option<(Stream, http::Peer)>> {
+        Box::pin(async move {
+            let (stream, peer) = self.handshake(tcp, address).await?;
+            let mut opened = http::Peer::default();
+            opened.0.insert(peer);
+            Some((stream, opened))
+        })
+    }
+
+    fn check(&self, mut peer: http::Peer, request: Request, next: Next) -> BoxFuture<'_, Response> {
+        let peer = peer.0.remove().expect("this guard has opened the connection");
+        Box::pin(check(self, peer, request, next))
+    }
+
+    fn shows_details(&self, request: &Extensions) -> bool {
+        let Some(caller) = request.get::<Caller>() else { return false };
+        let (principal, host) = (&caller.identity().principal, caller.address().ip());
+        let Backend::Broker(broker) = self.backend() else { return *principal != Principal::Unauthenticated };
+        broker.security.allows(principal, host, Operation::Describe, Resource::CLUSTER)
+    }
+}
+
+impl Broker {
+    async fn admit(
+        &self,
+        peer: &Peer,
+        route: Route,
+        login: Option<&HeaderValue>,
+        is_required: bool,
+    ) -> Result<Caller, Refusal> {
+        let http = self.authentication.http();
+        // The console shows records, so it is no more open than Kafka's listeners.
+        let is_closed = self.security.is_enforcing() || !self.authentication.admits_anonymous();
+        let needs_login = is_required || (route == Route::Console && is_closed);
+        // On an open port, a plain request's header may be meant for a proxy in front.
+        let caller = match (login.filter(|_| needs_login || peer.is_encrypted), &peer.grant) {
+            (Some(login), _) => log_in(http, peer, login).await.ok_or(Refusal::NoLogin)?,
+            (None, Some(grant)) if http.withdrawal(grant).is_none() => {
+                peer.calls_with(grant.clone(), "certificate")
+            }
+            _ if needs_login => return Err(Refusal::NoLogin),
+            _ => peer.calls_as(Principal::Guest, "none"),
+        };
+        let operation = match route {
+            Route::Probe | Route::Entrance | Route::Console => return Ok(caller),
+            Route::Metrics => Operation::Describe,
+            Route::Cluster(operation) => operation,
+        };
+        // An open cluster asks too, to report who would be refused.
+        let is_allowed =
+            self.security.authorize(&caller.identity, peer.address, operation, Resource::CLUSTER).await;
+        if is_allowed || !is_required {
+            Ok(caller)
+        } else {
+            Err(Refusal::Denied(caller.identity.principal, operation))
+        }
+    }
+}
+
+/// Checks an `Authorization` header.
+async fn log_in(http: &Authenticator, peer: &Peer, login: &HeaderValue) -> Option<Caller> {
+    let (scheme, value) = login.to_str().ok()?.split_once(' ')?;
+    let (mechanism, checked) = match scheme.to_ascii_lowercase().as_str() {
+        "bearer" => ("Bearer", http.check_token(value.trim()).await),
+        "basic" => {
+            // Python's requests, among others, sends Latin-1.
+            let text = loggos_trust::text::decode(&BASE64_STANDARD.decode(value.trim()).ok()?).ok()?;
+            let (user, password) = text.split_once(':')?;
+            ("Basic", http.check_password(user, password.into()).await)
+        }
+        _ => return None,
+    };
+    if let Err(failure) = &checked {
+        http.refuse(peer.address, None, mechanism, failure).await;
+    }
+    Some(peer.calls_with(checked.ok()?, mechanism))
+}
+
+/// The middleware in front of all routes.
+async fn check(guard: &Guard, peer: Peer, mut request: Request, next: Next) -> Response {
+    let (route, login) = (Route::of(&request), request.headers_mut().remove(header::AUTHORIZATION));
+    let caller = match guard.admit(&peer, route, login.as_ref()).await {
+        Ok(caller) => caller,
+        Err(_) if route == Route::Probe => peer.calls_as(Principal::Unauthenticated, "none"),
+        Err(refusal) => return refuse(refusal),
+    };
+    request.extensions_mut().insert(caller.clone());
+    if route == Route::Console {
+        let mut ended = guard.watch_login(&caller);
+        return tokio::select! {
+            response = next.run(request) => response.map(|body| until(ended, body)),
+            refusal = &mut ended => refuse(refusal.unwrap_or(Refusal::Starting)),
+        };
+    }
+    let uri = request.uri().clone();
+    let response = next.run(request).await;
+    if let (Route::Cluster(Operation::Alter), Backend::Broker(broker)) = (route, guard.backend()) {
+        let error = (!response.status().is_success()).then(|| response.status().to_string());
+        broker.security.audit.http_command(&caller.identity, peer.address, uri.path(), error);
+    }
+    response
+}
+
+fn refuse(refusal: Refusal) -> Response {
+    // The next attempt gets a new handshake, which may be judged differently.
+    ([(header::CONNECTION, "close")], refusal).into_response()
+}
+
+/// Ends a streamed body with an error when its login ends, so that a partial export can't pass for a whole one.
+fn until(mut ended: oneshot::Receiver<Refusal>, body: Body) -> Body {
+    if body.size_hint().exact().is_some() {
+        return body;
+    }
+    let mut chunks = body.into_data_stream();
+    Body::from_stream(futures::stream::poll_fn(move |context| {
+        if ended.is_terminated() || ended.poll_unpin(context).is_ready() {
+            return Poll::Ready(Some(Err(axum::Error::new("the login has ended"))));
+        }
+        chunks.poll_next_unpin(context)
+    }))
+}
