@@ -45,6 +45,8 @@ impl Epochs {
 
     /// Notes an appended batch.
     pub(super) fn appended(&mut self, header: &BatchHeader) {
+        // A checkpoint can hold an epoch in which this replica led without an append, and then followed an older one.
+        self.starts.pop_if(|(epoch, start)| *epoch > header.leader_epoch && *start >= header.base_offset);
         self.assign(header.leader_epoch, header.base_offset);
         if self.latest() != Some(header.leader_epoch) {
             self.exact_from = header.next_offset();
@@ -147,5 +149,17 @@ mod tests {
         let mut known = epochs(&[(1, 0), (2, 5)]);
         known.assign(LeaderEpoch::new(7), Offset::new(5));
         assert_eq!(known, epochs(&[(1, 0), (7, 5)]));
+    }
+
+    #[test]
+    fn an_epoch_without_records_does_not_claim_the_batches_of_an_older_one() {
+        let mut known = epochs(&[(1, 0), (3, 14)]);
+        let empty = loggos_protocol::batch::BatchBuilder::new(Default::default()).build().header;
+        known.appended(&BatchHeader {
+            base_offset: Offset::new(14),
+            leader_epoch: LeaderEpoch::new(1),
+            ..empty
+        });
+        assert_eq!(known, epochs(&[(1, 0)]));
     }
 }
