@@ -269,6 +269,10 @@ impl Recovering {
         now: Timestamp,
     ) -> Result<(), LogError> {
         self.cut_at(place).map_err(self.failed("truncate"))?;
+        if let Some(active) = self.segment(place.0) {
+            // A killed process leaves its truncation in the page cache, so the next checkpoint has to sync it again.
+            active.shorten(active.len()).map_err(self.failed("truncate"))?;
+        }
         // A log that never flushes has no entries for the batches before the cut, and may have lost them.
         self.scan(Some(end), now)?;
         if self.end < end {
