@@ -56,9 +56,7 @@ impl Log {
     pub fn fitting(&self, missing: Range<Offset>, mut batches: Vec<Batch>) -> Vec<Batch> {
         // Where either replica has cleaned, the other's batches can lack a tombstone or bring back what one has deleted.
         if self.is_compacted() {
-            if missing.start < self.compaction.progress().cleaned_before
-                || self.has_removed_from(missing.start)
-            {
+            if self.has_cleaned_from(missing.start) || self.has_removed_from(missing.start) {
                 return Vec::new();
             }
             batches.truncate(batches.iter().take_while(|batch| !batch.header.is_sparse()).count());

@@ -61,8 +61,8 @@ impl Partition {
             cleaner.first_copies.insert(by.broker, (by.life, role.leader_epoch));
             return false;
         }
-        // An electable replica has all that was cleaned. It can lack only a batch that a mirror has written with gaps.
-        !role.is_electable(by.broker)
+        // An electable replica may lack a batch that a mirror wrote with gaps, but cleaned ones only after a rollback.
+        !role.is_electable(by.broker) || self.log.has_cleaned_from(by.end)
     }
 
     /// How far this replica is compacted; `None` if its policy has no `compact`.

@@ -175,6 +175,11 @@ impl Log {
         offset < self.compaction.progress().removed_before && self.is_compacted()
     }
 
+    /// Whether a cleaner may have passed `offset`, which shows that the record there was committed.
+    pub fn has_cleaned_from(&self, offset: Offset) -> bool {
+        offset < self.compaction.progress().cleaned_before
+    }
+
     /// Whether a truncation has taken records for which earlier ones were removed, so that the log must be copied anew.
     pub fn is_truncated_into_cleaned(&self) -> bool {
         let end = self.log_end();
