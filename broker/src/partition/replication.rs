@@ -357,8 +357,12 @@ impl Replication {
         let mut isr: BTreeSet<BrokerId> =
             self.role.isr.iter().copied().filter(|broker| *broker == self.me || !lags(broker)).collect();
         let reached = self.high_watermark.max(self.epoch_start);
+        // Only an electable replica can show that our log is short, and another one in the ISR would end that chance.
+        let is_waiting = self.awaits_comparison()
+            && now.since(self.led_since) <= ELR_WAIT_MS
+            && self.in_sync_followers().chain(self.role.elr.replicas.iter().copied()).next().is_some();
         let mut joining = Vec::new();
-        for (broker, known) in &self.followers {
+        for (broker, known) in self.followers.iter().filter(|_| !is_waiting) {
             let lives = life_of(*broker) == Some(known.life);
             let is_replica = self.role.replicas.contains(broker);
             if lives && is_replica && known.flushed >= reached && !lags(broker) && isr.insert(*broker) {

@@ -109,6 +109,19 @@ fn a_restarted_leader_yields_to_a_longer_log_until_a_candidate_has_followed_it()
 }
 
 #[test]
+fn a_restarted_leader_waits_for_an_eligible_replica_before_another_one_joins() {
+    let mut replica = replica(10, 10);
+    replica.set_policy(Policy { exposes_appended: false, min_in_sync: 2 });
+    replica
+        .set_role(Role { elr: Elr { replicas: vec![TWO], high_watermark: None }, ..role(1, 3, &[1], 0) }, AT);
+    fetched(&mut replica, THREE, 10, 1100);
+    assert_eq!(replica.isr_change(Moment::new(1100), 500, lives), None);
+    fetched(&mut replica, THREE, 10, 6001);
+    let change = replica.isr_change(Moment::new(6001), 500, lives).expect("the wait is bounded");
+    assert_eq!(change.isr, BTreeSet::from([ME, THREE]));
+}
+
+#[test]
 fn a_lone_successor_serves_what_may_have_been_acknowledged() {
     let elected = |high_watermark| {
         let mut replica = replica(12, 12);
