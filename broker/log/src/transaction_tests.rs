@@ -40,7 +40,8 @@ fn data(producer: BatchProducer, transactional: bool) -> Batch {
 
 fn produce(log: &Log, id: ProducerId) -> Result<(), LogError> {
     let state = log.producers().state(id).cloned().unwrap_or_default();
-    let producer = BatchProducer { id, epoch: state.epoch, base_sequence: state.next_sequence };
+    let producer =
+        BatchProducer { id, epoch: state.epoch, base_sequence: state.next_sequence.max(Default::default()) };
     log.append_as_leader(data(producer, true), LEADER, NOW).map(drop)
 }
 

@@ -121,7 +121,9 @@ impl Partition {
         {
             return Attempt::Verify(Guard::new(epoch, self.log.log_end(), now));
         }
-        let skips = request.restarts_sequence && state.is_none() && header.base_sequence != Sequence::new(0);
+        let skips = request.restarts_sequence
+            && !state.is_some_and(ProducerState::has_sequence)
+            && header.base_sequence != Sequence::new(0);
         drop(producers);
         Attempt::Done(if skips {
             let predecessor = self.refusals.lock().predecessor(header, now);

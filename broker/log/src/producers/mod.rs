@@ -148,7 +148,8 @@ impl Producers {
         if let Some(first_offset) = undo.first_offset().filter(|_| !marker.committed) {
             self.aborted.recent.push(AbortedTransaction { producer_id, first_offset, last_offset: offset });
         }
-        self.states.entry(producer_id).or_default().end_transaction(marker, offset, now);
+        let unknown = || ProducerState { next_sequence: state::NO_SEQUENCE, ..ProducerState::default() };
+        self.states.entry(producer_id).or_insert_with(unknown).end_transaction(marker, offset, now);
         self.unreplicated.push_back(undo);
         if self.unreplicated.len() > UNREPLICATED_MAX {
             self.replicated(self.unreplicated[0].offset.next());

@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 /// Batches remembered per producer: as many as a producer may have in flight.
 const BATCHES_KEPT: usize = 5;
 
+/// The next sequence of a producer of which the log has only markers: its batches may have been deleted.
+pub(super) const NO_SEQUENCE: Sequence = Sequence::new(-1);
+
 /// The sequences and offsets of one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remembered {
@@ -149,9 +152,14 @@ impl ProducerState {
         self.transaction.map(|open| open.first_offset)
     }
 
-    /// The sequence that comes next in `epoch`.
+    /// Whether the log has shown which sequence comes next.
+    pub fn has_sequence(&self) -> bool {
+        self.next_sequence != NO_SEQUENCE
+    }
+
+    /// The sequence that comes next in `epoch`; 0 if that is unknown.
     pub(super) fn expected(&self, epoch: ProducerEpoch) -> Sequence {
-        if epoch == self.epoch { self.next_sequence } else { Sequence::new(0) }
+        if epoch == self.epoch && self.has_sequence() { self.next_sequence } else { Sequence::new(0) }
     }
 
     pub(super) fn check(&self, header: &BatchHeader) -> Result<Verdict, SequenceError> {
@@ -168,7 +176,7 @@ impl ProducerState {
             return Ok(Verdict::Duplicate(*known));
         }
         let expected = self.expected(epoch);
-        if found != expected {
+        if found != expected && self.has_sequence() {
             return Err(SequenceError::OutOfOrder { producer, expected, found });
         }
         if self.transaction.is_some() && (epoch != self.epoch || !header.is_transactional()) {
@@ -225,7 +233,11 @@ impl ProducerState {
 
     pub(super) fn end_transaction(&mut self, marker: &Marker, offset: Offset, now: Timestamp) {
         let ended_earlier_epoch = self.transaction.take().is_some() && self.epoch < marker.producer_epoch;
+        let has_sequence = self.has_sequence();
         self.seen_in(marker.producer_epoch, now);
+        if !has_sequence {
+            self.next_sequence = NO_SEQUENCE;
+        }
         self.last_marker =
             Some(LastMarker { offset, coordinator_epoch: marker.coordinator_epoch, ended_earlier_epoch });
     }

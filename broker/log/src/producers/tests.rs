@@ -142,3 +142,15 @@ fn a_snapshot_is_read_whole_or_not_at_all() {
     assert_eq!(Producers::from_snapshot(&snapshot), Some(producers));
     assert!((0..snapshot.len()).all(|len| Producers::from_snapshot(&snapshot[..len]).is_none()));
 }
+
+#[test]
+fn a_marker_alone_says_nothing_about_the_next_sequence() {
+    let mut producers = Producers::default();
+    producers.appended(&marker(0, 1).to_batch(NOW), NOW);
+    assert_eq!(producers.check(&transactional(0, 10, 1).header), Ok(Verdict::Append));
+    producers.appended(&transactional(0, 10, 1), NOW);
+    assert!(matches!(
+        producers.check(&transactional(0, 20, 2).header),
+        Err(SequenceError::OutOfOrder { .. })
+    ));
+}
