@@ -293,11 +293,11 @@ impl Disk for SimDisk {
             return Err(io::ErrorKind::NotFound.into());
         }
         let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let files =
-            state.names.iter().filter(|(file, _)| file.parent() == Some(path)).map(|(file, number)| {
-                let len = state.inodes.get(number).map_or(0, |inode| inode.cache.len() as u64);
-                DirEntry { name: name(file), is_dir: false, len, modified: 0 }
-            });
+        let below = state.names.range(path.to_owned()..).take_while(|(file, _)| file.starts_with(path));
+        let files = below.filter(|(file, _)| file.parent() == Some(path)).map(|(file, number)| {
+            let len = state.inodes.get(number).map_or(0, |inode| inode.cache.len() as u64);
+            DirEntry { name: name(file), is_dir: false, len, modified: 0 }
+        });
         let dirs = state.dirs.iter().filter(|dir| dir.parent() == Some(path));
         let dirs = dirs.map(|dir| DirEntry { name: name(dir), is_dir: true, len: 0, modified: 0 });
         let mut found: Vec<DirEntry> = files.chain(dirs).collect();
@@ -469,7 +469,7 @@ impl DiskFile for SimFile {
     }
 
     fn write_all_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
-        let whole: Vec<u8> = parts.iter().flat_map(|part| part.iter().copied()).collect();
+        let whole = parts.iter().map(|part| &**part).collect::<Vec<_>>().concat();
         let position = position as usize;
         let mut state = self.disk.state.lock();
         let state = &mut *state;
