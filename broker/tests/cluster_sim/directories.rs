@@ -1,14 +1,18 @@
 //! Brokers that come back with another data directory: an empty one, a backup, another broker's, or an earlier one of their
 //! own; and the operator who brings back a directory that is awaited.
 
+use std::sync::Arc;
+
+use loggos_broker::controller::reassignment;
 use loggos_broker::lifecycle::incarnations::Lives;
 use loggos_broker::log::LogError;
-use loggos_protocol::ids::BrokerId;
+use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_storage::disk_sim::{Faults, SimDisk};
 use rand::RngExt;
 
 use crate::faults::Scenario;
-use crate::world::{Event, World};
+use crate::process::reassignment_write;
+use crate::world::{Event, PARTITIONS, World};
 
 /// A data directory, with what its identity file says.
 pub struct Directory {
@@ -112,9 +116,26 @@ impl World {
             state.awaited.get(owner).is_some_and(|life| directory.holds(life))
         };
         if let Some(at) = self.shelf.iter().position(is_awaited) {
+            if self.copy_lone_replica(self.shelf[at].0) {
+                return;
+            }
             let (broker, directory) = self.shelf.remove(at);
             self.count("directory returned");
             self.exchange(broker, directory);
         }
+    }
+
+    /// Adds a replica to a partition whose only one is in the directory that the operator is about to take away.
+    fn copy_lone_replica(&mut self, broker: BrokerId) -> bool {
+        let view = Arc::clone(&self.registry.view);
+        let is_lone = |id: &PartitionId| {
+            let partition = self.registry.partition(*id);
+            partition.leader == broker && partition.replicas == [broker]
+        };
+        let other = view.brokers.keys().find(|other| **other != broker);
+        let Some((id, other)) = PARTITIONS.into_iter().find(is_lone).zip(other) else { return false };
+        let step = reassignment::begin(self.registry.partition(id), &[broker, *other], |_| true).unwrap();
+        self.write(&reassignment_write(&view, id, step));
+        true
     }
 }

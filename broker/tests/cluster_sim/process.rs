@@ -294,6 +294,7 @@ impl World {
     fn maintain(&mut self, broker: BrokerId) {
         let table = Arc::clone(&self.process(broker).table);
         let partitions = self.process(broker).partitions();
+        table.retry();
         if table.dir().failure().is_none() && (self.rng.random_bool(0.04) || table.dir().journal_used() > 0.5)
         {
             let _ = table.dir().checkpoint();
