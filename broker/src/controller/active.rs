@@ -1,6 +1,5 @@
-//! The controller's loop: whoever holds its node looks after the partitions whose leaders have gone, come back or
-//! come anew, after reassignments and after deletions that somebody began. Everything is derived from the view, so
-//! that a new controller goes on where the last one stopped; a loss is one change for all partitions that it touches.
+//! The controller's loop: it elects leaders, and completes reassignments and topic deletions. All of its work
+//! follows from the view, so a new controller resumes where the last one stopped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,13 +22,13 @@ loggos_metrics::declare! {
         "Elections of partition leaders by this controller: clean, unclean, or with none_left to lead";
 }
 
-/// Pause after the registry has refused.
+/// The pause after a failed registry request.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How often a view without news is looked through: a change that failed is tried again.
+/// How often an unchanged view is processed again, to retry failed writes.
 const LOOK_AGAIN: Duration = Duration::from_secs(2);
-/// States that are written with one change.
+/// The most states in one registry write.
 const STATES_MAX: usize = 400;
-/// Changes under way at the same time.
+/// The most concurrent writes.
 const CHANGES_MAX: usize = 4;
 
 /// Runs for election, and does the controller's work while elected.
@@ -47,7 +46,7 @@ impl Controller {
         Self { me, registry, metadata, start }
     }
 
-    /// Runs until the task is ended.
+    /// Runs until the task is aborted.
     pub async fn run(self) {
         let mut views = self.metadata.changes();
         loop {
@@ -71,7 +70,7 @@ impl Controller {
         }
     }
 
-    /// Works until somebody else is elected or the session ends.
+    /// Works until another broker is elected or the session ends.
     async fn lead(&self, fence: &Fence, views: &mut watch::Receiver<Arc<View>>) {
         let mut generation = self.registry.generation();
         generation.mark_unchanged();
@@ -126,7 +125,7 @@ impl Controller {
         configs: &BrokerConfig,
         fence: &Fence,
     ) -> Result<(), Interrupted> {
-        // First what somebody waits for.
+        // Elections go first, because clients wait for them.
         let topics = || view.topics.values().filter(|topic| !view.deletions.contains(&topic.name));
         let due: Vec<Due> =
             topics().flat_map(|topic| due_elections(view, topic, configs, fence.epoch)).collect();
@@ -147,7 +146,7 @@ impl Controller {
         }
         for name in &view.deletions {
             match self.registry.delete_topic(name, fence).await {
-                // The broker that took the request is deleting too; if it stops, the next pass finishes.
+                // The broker that received the request is deleting too; if it stops, the next pass finishes.
                 Ok(()) | Err(RegistryError::Conflict) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -155,7 +154,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Gives preferred replicas their partitions back, where too many of a broker's are led by others.
+    /// Moves leaderships back to the preferred replicas of brokers whose imbalance is too high.
     async fn balance(&self, view: &View, configs: &BrokerConfig, fence: &Fence) -> Result<(), Interrupted> {
         if !configs.auto_leader_rebalance_enable {
             return Ok(());
@@ -176,7 +175,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Writes states, and waits until the view shows them: an older view would have them all written again, in vain.
+    /// Writes states and waits until the view shows them, because an older view would repeat the writes.
     async fn set_states(&self, mut due: Vec<Due>, fence: &Fence) -> Result<(), Interrupted> {
         let mut chunks = Vec::new();
         while !due.is_empty() {
@@ -222,16 +221,16 @@ impl Controller {
                 Ok(())
             }
             Err(RegistryError::Refused { part: 0, .. }) => Err(Interrupted::Deposed),
-            // Somebody has changed it meanwhile: the next view shows how it is.
+            // The topic changed concurrently, and the next view has the result.
             Err(RegistryError::Refused { .. } | RegistryError::Conflict | RegistryError::Absent) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 }
 
-/// Why the work stops here.
+/// Why a pass ended early.
 enum Interrupted {
-    /// Somebody else is the controller.
+    /// Another broker is the controller.
     Deposed,
     /// A registry request failed.
     Registry(RegistryError),
@@ -274,11 +273,11 @@ mod tests {
 
     use super::*;
 
-    /// More than one change removes.
+    /// More partitions than one registry write removes.
     const PARTITIONS: i32 = 300;
     const SESSION: Duration = Duration::from_secs(30);
 
-    /// Lets `work` go on until it has waited `waits` times; gives its end if that comes first.
+    /// Polls `work` until it has been pending `waits` times; returns its result if it ends first.
     async fn part_of<T>(work: &mut (impl Future<Output = T> + Unpin), mut waits: usize) -> Option<T> {
         std::future::poll_fn(|context| match Pin::new(&mut *work).poll(context) {
             Poll::Ready(end) => Poll::Ready(Some(end)),
@@ -334,7 +333,7 @@ mod tests {
         let first = topic(&name);
         let mut last = first.id;
         fast.create_topic(&first, &fence).await.expect("a new topic");
-        // The first stops at each of its steps in turn, and goes on when the name has its new topic.
+        // The first deletion pauses at each of its steps in turn, and resumes once the topic is recreated.
         for waits in 0.. {
             slow.mark_deleted(&name, Some(last)).await.expect("there is one");
             let mut deletion = Box::pin(slow.delete_topic(&name, &fence));
@@ -359,7 +358,7 @@ mod tests {
             let whole = found.partitions.values().filter(|partition| partition.state.is_some()).count();
             assert_eq!(whole, made.replicas.len(), "after {waits} waits");
         }
-        // A mark without a topic would hit the next one.
+        // A deletion marker without a topic would delete the next one of that name.
         let error = fast.mark_deleted(&name, None).await.expect_err("there is none");
         assert!(matches!(error.root(), RegistryError::Absent), "{error}");
         coordinator.shutdown().await;

@@ -1,5 +1,5 @@
-//! Which partitions should be led by their preferred replica again: after a restart a broker leads nothing, and the
-//! others do its work (Kafka's `auto.leader.rebalance.enable`). Pure. Called by `controller`.
+//! Finds the partitions whose preferred replica should lead again, as after a restart
+//! (`auto.leader.rebalance.enable`). Pure.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use crate::metadata::View;
 /// An election of a partition's preferred replica.
 type Due = (TopicName, PartitionId, Elected);
 
-/// The elections that are due: for each broker of whose preferred partitions more than `percentage` of a hundred are
-/// led by others, those that it can lead.
+/// The preferred elections for each broker of whose partitions more than `percentage` percent are led by
+/// others.
 pub fn due(view: &View, percentage: i64) -> Vec<Due> {
     let mut preferred: BTreeMap<BrokerId, (i64, Vec<Due>)> = BTreeMap::new();
     let is_alive = |broker: BrokerId| view.brokers.contains_key(&broker);
@@ -23,7 +23,7 @@ pub fn due(view: &View, percentage: i64) -> Vec<Due> {
         let Some(first) = partition.replicas.first() else { continue };
         let (count, able) = preferred.entry(*first).or_default();
         *count += 1;
-        // One that moves anyway gets its leader at the end of that.
+        // A reassignment elects its own leader when it completes.
         if let Ok(elected) = election::prefer(partition, is_alive)
             && !partition.is_reassigning()
         {

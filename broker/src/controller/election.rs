@@ -1,4 +1,4 @@
-//! Elects a partition's leader after a broker has left, returned or restarted. Pure. Called by `controller`.
+//! Elects a partition's leader after a broker has left, returned or restarted. Pure.
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch};
 use loggos_protocol::registry::record::{Elr, PartitionState};
@@ -10,9 +10,9 @@ use crate::metadata::PartitionView;
 pub struct Elected {
     /// The leader, or `NONE`.
     pub leader: BrokerId,
-    /// In which epoch.
+    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The replicas in sync.
+    /// The in-sync replicas.
     pub isr: Vec<BrokerId>,
     /// The other replicas that have every committed record. They are recorded only if the ISR is too small.
     pub elr: Elr,
@@ -26,12 +26,11 @@ impl Elected {
     }
 }
 
-/// Decides; `None` when all is as it should be.
+/// Elects a leader; `None` if the current one stays.
 ///
-/// A replica in sync leads, the preferred one first, or else an eligible one. With none alive the partition has no leader
-/// and its last replicas in sync are remembered, unless `unclean` allows any live replica to lead at the price of records.
-/// A leader that `has_restarted` gets a new epoch, for it may have lost offsets that it gave out and never
-/// flushed (docs/decisions/0005).
+/// The first live replica of the ISR leads, or else of the ELR. Without one the partition is offline and
+/// keeps its last ISR, unless `unclean` lets any live replica lead at the risk of data loss. A leader that
+/// `has_restarted` gets a new epoch, because it may have lost unflushed offsets (docs/decisions/0005).
 pub fn elect(
     partition: &PartitionView,
     is_alive: impl Fn(BrokerId) -> bool,
@@ -66,9 +65,9 @@ pub fn elect(
     }
 }
 
-/// The state of a partition from the moment that `broker` begins to live on another data directory than that of its last
-/// `life`: it is neither in sync nor eligible any more. Where nobody leads who could have taken records without it, it is
-/// awaited: should that directory come back, it has everything that was acknowledged. `None` when it was neither.
+/// The state after `broker` has started on another data directory than that of its last `incarnation`: it
+/// leaves the ISR and the ELR. If no leader could have accepted records without it, that directory is
+/// awaited, since it has all acknowledged records. `None` if the broker was in neither set.
 pub fn disown(
     state: &PartitionState,
     (broker, life): (BrokerId, &str),
@@ -84,8 +83,8 @@ pub fn disown(
     Some(next)
 }
 
-/// The state of a partition once the log of `broker` is known to be corrupt: it is neither in sync nor eligible. `None` when
-/// it was neither, or when no other replica could ever lead.
+/// The state of a partition once the log of `broker` is known to be corrupt: it is neither in sync nor
+/// eligible. `None` when it was neither, or when no other replica could ever lead.
 pub fn distrust(
     state: &PartitionState,
     broker: BrokerId,
@@ -98,7 +97,7 @@ pub fn distrust(
     Some(next)
 }
 
-/// The state in which `broker` is no candidate for leadership; `None` when it is none already.
+/// The state with `broker` in neither the ISR nor the ELR; `None` if that is so already.
 fn without(state: &PartitionState, broker: BrokerId) -> Option<PartitionState> {
     if !state.isr.contains(&broker) && !state.elr.replicas.contains(&broker) {
         return None;
@@ -114,7 +113,8 @@ fn without(state: &PartitionState, broker: BrokerId) -> Option<PartitionState> {
     Some(next)
 }
 
-/// The awaited replicas that are back: `is_back` says whether a broker lives on the data directory of a life.
+/// The awaited replicas that have returned; `is_back` checks whether a broker runs on an incarnation's data
+/// directory.
 pub fn returned(partition: &PartitionView, is_back: impl Fn(BrokerId, &str) -> bool) -> Vec<BrokerId> {
     if partition.leader != BrokerId::NONE {
         return Vec::new();
@@ -123,16 +123,16 @@ pub fn returned(partition: &PartitionView, is_back: impl Fn(BrokerId, &str) -> b
     back.map(|(broker, _)| *broker).filter(|broker| partition.replicas.contains(broker)).collect()
 }
 
-/// The partition as it is for an election when these awaited replicas are back: they are in sync.
+/// The partition with these returned replicas in its ISR, for an election.
 pub fn rejoined(partition: &PartitionView, returned: &[BrokerId]) -> PartitionView {
     let isr = [&partition.isr[..], returned].concat();
     PartitionView { isr, ..partition.clone() }
 }
 
-/// Why an election that somebody asks for isn't held.
+/// Why a requested election is not held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotElected {
-    /// All is as it was asked for.
+    /// The partition has the requested leader already.
     NotNeeded,
     /// The preferred replica is dead or not in sync.
     PreferredNotAvailable,
@@ -140,10 +140,11 @@ pub enum NotElected {
     NoneEligible,
 }
 
-/// Lets the preferred replica, the first one, lead again.
+/// Elects the preferred replica, the first one.
 ///
 /// # Errors
-/// Why not.
+///
+/// It leads already, or is dead or out of sync.
 pub fn prefer(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> Result<Elected, NotElected> {
     let preferred = partition.replicas.first().copied().unwrap_or(BrokerId::NONE);
     if partition.leader == preferred {
@@ -155,10 +156,11 @@ pub fn prefer(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) ->
     Ok(Elected::next(partition, preferred, partition.isr.clone()))
 }
 
-/// Lets any live replica lead where none does, at the price of records.
+/// Elects any live replica of an offline partition, at the risk of data loss.
 ///
 /// # Errors
-/// Why not.
+///
+/// The partition has a leader, or no live replica.
 pub fn elect_unclean(
     partition: &PartitionView,
     is_alive: impl Fn(BrokerId) -> bool,
@@ -170,8 +172,8 @@ pub fn elect_unclean(
     if elected.leader == BrokerId::NONE { Err(NotElected::NoneEligible) } else { Ok(elected) }
 }
 
-/// Takes `broker` out of the replicas in sync: because it stops, or its disk is sick. `None` when it isn't one of
-/// them, or the only one: then there is nobody to leave it to.
+/// Removes `broker` from the ISR, for a shutdown or a sick disk. `None` if it is not a member, or the only
+/// one.
 pub fn leave(
     partition: &PartitionView,
     broker: BrokerId,
@@ -185,16 +187,16 @@ pub fn leave(
     let keeps = partition.leader != broker;
     let next = if keeps { Some(partition.leader) } else { partition.replicas.iter().copied().find(may_lead) };
     let leader = next.unwrap_or(BrokerId::NONE);
-    // Always a new epoch: a state that the leader didn't write must not look like the election of a leader
-    // that has restarted meanwhile (docs/decisions/0005).
+    // The epoch always rises, so that this state can't pass for the election of a leader that has restarted
+    // meanwhile (docs/decisions/0005).
     Some(Elected::next(partition, leader, isr))
 }
 
-/// Keeps only `kept` of the replicas that are in sync or eligible, at the end of a reassignment; the leader is one of them. `None` when
-/// nothing changes.
+/// Restricts the ISR, the ELR and the leader to `kept`, for a reassignment. `None` if nothing changes.
 ///
 /// # Errors
-/// When none of `kept` is in sync.
+///
+/// None of `kept` is in sync.
 pub fn keep_only(
     partition: &PartitionView,
     kept: &[BrokerId],
@@ -294,7 +296,7 @@ mod tests {
         assert_eq!(elected(&partition(1, &[1]), &[1], true, false), Some((1, 6, vec![1])));
     }
 
-    /// A state whose leader and replicas in sync are these, and what becomes of it when broker 1 has another directory.
+    /// What becomes of a state with this leader and ISR when broker 1 starts on another data directory.
     fn disowned(leader: i32, isr: &[i32], alive: &[i32]) -> Option<(i32, Vec<i32>, Vec<i32>)> {
         let isr = isr.iter().copied().map(BrokerId::new).collect();
         let state = PartitionState::new(BrokerId::new(leader), LeaderEpoch::new(5), 0, isr);

@@ -40,31 +40,32 @@ use placement::{Leads, Tally};
 pub use active::Controller;
 pub use moves::{Named, Target};
 
-/// Producer ids that a broker takes at once.
+/// The size of a broker's block of producer ids.
 const PRODUCER_ID_BLOCK: i64 = 1000;
-/// Attempts at a change that somebody else's may have overtaken.
+/// The attempts at a write that conflicts with concurrent ones.
 const ATTEMPTS: usize = 10;
-/// Pause before a change is tried again whose attempt was lost with its connection.
+/// The pause before retrying a write whose connection was lost.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long such a change is waited for to show in this broker's view.
+/// How long a write may take to appear in this broker's view.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most partitions that one request may ask for.
+/// The most partitions of one topic.
 const PARTITIONS_MAX: i32 = 100_000;
-/// The most bytes of a topic's replica lists. They are one node, and the coordinator takes requests below 1 MiB.
+/// The most bytes of a topic's replica lists. They are one node, and the coordinator takes requests below 1
+/// MiB.
 const ASSIGNMENT_BYTES_MAX: usize = 1_000_000;
 
-/// A request that can't be fulfilled: Kafka's code, and a sentence.
+/// A failed admin request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct AdminError {
     /// Kafka's code.
     pub code: ErrorCode,
-    /// Why.
+    /// The error message.
     pub message: String,
 }
 
 impl AdminError {
-    /// An error with its sentence.
+    /// An error with its message.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
@@ -88,26 +89,26 @@ impl From<ChangeError> for AdminError {
     }
 }
 
-/// Where a new topic's replicas are to be.
+/// The replica assignment of a new topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Placement {
-    /// Wherever there is room: so many partitions, with so many replicas each.
+    /// The broker assigns the replicas.
     Automatic {
         /// Partitions; -1 for the broker's default.
         partitions: i32,
         /// Replicas; -1 for the broker's default.
         factor: i16,
     },
-    /// Where the request says, as it says it.
+    /// The request assigns them.
     Explicit(Vec<(PartitionId, Vec<BrokerId>)>),
 }
 
-/// A topic that is asked for.
+/// A requested topic.
 #[derive(Clone, Debug)]
 pub struct TopicSpec {
     /// Its name.
     pub name: TopicName,
-    /// Where.
+    /// Its replica assignment.
     pub placement: Placement,
     /// Its configs.
     pub configs: Configs,
@@ -115,7 +116,7 @@ pub struct TopicSpec {
     pub is_internal: bool,
 }
 
-/// Administrators' requests.
+/// Serves admin requests.
 #[derive(Clone)]
 pub struct Admin {
     me: BrokerId,
@@ -129,7 +130,7 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Takes requests on broker `me`.
+    /// Serves them on broker `me`.
     pub fn new(me: BrokerId, registry: Registry, metadata: Metadata, start: Configs) -> Self {
         let (start, started) = (Arc::new(start), Instant::now());
         Self { me, registry, metadata, producer_ids: Arc::default(), tally: Arc::default(), start, started }
@@ -168,16 +169,17 @@ impl Admin {
         Ok(NewTopic { name: spec.name.clone(), id, replicas, configs })
     }
 
-    /// Makes a topic that was checked. An attempt whose outcome nobody knows is looked into, and what one that broke off
-    /// has left goes before the next.
+    /// Creates a validated topic. It checks the outcome of an attempt whose response was lost, and removes
+    /// the remains of an interrupted one.
     ///
     /// # Errors
-    /// `TOPIC_ALREADY_EXISTS` when somebody was faster; the registry's.
+    ///
+    /// `TOPIC_ALREADY_EXISTS` after a concurrent creation; the registry's.
     pub async fn create_topic(&self, topic: &NewTopic) -> Result<(), AdminError> {
         let mut last = AdminError::new(ErrorCode::NOT_CONTROLLER, "controllers are being elected; try again");
         for _ in 0..ATTEMPTS {
             match self.try_to_create(topic).await {
-                // A controller was elected in between, or others are still removing what was left.
+                // A new controller was elected, or another broker is still removing an earlier topic.
                 Err(error) if matches!(error.root(), RegistryError::Conflict) => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
@@ -206,16 +208,17 @@ impl Admin {
         }
     }
 
-    /// Deletes a topic: this one, or whichever has the name.
+    /// Deletes the topic of this name, if it has this id or none is given.
     ///
     /// # Errors
+    ///
     /// The registry's.
     pub async fn delete_topic(&self, name: &TopicName, id: Option<TopicId>) -> Result<(), AdminError> {
         self.registry.mark_deleted(name, id).await?;
         for _ in 0..ATTEMPTS {
             let fence = self.registry.current_fence().await?;
             match self.registry.delete_topic(name, &fence).await {
-                // The controller is at it too, or a new one was elected.
+                // The controller is deleting it too, or a new one was elected.
                 Err(RegistryError::Conflict) => tokio::time::sleep(RETRY_PAUSE).await,
                 other => return other.map_err(AdminError::from),
             }
@@ -291,10 +294,10 @@ impl Admin {
         }
     }
 
-    /// Changes configs: `change` is given those in force, and gives those that shall be; so does the result, if
-    /// anything changes.
+    /// Replaces an entity's configs by what `change` derives from them; returns the new ones if they differ.
     ///
     /// # Errors
+    ///
     /// Those of `change` and of the registry.
     pub async fn change_configs(
         &self,
@@ -327,9 +330,10 @@ impl Admin {
         Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing these configs; try again"))
     }
 
-    /// A producer id that nobody has had.
+    /// A producer id that was never assigned before.
     ///
     /// # Errors
+    ///
     /// The registry's.
     pub async fn next_producer_id(&self) -> Result<ProducerId, AdminError> {
         let mut ids = self.producer_ids.lock().await;
@@ -391,7 +395,7 @@ fn wrong_name(name: &str) -> Option<String> {
     }
 }
 
-/// Refuses replica lists that don't fit into their topic's node, where each is `"7":[1,2,3],`.
+/// Rejects replica lists that don't fit into their topic's node, where each is `"7":[1,2,3],`.
 fn check_assignment_size<'a>(
     lists: impl IntoIterator<Item = (&'a PartitionId, &'a Vec<BrokerId>)>,
     code: ErrorCode,

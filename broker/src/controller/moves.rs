@@ -1,6 +1,5 @@
-//! Administrators' requests on who leads and who keeps what: elections that are asked for, reassignments, a broker
-//! that leaves. Each is one compare-and-set behind the controller's fence, made by whichever broker is asked; what
-//! takes time is seen through by the controller.
+//! Requested elections, reassignments and controlled shutdown. Any broker writes them as one compare-and-set,
+//! fenced by the controller epoch, and the controller completes what takes longer.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +15,18 @@ use super::states::new_state;
 use super::{ATTEMPTS, Admin, AdminError, RETRY_PAUSE, check_assignment_size};
 use crate::metadata::{PartitionView, TopicView, View};
 
-/// States that are written with one change.
+/// The most states in one registry write.
 const STATES_MAX: usize = 400;
 
-/// A partition by its topic's name.
+/// A topic partition.
 pub type Named = (TopicName, PartitionId);
 
-/// Where a partition is to go; `None` gives up a reassignment under way.
+/// A reassignment's target replicas; `None` cancels the one in progress.
 pub type Target = Option<Vec<BrokerId>>;
 
 impl Admin {
-    /// Holds elections: of preferred replicas, or unclean ones. Gives what became of each partition; with no list,
-    /// of each for which there was something to do.
+    /// Holds preferred or unclean elections, and returns each partition's result. Without a list, it covers
+    /// all partitions that need one.
     pub async fn elect_leaders(
         &self,
         asked: Option<&[Named]>,
@@ -77,11 +76,8 @@ impl Admin {
         answers
     }
 
-    /// Begins, changes or gives up reassignments of one topic's partitions, by `deadline`: a registry that is electing
-    /// its leader, or another controller, is waited for until then.
-    ///
-    /// # Errors
-    /// The request as a whole is invalid; each partition has its own answer besides.
+    /// Starts, changes or cancels reassignments of one topic, and returns each partition's result. It retries
+    /// until `deadline` while the registry or the controller fails over.
     pub async fn reassign(
         &self,
         name: &TopicName,
@@ -104,11 +100,11 @@ impl Admin {
                     return refused.into_iter().chain(done).collect();
                 }
                 Err(RegistryError::Refused { .. } | RegistryError::Conflict) => {
-                    // Our view was behind: the next one shows how it is.
+                    // Our view was stale, so wait for the next one.
                     let seen = view.version;
                     self.metadata.wait_for(super::VIEW_TIMEOUT, |view| view.version > seen).await;
                 }
-                // Whether it was made or not: the same again changes nothing more.
+                // The write is idempotent, so an unknown outcome is safe to retry.
                 Err(error) if error.retriable() => {
                     last = error.into();
                     tokio::time::sleep(RETRY_PAUSE).await;
@@ -141,9 +137,10 @@ impl Admin {
         self.registry.reassign((&topic.name, topic.id, topic.version), &changed, &states, &fence).await
     }
 
-    /// Leaves the replicas in sync of `partitions`: somebody else leads them in the end. Gives how many were left.
+    /// Leaves the ISRs of `partitions`, and returns how many it left.
     ///
     /// # Errors
+    ///
     /// The registry's.
     pub async fn leave(&self, partitions: &[Named]) -> Result<usize, AdminError> {
         let view = self.metadata.view();
@@ -151,13 +148,14 @@ impl Admin {
         let due = partitions.iter().filter_map(|named| {
             let partition = view.topics.get(&named.0)?.partitions.get(&named.1)?;
             let elected = election::leave(partition, self.me, is_alive)?;
-            // Nobody gains by a partition without a leader.
+            // Staying is better than an offline partition.
             (elected.leader != BrokerId::NONE).then(|| (named.clone(), elected))
         });
         Ok(self.write_elections(&view, due.collect()).await?.len())
     }
 
-    /// Writes new states of partitions that haven't changed since `view`; gives those that were written.
+    /// Writes the new states of partitions that haven't changed since `view`; returns those that were
+    /// written.
     pub(crate) async fn write_elections(
         &self,
         view: &View,
@@ -183,8 +181,8 @@ impl Admin {
         Ok(written)
     }
 
-    /// Lets others lead what this broker leads, and gives the new states to `written` as they are written. What is
-    /// refused is left to [`Admin::retire`]. Returns how many there were.
+    /// Transfers this broker's leaderships, passing each batch of new states to `written`, and returns their
+    /// number. Rejected ones are left to [`Admin::retire`].
     pub(crate) async fn transfer_leaderships(
         &self,
         written: impl Fn(&[NewState]),
@@ -204,11 +202,12 @@ impl Admin {
         Ok(count)
     }
 
-    /// Takes this broker out of the cluster: others lead what it led, and with the last of that, in one change, it is
-    /// registered no more and isn't the controller. So nobody hears that it has gone before there are successors, and
-    /// the other leaders let it out of their replicas in sync while it still follows. Gives the new states.
+    /// Transfers the remaining leaderships, and in the same write as the last of them deregisters this broker
+    /// and resigns as controller. So clients learn of the successors together with its departure, and other
+    /// leaders shrink their ISRs while it still follows. Returns the new states.
     ///
     /// # Errors
+    ///
     /// The registry's.
     pub async fn retire(&self) -> Result<Vec<NewState>, AdminError> {
         let mut given: BTreeMap<Named, NewState> = BTreeMap::new();
@@ -242,13 +241,13 @@ impl Admin {
             if !refused {
                 return Ok(given.into_values().collect());
             }
-            // A leader or a new controller was faster: the next view shows how it is.
+            // A leader or a new controller wrote first, so wait for the next view.
             self.metadata.wait_for(RETRY_PAUSE, |newer| newer.version > view.version).await;
         }
         Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing what this broker leads"))
     }
 
-    /// The states of those partitions that this broker leaves and somebody else can lead.
+    /// The new states of the selected partitions that another broker can lead.
     fn departures(
         &self,
         view: &View,
@@ -261,7 +260,7 @@ impl Admin {
             for (id, partition) in &topic.partitions {
                 let is_left = is_asked(&(topic.name.clone(), *id), partition);
                 let elected = is_left.then(|| election::leave(partition, self.me, is_alive)).flatten();
-                // Nobody gains by a partition without a leader.
+                // Staying is better than an offline partition.
                 let elected = elected.filter(|elected| elected.leader != BrokerId::NONE);
                 due.extend(elected.and_then(|elected| new_state(view, topic, *id, elected, fence.epoch)));
             }

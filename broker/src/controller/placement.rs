@@ -1,9 +1,9 @@
-//! Which brokers keep which partition. Pure.
+//! Assigns replicas to brokers. Pure.
 //!
-//! A partition is led by a broker that leads fewest of its topic, and among those by one that leads fewest of all: in
-//! a cluster that is in balance that is round robin, going on from topic to topic. The followers are Kafka's, at a
-//! shift that moves with each partition that a broker leads, so that a lost broker's work falls on all others; racks
-//! are interleaved first, and no rack gets a second replica while another has none. Called by `controller`.
+//! A partition's leader is a broker that leads the fewest of its topic, and among those the fewest overall,
+//! which is round robin across topics in a balanced cluster. The followers are Kafka's, at a shift that moves
+//! with each partition that a broker leads, so that a lost broker's load spreads over all others. Racks are
+//! interleaved, and no rack gets a second replica while another has none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +11,11 @@ use loggos_protocol::ids::{BrokerId, PartitionId};
 
 use crate::metadata::View;
 
-/// How many partitions each broker is to lead: those of which it has the first replica.
+/// Each broker's number of preferred leaderships.
 pub type Leads = BTreeMap<BrokerId, usize>;
 
-/// The leads in a view, and those that were given since: topics made in a row are spread before any view shows them.
+/// The preferred leaderships in a view plus those assigned since, so that topics created in a row are spread
+/// too.
 #[derive(Debug, Default)]
 pub struct Tally {
     version: u64,
@@ -22,7 +23,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// The leads by now, if `view` is the newest.
+    /// The current counts, given the newest view.
     pub fn at(&mut self, view: &View) -> &mut Leads {
         if self.version != view.version {
             self.version = view.version;
@@ -36,8 +37,8 @@ impl Tally {
     }
 }
 
-/// Places `count` partitions of a topic beside those that it has, whose first replicas are `had`, and adds them to
-/// `leads`; `None` when there are fewer brokers than `factor`.
+/// Assigns `count` more partitions to a topic whose preferred leaders are `had`, and adds them to `leads`;
+/// `None` if there are fewer brokers than `factor`.
 pub fn place(
     brokers: &BTreeMap<BrokerId, Option<String>>,
     leads: &mut Leads,
@@ -64,8 +65,8 @@ pub fn place(
     Some(placed)
 }
 
-/// Adds brokers to a partition's `replicas` until there are `factor`: from new racks first, and of those the ones with the
-/// lowest `counts`, which it raises.
+/// Adds brokers to a partition's `replicas` until there are `factor`: from new racks first, and of those the
+/// ones with the lowest `counts`, which it raises.
 pub fn widen(
     brokers: &BTreeMap<BrokerId, Option<String>>,
     counts: &mut BTreeMap<BrokerId, usize>,
@@ -87,8 +88,7 @@ pub fn widen(
     chosen
 }
 
-/// Says whether partitions can have these replicas, `factor` each, or as many as the first has; a refusal is in Kafka's
-/// words.
+/// Validates replica lists of `factor` replicas each, or as many as the first has.
 pub fn check(
     lists: &[Vec<BrokerId>],
     factor: Option<usize>,

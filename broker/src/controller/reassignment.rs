@@ -1,6 +1,6 @@
-//! How a partition moves to other brokers (KIP-455): first its replicas are the new and the old ones together, then,
-//! when all new ones are in sync, the new ones alone. Everything stands in the topic's node, so that any controller
-//! goes on with it, and it can be given up at any time. Pure. Called by `controller`.
+//! Partition reassignment (KIP-455): the replicas are first the old and new ones together, and the new ones
+//! alone once they are all in sync. The topic's node holds all state, so any controller can resume or cancel
+//! it. Pure.
 
 use loggos_protocol::ids::BrokerId;
 use loggos_registry::Assignment;
@@ -8,24 +8,25 @@ use loggos_registry::Assignment;
 use super::election::{self, Elected, NotElected};
 use crate::metadata::PartitionView;
 
-/// A step of a reassignment: where the replicas are, and the state that goes with it, if that changes.
+/// A step of a reassignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Where they are.
+    /// The new assignment.
     pub assignment: Assignment,
-    /// The state.
+    /// The new partition state, if it changes.
     pub state: Option<Elected>,
 }
 
-/// The replicas from before the reassignment under way.
+/// The replicas from before the reassignment in progress.
 fn original(partition: &PartitionView) -> Vec<BrokerId> {
     partition.replicas.iter().copied().filter(|replica| !partition.adding.contains(replica)).collect()
 }
 
-/// Begins to move a partition to `target`, or to another target than that of the reassignment under way.
+/// Starts a reassignment to `target`, or redirects the one in progress.
 ///
 /// # Errors
-/// When the replicas in sync are all among those that an earlier reassignment added and this one doesn't want.
+///
+/// Every in-sync replica was added by an earlier reassignment and is not in `target`.
 pub fn begin(
     partition: &PartitionView,
     target: &[BrokerId],
@@ -39,11 +40,11 @@ pub fn begin(
     Ok(Step { assignment: Assignment { replicas, adding, removing }, state })
 }
 
-/// Ends a reassignment, when all that it leads to are in sync.
+/// Completes a reassignment once all target replicas are in sync.
 pub fn complete(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> Option<Step> {
     let target = partition.target();
     let is_ready = !target.is_empty() && target.iter().all(|broker| partition.isr.contains(broker));
-    // Without a live leader in the end it would be a loss, and not a move.
+    // Without a live target replica the partition would go offline.
     let may_lead = target.iter().any(|broker| is_alive(*broker));
     if !partition.is_reassigning() || !is_ready || !may_lead {
         return None;
@@ -52,10 +53,11 @@ pub fn complete(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) 
     Some(Step { assignment: Assignment { replicas: target, ..Assignment::default() }, state })
 }
 
-/// Gives a reassignment up: the replicas are those from before.
+/// Cancels a reassignment, and restores the original replicas.
 ///
 /// # Errors
-/// When none of them is in sync.
+///
+/// None of them is in sync.
 pub fn cancel(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> Result<Step, NotElected> {
     if !partition.is_reassigning() {
         return Err(NotElected::NotNeeded);

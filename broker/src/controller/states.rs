@@ -1,4 +1,4 @@
-//! Turns elections into the partition states that are written to the registry. Pure. Called by `controller`.
+//! Turns elections into the partition states that are written to the registry. Pure.
 
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::registry::record::{Elr, PartitionState};

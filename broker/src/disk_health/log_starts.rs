@@ -1,5 +1,5 @@
-//! A follower learns from its fetches which records its leader has deleted. One with a full disk doesn't fetch, and needs
-//! the room most, so it asks for the leaders' log starts. Run as a task by `broker`.
+//! Polls the leaders' log start offsets while the disk is full, because such a follower doesn't fetch and
+//! needs the space most.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -19,7 +19,8 @@ use crate::log::DiskSigns;
 
 /// An idle or sick disk is probed so often.
 const PROBE_EVERY_MS: i64 = 1000;
-/// Sooner if the journal waits for space, because only a probe tells a full disk from a full ring.
+/// The shorter interval while the journal waits for space, because only a probe distinguishes a full disk
+/// from a full ring.
 const PROBE_STARVING_MS: i64 = 200;
 /// No write may take this many timeouts, however slow the other disks are.
 const TIMEOUTS_MAX: u32 = 5;
@@ -45,7 +46,8 @@ impl Backoff {
 /// What a sample means.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnosis {
-    /// For [`Table::set_disk_health`](crate::partition::Table::set_disk_health). It stays sick for a while after a fault.
+    /// For [`Table::set_disk_health`](crate::partition::Table::set_disk_health). It stays sick for a while
+    /// after a fault.
     pub health: DiskHealth,
     /// The fault that the disk has right now: the broker is to leave its partitions.
     pub fault: Option<DiskState>,
@@ -71,7 +73,7 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Of a disk that has just been through recovery.
+    /// A monitor for a disk that has just been recovered.
     pub fn new(now: Moment) -> Self {
         Self {
             health: DiskHealth::default(),
@@ -86,7 +88,8 @@ impl Monitor {
         }
     }
 
-    /// Takes a sample. `others_are_slow` says that other brokers have told of their disks, and none is healthy.
+    /// Takes a sample. `others_are_slow` means that other brokers have reported on their disks, and none is
+    /// healthy.
     pub fn observe(
         &mut self,
         signs: &DiskSigns,
@@ -183,7 +186,7 @@ mod tests {
             Self { monitor: Monitor::new(Moment::new(0)), now: 0, others_are_slow: false, probes: 0, states }
         }
 
-        /// Samples the same signs ten times a second; gives the last fault.
+        /// Samples the same signs ten times a second; returns the last fault.
         fn pass(&mut self, ms: i64, signs: &DiskSigns) -> Option<DiskState> {
             let mut fault = None;
             for _ in 0..ms / 100 {

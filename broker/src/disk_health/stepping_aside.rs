@@ -1,5 +1,5 @@
-//! The task that acts on the watchdog's samples: it asks the other brokers about their disks while this one's stalls, and
-//! writes this broker's departures to the registry. Run by `broker`.
+//! Acts on the watchdog's samples: it queries the other brokers' disk health while this disk stalls, and
+//! writes this broker's departures to the registry.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ impl SteppingAside {
         }
     }
 
-    /// Leaves what can be left; whether the view showed nothing of the kind.
+    /// Leaves the ISRs that it can; returns true if the view showed none.
     async fn leave(&self, fault: DiskState, healthy: &BTreeSet<BrokerId>) -> bool {
         let (view, configs) = (self.metadata.view(), self.table.configs());
         let due = departures((self.table.me(), fault), &view, &configs, |broker| healthy.contains(&broker));
@@ -70,7 +70,8 @@ impl SteppingAside {
             Ok(written) if written.is_empty() => {}
             Ok(written) => {
                 let (table, partitions) = (Arc::clone(&self.table), written.len());
-                // Waiting producers hear of it even if the disk holds up the next view. It can hold this up too.
+                // This fails waiting producers even if the disk delays the next view, and may itself wait for
+                // the disk.
                 tokio::task::spawn_blocking(move || table.learn(&written));
                 tracing::warn!(
                     partitions,
@@ -83,7 +84,7 @@ impl SteppingAside {
         false
     }
 
-    /// The other brokers that say that their disks are healthy.
+    /// The other brokers that report a healthy disk.
     async fn healthy_peers(&self) -> BTreeSet<BrokerId> {
         let (view, request) = (self.metadata.view(), &DiskHealth::request().with_topics(Some(Vec::new())));
         let others = view.brokers.keys().copied().filter(|broker| *broker != self.table.me());

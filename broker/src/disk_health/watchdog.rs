@@ -1,5 +1,5 @@
-//! The threads that watch the disk: one samples it and never waits for it, the other probes it. They are not the
-//! runtime's, because a frozen file system blocks each network thread that appends. Started by `broker`.
+//! The threads that watch the disk: one samples it without blocking, the other probes it. They are not the
+//! runtime's, because a frozen file system blocks every network thread that appends.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -92,7 +92,8 @@ impl Sampler {
             }
             canary.take_if(|(task, _)| task.is_finished());
             if seen.health.state != DiskState::Healthy {
-                // The task also wakes an idle network thread, which takes over the sockets from a blocked one.
+                // The task also wakes an idle network thread, which takes over the sockets from a blocked
+                // one.
                 let (_, samples) = canary.get_or_insert_with(|| (self.runtime.spawn(async {}), 0));
                 *samples = samples.saturating_add(u32::from(seen.fault.is_some()));
                 if *samples == BLOCKED_SAMPLES {

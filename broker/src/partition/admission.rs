@@ -1,8 +1,8 @@
 //! Admission of the batch that opens a transaction in a partition (KIP-890). Pure.
 //!
-//! A batch that arrived after its transaction's marker would open a transaction that nobody ends. So the leader asks the
-//! transaction coordinator first. A [`Guard`] tells whether the answer still holds when it arrives. Meanwhile the
-//! producer's batches are parked in order, and other producers go on.
+//! A batch that arrived after its transaction's marker would open a transaction that never ends, so the
+//! leader verifies it with the transaction coordinator. A [`Guard`] shows whether the response is still valid
+//! when it arrives. Meanwhile the producer's batches are parked in order, and other producers continue.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,12 +11,12 @@ use loggos_registry::lease::Moment;
 
 use crate::log::ProducerState;
 
-/// How long the coordinator's answer counts, from the question on. It is far shorter than a marker is remembered.
+/// How long a verification is valid after its request, which is far shorter than a marker is remembered.
 pub const GUARD_LIFE_MS: i64 = 2_000;
 /// The most parked batches of one producer. Their bytes count against their connection's limit.
 const PARKED_MAX: usize = 64;
 
-/// The state of a partition just before the coordinator is asked.
+/// The state of a partition just before a verification request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Guard {
     leader_epoch: LeaderEpoch,
@@ -25,13 +25,14 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// A guard for a question that is asked `now`.
+    /// A guard for a request that is sent `now`.
     pub const fn new(leader_epoch: LeaderEpoch, log_end: Offset, now: Moment) -> Self {
         Self { leader_epoch, log_end, since: now }
     }
 
-    /// Whether the answer counts: it is recent, the leader is the same, and the producer has had no marker since. One that
-    /// ended an earlier epoch does no harm: a batch of that epoch is fenced, and a later one was waiting for it.
+    /// Whether the verification is still valid: it is recent, the leader is the same, and the producer has
+    /// had no marker since. A marker that ended an earlier epoch is harmless, because a batch of that epoch
+    /// is fenced and a later one was waiting for it.
     pub fn holds(&self, leader_epoch: LeaderEpoch, producer: Option<&ProducerState>, now: Moment) -> bool {
         leader_epoch == self.leader_epoch
             && now.since(self.since) < GUARD_LIFE_MS
@@ -41,7 +42,7 @@ impl Guard {
     }
 }
 
-/// The batches that wait behind a verification, per producer.
+/// The batches that wait for a verification, per producer.
 pub(super) struct Parked<T>(BTreeMap<ProducerId, VecDeque<T>>);
 
 impl<T> Parked<T> {
@@ -58,7 +59,7 @@ impl<T> Parked<T> {
         self.0.contains_key(&producer)
     }
 
-    /// Parks a batch of a blocked producer, or returns it if there is no room.
+    /// Parks a batch of a blocked producer, or returns it if the queue is full.
     pub fn push(&mut self, producer: ProducerId, batch: T) -> Option<T> {
         let queue = self.0.entry(producer).or_default();
         if queue.len() == PARKED_MAX {

@@ -65,7 +65,7 @@ impl Leader {
         });
     }
 
-    /// Sends a batch; its offset.
+    /// Sends a batch and returns its offset.
     fn send(&self, producer: i64, sequence: i32) -> impl Future<Output = Result<i64, ErrorCode>> + use<> {
         let producer = Some(BatchProducer {
             id: ProducerId::new(producer),

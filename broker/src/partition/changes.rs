@@ -1,7 +1,7 @@
-//! Which partitions have changed, so that a new view costs what it changes and not what there is.
+//! Tracks which partitions a new view changes, so that applying it costs nothing for the others.
 //!
-//! `table` compares two views with `changed_topics`, and passes the result on to the [`Subscription`]s of `follower`
-//! and `isr`.
+//! `table` compares two views with `changed_topics`, and passes the result to the [`Subscription`]s of
+//! `follower` and `isr`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::Partition;
 use crate::metadata::{PartitionView, TopicView, View};
 
-/// Partitions, each once.
+/// A set of partitions.
 pub type PartitionSet = BTreeMap<(TopicId, PartitionId), Arc<Partition>>;
 
 /// Adds partitions to a set. Each replaces an earlier replica of itself.
@@ -50,7 +50,7 @@ pub(super) fn changed_topics<'a>(other: &View, view: &'a View) -> Vec<ChangedTop
 pub struct Subscription(Arc<Mutex<PartitionSet>>);
 
 impl Subscription {
-    /// Those since the last call.
+    /// Takes the partitions that changed since the last call.
     pub fn take(&self) -> PartitionSet {
         std::mem::take(&mut self.0.lock())
     }
@@ -60,7 +60,7 @@ impl Subscription {
 pub(super) struct Subscribers(Mutex<Vec<Weak<Mutex<PartitionSet>>>>);
 
 impl Subscribers {
-    /// A subscription that starts with `all`. No change gets between the two.
+    /// A subscription that starts with `all`, without missing a concurrent change.
     pub fn subscribe(&self, all: impl FnOnce() -> PartitionSet) -> Subscription {
         let mut subscribers = self.0.lock();
         let set = Arc::new(Mutex::new(all()));

@@ -1,5 +1,5 @@
-//! Compacts one replica: how far it may be cleaned, what follows a failure, and which followers can't continue from it.
-//! Called by `cleaner` and `read`.
+//! Compacts one replica: how far it may be cleaned, the backoff after a failure, and which followers must
+//! copy it anew.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -23,12 +23,13 @@ loggos_metrics::declare! {
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(600);
 
-/// What the cleaner is doing with a replica.
+/// The cleaner's state for one replica.
 #[derive(Default)]
 pub(super) struct CleanerState {
     activity: Option<&'static str>,
     failure: Option<Failure>,
-    /// The followers that have copied their whole log from this leader, with the leader epoch of their last fetch.
+    /// The followers that have copied their whole log from this leader, with the leader epoch of their last
+    /// fetch.
     first_copies: BTreeMap<BrokerId, (BrokerEpoch, LeaderEpoch)>,
 }
 
@@ -46,8 +47,8 @@ impl Partition {
         CleaningBounds { stable, fully_replicated, now: clock::now() }
     }
 
-    /// Whether a follower whose log starts at `start` would continue it across a removed tombstone or marker. One that began
-    /// empty with this leader has none of the records that those applied to.
+    /// Whether a follower whose log starts at `start` would continue it across a removed tombstone or marker.
+    /// One that began empty with this leader has none of the records that those applied to.
     pub(super) fn must_copy_anew(&self, by: Fetched, start: Offset) -> bool {
         if !self.log.has_removed_from(by.end) {
             return false;
@@ -61,7 +62,8 @@ impl Partition {
             cleaner.first_copies.insert(by.broker, (by.life, role.leader_epoch));
             return false;
         }
-        // An electable replica may lack a batch that a mirror wrote with gaps, but cleaned ones only after a rollback.
+        // An electable replica may lack a batch that a mirror wrote with gaps, but cleaned ones only after a
+        // rollback.
         !role.is_electable(by.broker) || self.log.has_cleaned_from(by.end)
     }
 
@@ -80,7 +82,8 @@ impl Partition {
         Some(CompactionStatus { state: state.to_owned(), failure, ..status })
     }
 
-    /// Prepares a pass and returns its urgency, if one is due. `paused` is the reason why none may run. Waits for the disk.
+    /// Prepares a pass and returns its urgency, if one is due. `paused` is the reason why none may run. Waits
+    /// for the disk.
     pub fn prepare_cleaning(&self, paused: Option<&'static str>) -> Option<f64> {
         let mut cleaner = self.cleaner.lock();
         cleaner.activity = paused;

@@ -1,8 +1,5 @@
-//! Where a follower's log has gone another way than its leader's, and what is done about it: both sides of the
-//! exchange that a fetch carries (KIP-101, KIP-279, KIP-595). Pure.
-//!
-//! The leader judges what is asked for, the follower acts on what it is told; the simulation runs the same two
-//! functions. Called by the fetch handler and by `follower`.
+//! Detects and resolves divergence between a follower's log and its leader's, on both sides of a fetch
+//! (KIP-101, KIP-279, KIP-595). Pure.
 
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 
@@ -16,36 +13,36 @@ pub trait Ends {
     fn epoch_end(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)>;
 }
 
-/// The position that a fetch asks for.
+/// The position in a fetch request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
-    /// From where.
+    /// The fetch offset.
     pub offset: Offset,
-    /// The epoch of the last record that the asker has; `NONE` if it doesn't say.
+    /// The epoch of the last fetched record; `NONE` if the request has none.
     pub last_epoch: LeaderEpoch,
 }
 
-/// The leader's judgement of that position.
+/// The leader's validation of a fetch position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The logs agree up to there.
     Serve,
-    /// They diverge: our log ends the largest epoch that both may know at this offset.
+    /// The logs diverge.
     Diverging {
-        /// That epoch.
+        /// The largest epoch that both may know.
         epoch: LeaderEpoch,
-        /// Its end in our log.
+        /// Its end offset in the leader's log.
         end: Offset,
     },
-    /// Nothing of the asker's log can be compared with ours.
+    /// The position can't be compared with the leader's log.
     OutOfRange,
 }
 
-/// The end of a divergence that tells a follower to empty its log, although it agrees with the leader's: it would miss removed
-/// tombstones or markers. An earlier version truncates to its log start for it.
+/// The diverging end offset that makes a follower empty its log, because it would miss removed tombstones or
+/// markers. A follower of an earlier version truncates to its log start instead.
 pub const COPY_ANEW: Offset = Offset::new(-1);
 
-/// Judges a fetch on the leader.
+/// Validates a fetch position on the leader.
 pub fn judge(asked: Asked, log: &impl Ends) -> Verdict {
     if asked.last_epoch != LeaderEpoch::NONE {
         let Some((epoch, end)) = log.epoch_end(asked.last_epoch) else { return Verdict::OutOfRange };
@@ -59,20 +56,20 @@ pub fn judge(asked: Asked, log: &impl Ends) -> Verdict {
 /// A follower's reaction to a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// The records fit: append them.
+    /// Append the records.
     Append,
-    /// Nothing: our log has changed since we asked, and the answer is about one that is no more.
+    /// Ignore the response, because the log has changed since the request.
     Ignore,
-    /// Cut everything from there on, and the epochs that have no record before it.
+    /// Truncate to this offset, and drop the epochs that have no record before it.
     TruncateTo(Offset),
-    /// Give up everything, of which the leader has what counts.
+    /// Empty the log and fetch it again.
     CopyAnew,
-    /// Give up everything and go on there.
+    /// Empty the log and restart it at this offset.
     RestartAt(Offset),
 }
 
-/// The follower's part, when the leader whose log begins at `leader_start` has said `verdict` on what we `asked`. Our
-/// log ends the epoch of its last record at `latest`.
+/// Decides a follower's reaction to the leader's `verdict` on `requested`. `latest` is the epoch of the
+/// follower's last record.
 pub fn remedy(
     asked: Asked,
     verdict: Verdict,
@@ -84,7 +81,7 @@ pub fn remedy(
     }
     match verdict {
         Verdict::Serve => Remedy::Append,
-        // An offset that was given up once is not filled again: its file begins behind it.
+        // Offsets before our log start are never filled again.
         Verdict::OutOfRange => Remedy::RestartAt(leader_start.max(log.start())),
         Verdict::Diverging { end: COPY_ANEW, .. } => Remedy::CopyAnew,
         Verdict::Diverging { epoch, end } => {

@@ -1,5 +1,5 @@
-//! Whether a broker may act as the leader that it was elected to be: by its lease, or without one because its followers
-//! still fetch from it (docs/decisions/0013). Pure. One serves all partitions of a broker.
+//! Whether a broker may still act as a leader: by its lease, or without one because its followers still fetch
+//! from it (docs/decisions/0013). One instance serves all partitions of a broker. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 /// A follower that has not completed a fetch for so long may follow another leader.
 const FOLLOWED_MS: i64 = 500;
-/// How long clients are sent to look for another leader, before the log's end is reported without any confirmation.
+/// How long clients are redirected to look for another leader, before the log end is reported unconfirmed.
 const REDIRECT_MS: i64 = 3_000;
 
 /// The evidence that this broker still leads.
@@ -37,7 +37,8 @@ impl Fencing {
         *times = [times[1], now];
     }
 
-    /// Whether all of these followers are fetching. The last request proves nothing: it may have waited out a pause.
+    /// Whether all of these followers are fetching. The last request proves nothing, as it may have waited
+    /// out a pause.
     pub(super) fn is_followed_by(&self, mut followers: impl Iterator<Item = BrokerId>, now: Moment) -> bool {
         let fetches = self.fetches.lock();
         followers

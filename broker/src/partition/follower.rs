@@ -1,9 +1,6 @@
-//! Copies partitions that other brokers lead, with the Fetch API as Kafka's followers do: one loop per
-//! leader, one fetch session per connection. The next fetch offset is the flushed end, so that nothing counts
-//! as replicated before it is on this disk. Where the logs have gone different ways the leader says so, and
-//! ours is cut (KIP-595, `divergence`).
-//!
-//! Run as a task by `broker`.
+//! Replicates partitions that other brokers lead, with one fetcher per leader and one fetch session per
+//! connection. The fetch offset is the flushed end, so nothing counts as replicated before it is on this
+//! disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,26 +23,26 @@ use crate::dialer::Dialer;
 use crate::log::LogError;
 use crate::metadata::Metadata;
 
-/// How long an answer may take on top of that.
+/// How much longer than the fetch's maximum wait a response may take.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
-/// How long a connection may take.
+/// The timeout of a connection attempt.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// Pause before the next connection.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// A leader that can't be reached for so long is named in the log; one that has died has lost its registration by then.
+/// An unreachable leader is logged after this time, by which a dead one has lost its registration.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
-/// And again so often.
+/// The interval between further warnings.
 const UNREACHABLE_EVERY: Duration = Duration::from_secs(60);
 /// How long to wait for copied records to be flushed before fetching the other partitions again.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(20);
-/// Records of so many bytes are appended where they arrive, as a leader's are: handing them to another thread costs more.
+/// Responses up to this size are appended on the network thread, because a handoff costs more.
 const INLINE_BYTES: usize = 256 << 10;
-/// And of so many partitions: each may have to open or create a file.
+/// The same limit in partitions, each of which may have to open or create a file.
 const INLINE_PARTITIONS: usize = 256;
-/// The version that is spoken: topics by their ids, and which life of a follower asks.
+/// The Fetch version with topic ids and the follower's broker epoch.
 const VERSION: i16 = 17;
 
-/// Keeps one loop for each broker that leads something of ours, until the task is ended.
+/// Runs one fetcher for each broker that leads one of our replicas, until the task is aborted.
 pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Dialer) {
     let mut applied = table.applied();
     let mut loops: BTreeMap<(BrokerId, BrokerEpoch), Loop> = BTreeMap::new();
@@ -79,7 +76,7 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
     }
 }
 
-/// A loop that ends with its handle.
+/// A fetcher task that is aborted on drop.
 struct Loop(JoinHandle<()>);
 
 impl Drop for Loop {
@@ -88,7 +85,7 @@ impl Drop for Loop {
     }
 }
 
-/// Copies from one leader.
+/// Fetches from one leader.
 struct ReplicaFetcher {
     me: BrokerId,
     leader: BrokerId,
@@ -153,7 +150,7 @@ impl ReplicaFetcher {
         }
     }
 
-    /// Takes what came, and waits until it is flushed, as far as that goes quickly. Gives back what could not be taken.
+    /// Applies a response and briefly waits for its flush. Returns the members that failed.
     async fn take(&self, parts: Vec<(Member, PartitionData)>) -> Result<Vec<Member>, String> {
         if parts.is_empty() {
             return Ok(Vec::new());
@@ -172,7 +169,7 @@ impl ReplicaFetcher {
         };
         let flushed = async {
             for flushed in waits {
-                // A log that can't be flushed has failed, and isn't fetched for again.
+                // A log that can't be flushed has failed, and is not fetched again.
                 let _ = flushed.await;
             }
         };
@@ -184,7 +181,7 @@ impl ReplicaFetcher {
 /// The pending flushes, and the members that failed.
 pub type Taken = (Vec<tokio::sync::oneshot::Receiver<waiters::Answer>>, Vec<Member>);
 
-/// Whether all that comes is a few records: nothing is cut, no log begins later.
+/// Whether a response has only a few records, and neither truncates a log nor moves its start.
 pub fn is_small(parts: &[(Member, PartitionData)]) -> bool {
     let is_plain = |(member, data): &(Member, PartitionData)| {
         data.error_code == 0
@@ -195,7 +192,8 @@ pub fn is_small(parts: &[(Member, PartitionData)]) -> bool {
     bytes <= INLINE_BYTES && parts.len() <= INLINE_PARTITIONS && parts.iter().all(is_plain)
 }
 
-/// Applies the parts of a fetch response to their logs. Waits for the disk if a log is truncated or its start moves.
+/// Applies the parts of a fetch response to their logs. Waits for the disk if a log is truncated or its start
+/// moves.
 pub fn take(parts: Vec<(Member, PartitionData)>) -> Taken {
     let (mut waits, mut failed) = (Vec::new(), Vec::new());
     for (member, data) in parts {
@@ -212,7 +210,7 @@ pub fn take(parts: Vec<(Member, PartitionData)>) -> Taken {
     (waits, failed)
 }
 
-/// Takes one partition's part of an answer; whether there were records.
+/// Applies one partition of a response; returns whether it had records.
 fn take_one(member: &Member, data: PartitionData) -> Result<bool, String> {
     let (partition, epoch) = (&member.partition, member.epoch);
     let told = |error: LogError| error.to_string();

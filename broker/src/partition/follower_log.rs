@@ -1,7 +1,5 @@
-//! A follower's operations on its log: append the leader's batches, truncate divergent ones, give the next
-//! fetch offset. Each is done in the turn of one leader's epoch: with the next leader it ends.
-//!
-//! Called by `follower` and `repair`.
+//! A follower's operations on its log: appending the leader's batches, truncating divergent ones, and
+//! choosing the next fetch offset. Each fails once the leader epoch has changed.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -21,20 +19,21 @@ loggos_metrics::declare! {
         "Bytes that this broker has copied from leaders";
 }
 
-/// How often it is said that a replica can't go on.
+/// The interval between errors about a replica that can't truncate.
 const LOG_EVERY_MS: i64 = 10_000;
 
 impl Partition {
-    /// Copies what the leader of `epoch` sent, and waits for nothing: see [`Partition::flushed`].
+    /// Appends the batches of the leader of `epoch` without waiting; see [`Partition::flushed`].
     ///
     /// # Errors
-    /// The log's; `Closed` when the leader is no longer that one.
+    ///
+    /// The log's; `Closed` if the leader has changed.
     pub fn copy(&self, batches: &[Batch], epoch: LeaderEpoch, now: Timestamp) -> Result<(), LogError> {
         let _turn = self.follows(epoch)?;
         let copied = self.log.append_as_follower(batches, now);
         let bytes: usize = batches.iter().map(Batch::len).sum();
         REPLICATION_BYTES_IN_TOTAL.increment(bytes as u64);
-        // With the disk full some of it may have gone in.
+        // A full disk may have taken some of the batches.
         let end = self.log.log_end();
         self.progress.change(|replication| replication.appended(end, clock::moment()));
         copied
@@ -50,22 +49,23 @@ impl Partition {
         Ok(turn)
     }
 
-    /// From where to copy, when everything that is here is flushed (see [`divergence::asks_from`]).
+    /// The next fetch offset, once the whole log is flushed.
     pub fn asks_from(&self) -> Option<Offset> {
         let exposes = self.config.read().exposes_appended();
         divergence::asks_from(self.log.log_end(), self.log.flushed_end(), exposes)
     }
 
-    /// Is answered when everything that is in the log now is flushed.
+    /// Completes when the current log end is flushed.
     pub fn flushed(&self) -> Option<oneshot::Receiver<Answer>> {
         self.wait(Acks::Leader, self.log.log_end(), false)
     }
 
-    /// Does what the answer of the leader of `epoch` asks for, up to the records that it brings; whether those can be
-    /// appended. Waits for the disk.
+    /// Truncates or restarts the log as the response of the leader of `epoch` requires; returns whether its
+    /// records can be appended. Waits for the disk.
     ///
     /// # Errors
-    /// The log's; `Closed` when the leader is no longer that one.
+    ///
+    /// The log's; `Closed` if the leader has changed.
     pub fn reconcile(
         &self,
         asked: Asked,
@@ -105,8 +105,8 @@ impl Partition {
         Ok(false)
     }
 
-    /// Keeps what lies from `offset` on, unless it is known that it was never acknowledged by all in sync: that is what every
-    /// change of leaders cuts. Since this process began the leader must have told how far that is, or nobody knows.
+    /// Saves the records from `offset` on, unless they are known to be uncommitted, as after any leader
+    /// change. That is known only if a leader has sent its high watermark since this process started.
     fn put_aside(&self, offset: Offset) -> Result<(), LogError> {
         let (topic, partition) = (&self.topic, self.id);
         let (start, end, acknowledged) = (self.log.log_start(), self.log.log_end(), self.high_watermark());
@@ -139,10 +139,11 @@ impl Partition {
         self.progress.high_watermark.store(replication.high_watermark().raw(), Ordering::Release);
     }
 
-    /// The leader says how far its high watermark is.
+    /// Updates the high watermark from the leader's.
     ///
     /// # Errors
-    /// `Closed` when the leader is no longer that of `epoch`.
+    ///
+    /// `Closed` if `epoch` is no longer the leader epoch.
     pub fn leader_says(&self, high_watermark: Offset, epoch: LeaderEpoch) -> Result<(), LogError> {
         let _turn = self.follows(epoch)?;
         self.progress.change(|replication| replication.leader_says(high_watermark));

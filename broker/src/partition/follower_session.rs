@@ -1,7 +1,5 @@
-//! A follower's side of a fetch session with one leader (KIP-227). A partition is named again only when there
-//! is something new to say of it, so that a fetch costs what moved and not what there is.
-//!
-//! Called by `follower`.
+//! A follower's side of an incremental fetch session (KIP-227). A request names only the partitions whose
+//! position has changed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,31 +16,31 @@ use super::changes::PartitionSet;
 use super::divergence::Asked;
 use super::{Partition, Table};
 
-/// How long a leader may hold a fetch that has nothing to give. Partitions that it begins to lead meanwhile
-/// join the next fetch: after a failover their acknowledgements wait for it.
+/// The fetch's maximum wait. It is short because partitions that the leader takes over meanwhile join only
+/// the next fetch, and their acknowledgements wait for it.
 pub(super) const FETCH_WAIT: Duration = Duration::from_millis(50);
-/// The same while something waits here, to be flushed or for its turn.
+/// The maximum wait while a partition is held back for a flush or by the throttle.
 const HELD_WAIT: Duration = Duration::from_millis(20);
-/// How long a partition rests that could not be copied: its leader may not know yet that it leads, and has others that
-/// are copied meanwhile. Twice as long each time, up to the most.
+/// The backoff of a partition whose fetch failed, perhaps because its leader doesn't know yet that it leads.
+/// It doubles up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_millis(320);
-/// The most that one fetch takes of a partition, and of all.
+/// The maximum bytes of one partition in a fetch, and of all.
 const PARTITION_BYTES: i32 = 1 << 20;
 const FETCH_BYTES: i32 = 16 << 20;
-/// The most that one fetch takes of a throttled partition: a rate in small steps.
+/// The maximum bytes of a throttled partition, small enough for an even rate.
 const THROTTLED_BYTES: i32 = 256 << 10;
-/// The most new members that one fetch names, so that it keeps neither broker's thread for long.
+/// The most partitions that one fetch adds, so that it blocks neither broker's thread for long.
 const JOINS_MAX: usize = 1000;
 
 type Key = (TopicId, PartitionId);
 
-/// A partition that is copied.
+/// A partition in the session.
 #[derive(Clone)]
 pub struct Member {
     /// The replica.
     pub partition: Arc<Partition>,
-    /// In which epoch of its leader.
+    /// Its leader epoch.
     pub epoch: LeaderEpoch,
     /// The position last sent to the leader, while it is in the session.
     told: Option<FetchPosition>,
@@ -67,7 +65,7 @@ struct FetchPosition {
     last_epoch: LeaderEpoch,
     start: Offset,
     epoch: LeaderEpoch,
-    /// Bytes of it that one answer may have.
+    /// The partition's maximum bytes in one response.
     most: i32,
 }
 
@@ -86,13 +84,13 @@ pub struct FollowerSession {
     session: i32,
     turn: i32,
     members: BTreeMap<Key, Member>,
-    /// Members of which there may be something new to say.
+    /// Members whose position may have changed.
     due: BTreeSet<Key>,
     /// New members that are not due yet.
     joining: VecDeque<Key>,
-    /// Members that could not be copied the last time.
+    /// Members whose last fetch failed.
     backoffs: BTreeMap<Key, Backoff>,
-    /// Members that left, and are still in the session.
+    /// Former members that the leader has yet to forget.
     left: Vec<Key>,
 }
 
@@ -146,8 +144,8 @@ impl FollowerSession {
         self.members.is_empty() && self.left.is_empty()
     }
 
-    /// The next request. Left out are partitions that rest, those of which not everything is flushed, and throttled ones
-    /// when `may_copy` says so.
+    /// The next request. It omits partitions that are backing off, not fully flushed, or throttled by
+    /// `may_copy`.
     pub fn request(&mut self, now: Instant, may_copy: impl Fn() -> bool) -> FetchRequest {
         let (mut topics, mut forgotten) = (Vec::new(), Vec::new());
         for (topic, partition) in std::mem::take(&mut self.left) {
@@ -165,7 +163,7 @@ impl FollowerSession {
             let is_held_back = rests.is_some() || is_throttled && !may_copy();
             let Some(offset) = member.partition.asks_from().filter(|_| !is_held_back) else {
                 wait = wait.min(rests.unwrap_or(HELD_WAIT));
-                // In the session it would be sent again and again what it has already.
+                // While it is in the session, the leader would resend the same records.
                 if member.told.take().is_some() {
                     forget(&mut forgotten, key);
                 }
@@ -200,7 +198,7 @@ impl FollowerSession {
         request
     }
 
-    /// Leaves out, for a while, the members whose parts of the last answer could not be taken.
+    /// Backs off the members that failed in the last response.
     pub fn rest(&mut self, failed: &[Member], now: Instant) {
         let before = std::mem::take(&mut self.backoffs);
         for member in failed {
@@ -212,7 +210,7 @@ impl FollowerSession {
         self.backoffs.extend(before.into_iter().filter(|(_, rest)| rest.until > now));
     }
 
-    /// The parts of an answer with the partitions that they are for.
+    /// Pairs the partitions of a response with their members.
     pub fn answered(&mut self, answer: FetchResponse) -> Vec<(Member, PartitionData)> {
         self.session = answer.session_id;
         let mut parts = Vec::new();

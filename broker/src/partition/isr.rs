@@ -1,8 +1,5 @@
-//! Shrinks and expands the ISR of the partitions that this broker leads: it alone knows how far followers lag, and
-//! asks the registry to take the change by compare-and-set (KIP-497). The role that comes back with the next view
-//! counts; an answer that is lost is asked for again, for until it is known the change may have been taken or not.
-//!
-//! Run as a task by `broker`.
+//! Shrinks and expands the ISR of the partitions that this broker leads, by compare-and-set in the registry
+//! (KIP-497). A write whose response is lost is retried, because it may or may not have happened.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,14 +24,14 @@ loggos_metrics::declare! {
 
 /// How often the partitions are checked that wait for a follower to catch up, or for the outcome of a change.
 const LOOK: Duration = Duration::from_millis(100);
-/// All partitions are checked so many times per `replica.lag.time.max.ms`, and when a broker comes or goes.
+/// All partitions are checked this often per `replica.lag.time.max.ms`, and when a broker joins or leaves.
 const SWEEPS_PER_LAG: u32 = 10;
-/// States that are written with one change.
+/// The most states in one registry write.
 const STATES_MAX: usize = 250;
-/// Changes under way at the same time.
+/// The most concurrent writes.
 const CHANGES_MAX: usize = 4;
 
-/// Looks after the replicas in sync until the task is ended.
+/// Maintains the ISRs until the task is aborted.
 pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
     let (mut applied, subscription) = (table.applied(), table.subscribe());
     let (mut unsettled, mut brokers) = (PartitionSet::new(), metadata.view().brokers.clone());
@@ -69,7 +66,7 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>) {
     }
 }
 
-/// The changes that are due. Adds the partitions that must be checked again soon to `unsettled`.
+/// The changes that are due. Adds the partitions that must be checked again soon to `pending`.
 async fn check(
     view: &View,
     partitions: Vec<Arc<Partition>>,
@@ -88,12 +85,12 @@ async fn check(
     found
 }
 
-/// A change that is due.
+/// An ISR change that is due.
 pub struct Due {
     partition: Arc<Partition>,
     /// The new state.
     pub state: NewState,
-    /// The state as it is. It is written instead if a check fails.
+    /// The current state, which is written instead if a check fails.
     pub unchanged: NewState,
     /// Checks that joining replicas still have the broker epoch in which they caught up (KIP-903).
     pub checks: Vec<Op>,
@@ -109,7 +106,7 @@ pub fn due(view: &View, partition: &Arc<Partition>, lag_ms: i64) -> Option<Due> 
     }
     let role = partition.role();
     let topic = view.topic_by_id(partition.topic_id());
-    // Without a topic there is nothing to be in sync with: the partition goes.
+    // The partition of a deleted topic needs no change.
     let known = topic.and_then(|topic| topic.partitions.get(&partition.id()))?;
     let lives = |(broker, life): &(BrokerId, BrokerEpoch)| {
         view.brokers.get(broker).filter(|known| known.epoch == *life).map(|known| (*broker, known.lives))
@@ -137,19 +134,19 @@ pub fn due(view: &View, partition: &Arc<Partition>, lag_ms: i64) -> Option<Due> 
     Some(Due { partition: Arc::clone(partition), checks, state, unchanged })
 }
 
-/// Writes many changes, and tells this broker's partitions of those that are taken.
+/// Writes a batch of changes, and applies the successful ones to this broker's partitions.
 async fn write(registry: &Registry, table: &Table, due: Vec<Due>) {
     let states: Vec<NewState> = due.iter().map(|one| one.state.clone()).collect();
     let checks: Vec<Vec<Op>> = due.iter().map(|one| one.checks.clone()).collect();
     let fates = match registry.set_states_apart(&states, &checks, &[]).await {
         Ok(fates) => fates,
-        // They may have been taken or not: each stays pending, and is asked again.
+        // The outcome is unknown, so each change stays pending and is retried.
         Err(error) => {
             tracing::debug!(%error, "changes of the replicas in sync are put off");
             return;
         }
     };
-    // Where a later state stands, perhaps by our own attempt whose answer was lost, the next view shows it.
+    // The next view shows any later state, including our own write whose response was lost.
     let with = |fate| due.iter().zip(&fates).filter(move |(_, other)| **other == fate).map(|(one, _)| one);
     let taken: Vec<NewState> = with(Fate::Written).map(|one| one.state.clone()).collect();
     if !taken.is_empty() {
@@ -172,8 +169,8 @@ async fn write(registry: &Registry, table: &Table, due: Vec<Due>) {
         tracing::debug!(topic = %one.topic, partition = %one.partition, isr = ?one.state.isr, "ISR changed");
     }
     for one in with(Fate::Unfit) {
-        // A joining replica has a new broker epoch. The state as it is, written anew, ends the change for
-        // good, whatever became of earlier attempts at it.
+        // A joining replica has a new broker epoch, and rewriting the current state fences all earlier
+        // attempts.
         let ended = registry.set_states(std::slice::from_ref(&one.unchanged), &[]).await;
         tracing::debug!(topic = %one.partition.topic(), partition = %one.partition.id(), ?ended, "not taken");
     }

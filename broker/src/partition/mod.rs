@@ -68,14 +68,14 @@ pub use repair::{FetchFrom, Supplied};
 pub use table::Table;
 pub use transactions::{RETRY_BATCH, TransactionalBatch, Verify};
 
-/// How many replicas a producer wants to hear of (`acks`).
+/// A producer's `acks`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acks {
-    /// None: no reply at all.
+    /// No response.
     None,
-    /// The leader.
+    /// The leader's flush.
     Leader,
-    /// All in sync.
+    /// The flush of all in-sync replicas.
     All,
 }
 
@@ -91,23 +91,24 @@ impl Acks {
     }
 }
 
-/// An append that was taken; its answer comes when enough replicas have flushed it.
+/// An accepted append, which is acknowledged when enough replicas have flushed it.
 #[derive(Debug)]
 pub struct Ticket {
     /// The log's result.
     pub appended: Appended,
-    /// The time that its records got, on topics that give them one.
+    /// The log append time, on topics that use it.
     pub append_time: Timestamp,
     /// The first offset that can be read.
     pub log_start: Offset,
-    /// The pending answer; `None` when there is nothing to wait for.
+    /// The pending acknowledgement; `None` if there is nothing to wait for.
     pub answer: Option<oneshot::Receiver<Answer>>,
 }
 
 impl Ticket {
-    /// Waits for the answer.
+    /// Waits for the acknowledgement.
     ///
     /// # Errors
+    ///
     /// Kafka's error code; `REQUEST_TIMED_OUT` at `deadline`.
     pub async fn acknowledged(&mut self, deadline: Instant) -> Answer {
         let Some(answer) = self.answer.take() else { return Ok(()) };
@@ -116,7 +117,7 @@ impl Ticket {
     }
 }
 
-/// A partition.
+/// This broker's replica of a topic partition.
 pub struct Partition {
     topic: TopicName,
     topic_id: TopicId,
@@ -148,7 +149,7 @@ struct Progress {
 }
 
 impl Progress {
-    /// Tells everybody what `change` has brought; gives what `change` gave.
+    /// Runs `change` and wakes the producers and fetches that it satisfies.
     fn change<T>(&self, change: impl FnOnce(&mut Replication) -> T) -> T {
         let (given, reached, moved) = {
             let mut replication = self.replication.lock();
@@ -166,12 +167,12 @@ impl Progress {
         given
     }
 
-    /// The answer to a producer whose goal is reached.
+    /// The response to a producer whose goal is reached.
     fn verdict(&self, goal: Goal, reached: replication::Progress) -> Answer {
         // Every possible successor has a committed record, so that needs no lease.
         let needs_lease = goal == Goal::Flushed || self.needs_lease.load(Ordering::Relaxed);
         if needs_lease && (reached.is_resigning || !self.fencing.lease().holds(clock::moment())) {
-            // Somebody else may lead already; the producer asks who.
+            // Another broker may lead already, so the producer has to refresh its metadata.
             Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
         } else if goal == Goal::Committed && !reached.enough {
             Err(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND)
@@ -180,7 +181,7 @@ impl Progress {
         }
     }
 
-    /// Whether a goal is reached and may be told.
+    /// Whether a goal is reached and may be acknowledged.
     fn is_reached(&self, goal: Goal, end: Offset) -> bool {
         let reached = self.replication.lock().progress();
         let mark = match goal {
@@ -240,12 +241,12 @@ impl Partition {
         &self.topic
     }
 
-    /// The topic's identity.
+    /// The topic id.
     pub const fn topic_id(&self) -> TopicId {
         self.topic_id
     }
 
-    /// Its number.
+    /// The partition number.
     pub const fn id(&self) -> PartitionId {
         self.id
     }
@@ -270,7 +271,7 @@ impl Partition {
         self.progress.change(|replication| replication.set_policy(policy));
     }
 
-    /// Takes the role that the registry gives.
+    /// Applies the role from the registry.
     pub fn set_role(&self, role: Role) {
         self.change_role(|_| Some(role));
     }
@@ -317,22 +318,23 @@ impl Partition {
         (replication.role().leader, replication.role().leader_epoch)
     }
 
-    /// Whether it may be told where the log ends for consumers: not so for a moment after an election.
+    /// Whether consumers may learn the log end, which is not so just after an election (KIP-207).
     pub fn knows_its_end(&self) -> bool {
         self.progress.replication.lock().knows_its_end()
     }
 
-    /// Checks the leader epoch that a client believes in (KIP-320).
+    /// Checks a client's current leader epoch (KIP-320).
     ///
     /// # Errors
-    /// `NOT_LEADER_OR_FOLLOWER`, also when our lease is over and somebody else may lead already;
-    /// `FENCED_LEADER_EPOCH` when the client is behind, `UNKNOWN_LEADER_EPOCH` when we are.
+    ///
+    /// `NOT_LEADER_OR_FOLLOWER`, also if the lease has expired; `FENCED_LEADER_EPOCH` if the client's epoch
+    /// is older, and `UNKNOWN_LEADER_EPOCH` if it is newer.
     pub fn check_leader(&self, believed: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
         self.check_role(believed, self.has_lease())
     }
 
-    /// As [`Partition::check_leader`], for a request about the log's end. Without a lease it is served while the followers
-    /// fetch, or once clients have had the time to find a successor.
+    /// As [`Partition::check_leader`], for a request about the log's end. Without a lease it is served while
+    /// the followers fetch, or once clients have had the time to find a successor.
     ///
     /// # Errors
     /// As [`Partition::check_leader`].
@@ -343,7 +345,8 @@ impl Partition {
         )
     }
 
-    /// As [`Partition::check_leader`], for a request about committed records, which even a deposed leader has right.
+    /// As [`Partition::check_leader`], for a request about committed records, which even a deposed leader has
+    /// right.
     ///
     /// # Errors
     /// As [`Partition::check_leader`].
@@ -385,10 +388,10 @@ impl Partition {
             || fencing.is_followed_by(self.progress.replication.lock().in_sync_followers(), clock::moment())
     }
 
-    /// Appends a producer's batch. The append is done when this returns; the ticket's answer says when enough
-    /// replicas have flushed it.
+    /// Appends a producer's batch. The ticket completes when enough replicas have flushed it.
     ///
     /// # Errors
+    ///
     /// Kafka's error code.
     pub fn append(&self, batch: Batch, acks: Acks, now: Timestamp) -> Result<Ticket, ErrorCode> {
         self.append_in_epoch(batch, acks, LeaderEpoch::NONE, now)
@@ -455,7 +458,7 @@ impl Partition {
             return None;
         }
         let answer = self.progress.waiters.wait(goal, end);
-        // It may have been reached between the two, with nobody to be told.
+        // The goal may have been reached between the check and the registration.
         self.progress.change(|_| ());
         if self.log.failure().is_some() {
             self.progress.waiters.fail(ErrorCode::KAFKA_STORAGE_ERROR);
@@ -471,7 +474,7 @@ impl Partition {
         lag_ms: i64,
         life_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
     ) -> Option<IsrChange> {
-        // A proposal never advances the high watermark, so there is nobody to wake.
+        // A proposal never advances the high watermark, so no waiter needs waking.
         let mut replication = self.progress.replication.lock();
         if !replication.leads() {
             return None;
@@ -493,13 +496,13 @@ impl Partition {
         self.progress.replication.lock().is_replicated_to(follower)
     }
 
-    /// Whether this broker's copying is to be bounded: it isn't in sync, and the topic names it.
+    /// Whether this follower is throttled: it is out of sync, and the topic's config lists it.
     pub fn is_throttled_here(&self, me: BrokerId) -> bool {
         let names = self.config.read().follower_replication_throttled_replicas.contains(self.id, me);
         names && !self.progress.replication.lock().role().isr.contains(&me)
     }
 
-    /// Whether what this broker, the leader, gives to `follower` is to be bounded.
+    /// Whether this leader throttles its responses to `follower`.
     pub fn is_throttled_for(&self, me: BrokerId, follower: BrokerId) -> bool {
         let names = self.config.read().leader_replication_throttled_replicas.contains(self.id, me);
         names && !self.progress.replication.lock().role().isr.contains(&follower)
@@ -510,27 +513,27 @@ impl Partition {
         self.progress.replication.lock().role().replicas.len() > 1
     }
 
-    /// The role in force.
+    /// The current role.
     pub fn role(&self) -> Role {
         self.progress.replication.lock().role().clone()
     }
 
-    /// Whether this replica is one of those in sync.
+    /// Whether this replica is in the ISR.
     pub fn is_in_sync(&self) -> bool {
         self.progress.replication.lock().is_in_sync()
     }
 
-    /// Tells `watch` under `token` when there is more to see, or to copy if it `follows`.
+    /// Notifies `watch` with `token` when the high watermark advances, or the log end if it `follows`.
     pub fn watch(&self, watch: &Arc<FetchWatch>, token: u32, follows: bool) {
         self.progress.waiters.watch(watch, token, follows);
     }
 
-    /// Tells it no more.
+    /// Stops those notifications.
     pub fn unwatch(&self, watch: &Arc<FetchWatch>, token: u32) {
         self.progress.waiters.unwatch(watch, token);
     }
 
-    /// The replica has left this broker: it takes no role any more, and waiting producers and fetches are woken.
+    /// Closes a replica that has left this broker, and wakes its waiting producers and fetches.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
         self.set_role(Role { leader: BrokerId::NONE, version: i32::MAX, ..self.role() });
@@ -543,7 +546,7 @@ impl Partition {
     }
 }
 
-/// Compares the leader epoch that a client believes in with ours.
+/// Compares a client's current leader epoch with ours.
 fn check_epoch(ours: LeaderEpoch, believed: LeaderEpoch) -> Result<(), ErrorCode> {
     match believed {
         LeaderEpoch::NONE => Ok(()),
@@ -553,7 +556,7 @@ fn check_epoch(ours: LeaderEpoch, believed: LeaderEpoch) -> Result<(), ErrorCode
     }
 }
 
-/// Kafka's code for a log's refusal.
+/// Kafka's code for a log error.
 pub fn code_of(error: &LogError) -> ErrorCode {
     match error {
         LogError::Full { .. } | LogError::Io { .. } | LogError::Journal(_) => ErrorCode::KAFKA_STORAGE_ERROR,

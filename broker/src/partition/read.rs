@@ -1,6 +1,4 @@
-//! Reads for consumers and followers: slices of a partition's log, or where to find them.
-//!
-//! Called by the fetch handler.
+//! Reads slices of a partition's log for consumers and followers.
 
 use std::sync::atomic::Ordering;
 
@@ -21,49 +19,49 @@ loggos_metrics::declare! {
 /// The result of a read.
 #[derive(Debug)]
 pub struct Read {
-    /// The bytes, if there are any to be seen.
+    /// The records, if there are any.
     pub slice: Option<LogSlice>,
-    /// Consumers see nothing at or behind it.
+    /// Consumers see only the offsets before it.
     pub high_watermark: Offset,
     /// Every transaction before it has ended.
     pub last_stable_offset: Offset,
-    /// The aborted transactions in the slice, if only committed records are wanted.
+    /// The aborted transactions in the slice, for `read_committed`.
     pub aborted: Vec<AbortedTransaction>,
     /// The first offset that can be read.
     pub log_start: Offset,
-    /// Where the asker's log goes another way than ours: the largest epoch that both may know, and its end.
+    /// If the fetcher's log diverges: the largest epoch that both may know, and its end offset.
     pub diverging: Option<(LeaderEpoch, Offset)>,
 }
 
-/// The sender.
+/// The sender of a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asker {
-    /// A consumer that takes what the leader gives.
+    /// A consumer that fetches from the leader.
     Consumer,
     /// A consumer that may be served by any replica (KIP-392).
     NearConsumer,
     /// A broker that repairs its log, from a replica in any role.
     Repairer,
-    /// A broker that follows.
+    /// A follower, with its broker epoch.
     Follower(BrokerId, loggos_protocol::ids::BrokerEpoch),
 }
 
-/// How much a fetch wants of one partition.
+/// One partition of a fetch request.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted {
-    /// From where.
+    /// The fetch offset.
     pub offset: Offset,
-    /// The epoch of the last record that the asker has; `NONE` if it doesn't say.
+    /// The epoch of the last fetched record; `NONE` if the request has none.
     pub last_epoch: LeaderEpoch,
-    /// Where the log of a follower starts.
+    /// A follower's log start offset.
     pub log_start: Offset,
-    /// How much at most, in bytes.
+    /// The size limit.
     pub max_bytes: usize,
-    /// But one batch in any case.
+    /// Whether the first batch is returned even if it exceeds the limit.
     pub at_least_one: bool,
     /// The sender.
     pub asker: Asker,
-    /// Whether a consumer wants only committed records.
+    /// Whether the isolation level is `read_committed`.
     pub read_committed: bool,
 }
 
@@ -87,7 +85,7 @@ impl Partition {
     /// # Errors
     /// Kafka's error code.
     pub fn read(&self, wanted: Wanted, believed: LeaderEpoch) -> Result<Read, ErrorCode> {
-        // No role changes and nothing is cut between the look at the role and what is told.
+        // The lock keeps role changes and truncations out until the result is complete.
         let _turn = self.turn.read();
         let leads = match wanted.asker {
             Asker::Repairer => return self.read_flushed(wanted),
@@ -97,14 +95,14 @@ impl Partition {
         if let Asker::Follower(broker, _) = wanted.asker
             && !self.progress.replication.lock().role().replicas.contains(&broker)
         {
-            // Its view may be newer than ours. It asks once only for a partition where nothing moves, so that a question
-            // which counts for nothing must be repeated.
+            // Its view may be newer than ours, and only an error makes it repeat the position of an idle
+            // partition.
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         let mut asked = Asked { offset: wanted.offset, last_epoch: wanted.last_epoch };
         let is_follower = matches!(wanted.asker, Asker::Follower(..));
         if !is_follower && asked.offset == self.log.log_start() {
-            // The last record that it read is deleted, perhaps with its epoch, and it has missed nothing.
+            // Its last record is deleted, perhaps with its epoch, but it has missed nothing.
             asked.last_epoch = LeaderEpoch::NONE;
         }
         let verdict = divergence::judge(asked, self.log.as_ref());
@@ -156,7 +154,7 @@ impl Partition {
         Ok(Read { slice: slice.map_err(|error| code_of(&error))?, ..self.empty_read() })
     }
 
-    /// Refuses a fetch whose response would tell where the log ends, if another replica may know better.
+    /// Rejects a fetch whose response would reveal the log end, if another replica may have a longer log.
     fn check_verdict(
         &self,
         verdict: Verdict,
@@ -195,7 +193,7 @@ impl Partition {
         }
     }
 
-    /// Checks that we are a replica that a consumer may read; whether we lead.
+    /// Checks that a consumer may read this replica; returns whether it leads.
     fn check_replica(&self, believed: LeaderEpoch) -> Result<bool, ErrorCode> {
         if self.leads() {
             return self.check_committed(believed).map(|_| true);
@@ -208,7 +206,7 @@ impl Partition {
         Ok(false)
     }
 
-    /// Consumers see nothing at or behind it.
+    /// Consumers see only the offsets before it.
     pub fn high_watermark(&self) -> Offset {
         Offset::new(self.progress.high_watermark.load(Ordering::Acquire)).max(self.log.log_start())
     }
@@ -218,7 +216,7 @@ impl Partition {
         self.progress.replication.lock().replica_lag()
     }
 
-    /// The replicas in sync that have everything before `offset`, furthest first.
+    /// The in-sync replicas that have everything before `offset`, furthest first.
     pub fn holders_of(&self, offset: Offset) -> Vec<BrokerId> {
         self.progress.replication.lock().holders_of(offset)
     }

@@ -1,16 +1,15 @@
-//! The batches of idempotent producers that a leader has just refused, so that the batches in flight behind
-//! them are refused in the same way. Pure.
+//! Remembers the idempotent batches that a leader has just rejected, so that the batches in flight after them
+//! get the same error. Pure.
 //!
-//! A producer has up to five batches under way. Where the first is refused for a reason that passes (a lease that was
-//! over for a moment, too few replicas in sync, a full disk) and the second arrives when the reason has passed, the
-//! second isn't out of order: the first is on its way again. Kafka says OUT_OF_ORDER_SEQUENCE_NUMBER, for which
-//! librdkafka begins another epoch and numbers everything anew that it hasn't heard of, also what stands in the log
-//! already: it comes twice. Of a producer that isn't known yet the second would even be taken, and the first never.
+//! A producer has up to five batches in flight. If the first is rejected for a transient reason (an expired
+//! lease, too few in-sync replicas, a full disk) and the second arrives afterwards, the second is not out of
+//! order, because the first is being retried. Kafka responds OUT_OF_ORDER_SEQUENCE_NUMBER, on which
+//! librdkafka bumps its epoch and renumbers all unacknowledged batches, duplicating those that are in the log
+//! already. From an unknown producer the second batch would even be accepted, and the first never.
 //!
-//! A new leader cannot know what the previous one refused, and librdkafka may send it the next batch before it has queued the
-//! refused one again. So for a while after a leader change, every gap is first taken for such a batch.
-//!
-//! Called by `partition` before each append and after each refusal.
+//! A new leader cannot know what the previous one rejected, and librdkafka may send it the next batch before
+//! it has requeued the rejected one. So for a while after a leader change, every gap is first treated as such
+//! a batch.
 
 use std::collections::BTreeMap;
 
@@ -21,20 +20,21 @@ use loggos_registry::lease::Moment;
 
 use crate::log::precedes;
 
-/// How long a refused batch is waited for, in milliseconds: producers send it again after a tenth of a
-/// second, or after a second at most. After that, a producer that dropped the batch is told of the gap.
+/// How long a rejected batch's retry is awaited; producers retry within a second. Afterwards a gap is
+/// reported.
 pub(crate) const RETRY_WAIT_MS: i64 = 10_000;
-/// How long after a leader change a request to the previous leader can be in flight: librdkafka's `socket.timeout.ms`.
+/// How long after a leader change a request to the previous leader can be in flight: librdkafka's
+/// `socket.timeout.ms`.
 const TAKEOVER_MS: i64 = 60_000;
 /// How long a new leader waits for a batch that it has not seen. A real gap is reported this much later.
 const TAKEOVER_GAP_MS: i64 = 2_000;
-/// Producers of one partition whose refused batches are waited for at once; the others hear of the gap.
+/// The most producers per partition whose retries are awaited; the others get the gap reported.
 const PRODUCERS_LIMIT: usize = 1_000;
 
-/// Refused batches that are remembered of one producer: more than it may have under way.
+/// The rejected batches kept per producer, more than it may have in flight.
 const BATCHES_LIMIT: usize = 8;
 
-/// A batch that was refused and whose retry is expected.
+/// A rejected batch whose retry is expected.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Refused {
     epoch: ProducerEpoch,
@@ -49,7 +49,7 @@ impl Refused {
     }
 }
 
-/// The refused batches of one partition.
+/// The rejected batches of one partition.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     batches: BTreeMap<ProducerId, Vec<Refused>>,
@@ -60,7 +60,8 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
-    /// Whether a batch is to be sent again, because the one before it may be on its way back from the previous leader.
+    /// Whether a batch is to be sent again, because the one before it may be on its way back from the
+    /// previous leader.
     pub fn defers(
         &mut self,
         epoch: LeaderEpoch,
@@ -84,7 +85,7 @@ impl Refusals {
         self.gaps.get(&batch.producer_id).is_some_and(|first| now.since(*first) <= TAKEOVER_GAP_MS)
     }
 
-    /// The nearest refused batch before this one. It may be in the log all the same, by way of another leader.
+    /// The nearest rejected batch before this one, which another leader may have appended since.
     pub fn predecessor(&self, batch: &BatchHeader, now: Moment) -> Option<Refused> {
         let expected = self.batches.get(&batch.producer_id)?.iter().filter(|known| known.is_expected(now));
         let before = expected.filter(|known| {
@@ -93,7 +94,7 @@ impl Refusals {
         before.reduce(|one, other| if precedes(one.first, other.first) { other } else { one }).copied()
     }
 
-    /// Notes that a batch was refused with `code`, for a reason of its own.
+    /// Notes that a batch itself was rejected with `code`.
     pub fn refused(&mut self, batch: &BatchHeader, code: ErrorCode, now: Moment) {
         if !batch.has_producer() || !passes(code) {
             return;
@@ -112,7 +113,7 @@ impl Refusals {
         }
     }
 
-    /// Notes that a batch is in the log, and so all before it.
+    /// Notes that a batch is in the log, and with it all earlier ones.
     pub fn taken(&mut self, batch: &BatchHeader) {
         let Some(known) = self.batches.get_mut(&batch.producer_id) else { return };
         known.retain(|known| {
@@ -124,7 +125,7 @@ impl Refusals {
     }
 }
 
-/// Whether a producer that hears `code` sends the batch again.
+/// Whether producers retry a batch after `code`.
 fn passes(code: ErrorCode) -> bool {
     matches!(
         code,
@@ -178,7 +179,7 @@ mod tests {
     fn what_another_leader_has_taken_hides_no_later_refusal() {
         let mut refusals = Refusals::default();
         refusals.refused(&batch(0, 10), REASON, at(0));
-        // Another broker led, took it and what followed; then this one leads again, with its disk full.
+        // Another broker led and appended it with its successors; now this one leads again, with a full disk.
         let first = |refused: Refused| refused.first.raw();
         assert_eq!(refusals.predecessor(&batch(0, 30), at(1)).map(first), Some(10), "the log has that one");
         refusals.refused(&batch(0, 30), ErrorCode::KAFKA_STORAGE_ERROR, at(1));

@@ -1,7 +1,5 @@
-//! What a corrupt replica does (docs/decisions/0028): it fills its holes from the other replicas, and truncates only what its
-//! leader can't confirm. Until then it doesn't fetch, and so joins no ISR.
-//!
-//! Called by `repair`, which sends the requests, and by the fetch handler.
+//! Repairs a corrupt replica (docs/decisions/0028): it fills its holes from the other replicas, and truncates
+//! only what its leader can't confirm. Until then it doesn't fetch, and so joins no ISR.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -20,7 +18,7 @@ use crate::log::{LogDir, LogError, LogSlice, Uncertain};
 pub struct Supplied {
     /// Its error; `BROKER_NOT_AVAILABLE` for a broker that isn't registered.
     pub error: ErrorCode,
-    /// Where its log starts, unless the error is another than `OFFSET_OUT_OF_RANGE`.
+    /// Its log start offset, which is valid without an error or with `OFFSET_OUT_OF_RANGE`.
     pub log_start: Offset,
     /// Its batches.
     pub records: Bytes,
@@ -32,7 +30,7 @@ impl Supplied {
         Self { error, log_start: Offset::new(-1), records: Bytes::new() }
     }
 
-    /// Whether the replica has told what it has.
+    /// Whether the response shows all that the replica has at that offset.
     fn is_complete(&self) -> bool {
         matches!(self.error, ErrorCode::NONE | ErrorCode::OFFSET_OUT_OF_RANGE)
     }
@@ -58,8 +56,8 @@ impl Partition {
         }
     }
 
-    /// Whether this replica is corrupt, and could still be elected. A leader without followers in sync stays, and is repaired
-    /// from those that are behind.
+    /// Whether this replica is corrupt, and could still be elected. A leader without followers in sync stays,
+    /// and is repaired from those that are behind.
     pub fn must_leave(&self) -> bool {
         self.log.is_corrupt() && self.is_candidate() && !(self.leads() && self.role().isr.len() == 1)
     }
@@ -81,8 +79,8 @@ impl Partition {
         is_electable || self.fetched_in.load(Ordering::Acquire) == self.leader().1.raw()
     }
 
-    /// Repairs the log as far as the other replicas allow now; returns whether that changed its records. `me` is this broker.
-    /// Waits for the disk and for `fetch`.
+    /// Repairs the log as far as the other replicas allow now; returns whether that changed its records. `me`
+    /// is this broker. Waits for the disk and for `fetch`.
     ///
     /// # Errors
     /// The log's; `Closed` when the leader has changed.
@@ -134,7 +132,8 @@ impl Partition {
         Ok(has_changed)
     }
 
-    /// Gives up what the leader has deleted, and what of a suspect log the leader epochs can't compare with the leader's.
+    /// Drops what the leader has deleted, and the part of a suspect log that leader epochs can't compare with
+    /// the leader's.
     fn compare(&self, leader_start: Offset, epoch: LeaderEpoch) -> Result<bool, LogError> {
         let uncertain = self.log.uncertain(leader_start);
         match uncertain {

@@ -1,10 +1,9 @@
 //! The high watermark, which bounds consumers' reads and producers' acknowledgements (docs/decisions/0002):
-//! the least flushed end of all replicas in sync. Pure.
+//! the least flushed end of all in-sync replicas. Pure.
 //!
-//! The minimum runs over the committed and the pending set of replicas in sync: a smaller set counts only when the
-//! registry has taken it, a larger one from the moment that it is asked for (KIP-497). Below
-//! `min.insync.replicas` it stands still, so that the replicas that left last stay eligible to lead (KIP-966).
-//! Called by `partition`.
+//! The minimum covers both the committed and the pending ISR: a shrink counts only once the registry has it,
+//! an expansion from the moment that it is proposed (KIP-497). Below `min.insync.replicas` the high watermark
+//! stops, so that the replicas that left last stay eligible to lead (KIP-966).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +11,8 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::registry::record::Elr;
 use loggos_registry::lease::Moment;
 
-/// How long a new leader without enough replicas waits for an eligible one, before it commits its log without them.
+/// How long a new leader without enough replicas waits for an eligible one, before it commits its log without
+/// them.
 const ELR_WAIT_MS: i64 = 5_000;
 
 /// The role that the registry gives a replica.
@@ -20,15 +20,15 @@ const ELR_WAIT_MS: i64 = 5_000;
 pub struct Role {
     /// The leader.
     pub leader: BrokerId,
-    /// In which epoch.
+    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The replicas in sync.
+    /// The in-sync replicas.
     pub isr: BTreeSet<BrokerId>,
     /// The eligible leader replicas.
     pub elr: Elr,
     /// All replicas.
     pub replicas: Vec<BrokerId>,
-    /// The version of the state that says so: views may come late, but a later state counts.
+    /// The version of the partition state, by which late views are ignored.
     pub version: i32,
 }
 
@@ -44,8 +44,7 @@ impl Role {
 pub struct Policy {
     /// Whether appended counts as flushed.
     pub exposes_appended: bool,
-    /// How many replicas must be in sync for a producer that wants to hear of all of them. A partition with fewer
-    /// replicas than this needs all that it has.
+    /// `min.insync.replicas`; a partition with fewer replicas needs all of them.
     pub min_in_sync: usize,
 }
 
@@ -58,22 +57,22 @@ impl Default for Policy {
 /// A summary of a replica's state for its callers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// Consumers see nothing at or behind it.
+    /// Consumers see only the offsets before it.
     pub high_watermark: Offset,
-    /// Whether there are enough replicas in sync for a producer that wants to hear of all of them.
+    /// Whether the ISR is large enough for `acks=all`.
     pub enough: bool,
     /// Whether the leader is handing the partition over, so that records that only it has would be truncated.
     pub is_resigning: bool,
 }
 
-/// A follower that asks for what comes next.
+/// A follower's fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetched {
     /// Its broker.
     pub broker: BrokerId,
-    /// In which life: what an earlier one had may be gone (KIP-903).
+    /// Its broker epoch, because an earlier incarnation's records may be gone (KIP-903).
     pub life: BrokerEpoch,
-    /// It has flushed everything before.
+    /// Its flushed end offset.
     pub end: Offset,
 }
 
@@ -81,11 +80,11 @@ pub struct Fetched {
 #[derive(Clone, Copy, Debug)]
 struct Follower {
     life: BrokerEpoch,
-    /// It has flushed everything before.
+    /// Its flushed end offset.
     flushed: Offset,
-    /// It has deleted everything before.
+    /// Its log start offset.
     start: Offset,
-    /// When it last had all that there was.
+    /// When it was last caught up.
     caught_up: Moment,
 }
 
@@ -109,12 +108,12 @@ pub struct IsrChange {
 pub struct Replication {
     me: BrokerId,
     role: Role,
-    /// A change that the registry was asked for, until a later state is seen.
+    /// A change proposed to the registry, until a later state is seen.
     pending: Option<IsrChange>,
     own_flushed: Offset,
     own_end: Offset,
-    /// The leader's high watermark, as far as our log reached when it was announced. It is announced only once, which
-    /// can be before our flush.
+    /// The leader's high watermark, as far as our log reached when it was announced. It is announced only
+    /// once, which can be before our flush.
     announced: Offset,
     /// The state of each follower, while we lead.
     followers: BTreeMap<BrokerId, Follower>,
@@ -127,7 +126,8 @@ pub struct Replication {
     inherited_end: Offset,
     /// The end of the last batch that a producer sent us with `acks=1`.
     leader_acknowledged: Offset,
-    /// Whether another replica has shown, since this process started, that our log has every committed record.
+    /// Whether another replica has shown, since this process started, that our log has every committed
+    /// record.
     is_compared: bool,
     /// When any follower fetched last.
     fetched_at: Moment,
@@ -164,7 +164,7 @@ impl Replication {
         }
     }
 
-    /// The role in force.
+    /// The current role.
     pub const fn role(&self) -> &Role {
         &self.role
     }
@@ -174,18 +174,19 @@ impl Replication {
         self.role.leader == self.me
     }
 
-    /// Consumers see nothing at or behind it.
+    /// Consumers see only the offsets before it.
     pub const fn high_watermark(&self) -> Offset {
         self.high_watermark
     }
 
-    /// Whether a new leader knows again how far its predecessor's high watermark was: until then it must not tell
-    /// anybody where the log ends (KIP-207).
+    /// Whether a new leader has reached its predecessor's high watermark; until then it must not report the
+    /// log end (KIP-207).
     pub fn knows_its_end(&self) -> bool {
         self.high_watermark >= self.role.elr.high_watermark.unwrap_or(self.inherited_end)
     }
 
-    /// Whether we lead with a recovered log that may have lost its end without a trace, as on a restored snapshot.
+    /// Whether we lead with a recovered log that may have lost its end without a trace, as on a restored
+    /// snapshot.
     pub fn awaits_comparison(&self) -> bool {
         !self.is_compared && self.leads() && !self.knows_its_end()
     }
@@ -195,8 +196,9 @@ impl Replication {
         self.inherited_end
     }
 
-    /// A follower's log goes further than the one that we inherited. Returns whether it must not truncate yet, because
-    /// nothing has shown that we have every committed record. A replica that is known to have them leads instead.
+    /// A follower's log goes further than the one that we inherited. Returns whether it must not truncate
+    /// yet, because nothing has shown that we have every committed record. A replica that is known to have
+    /// them leads instead.
     pub fn yields_to(&mut self, by: Fetched) -> bool {
         let has_acknowledged = self.leader_acknowledged > self.high_watermark;
         if self.is_compared || has_acknowledged || !self.leads() {
@@ -214,7 +216,7 @@ impl Replication {
         true
     }
 
-    /// Whether this replica is one of those in sync.
+    /// Whether this replica is in the ISR.
     pub fn is_in_sync(&self) -> bool {
         self.role.isr.contains(&self.me)
     }
@@ -224,21 +226,21 @@ impl Replication {
         self.role.is_electable(self.me)
     }
 
-    /// The least log start of the replicas in sync, ours being `own`.
+    /// The least log start offset of the in-sync replicas, ours being `own`.
     pub fn low_watermark(&self, own: Offset) -> Offset {
         self.in_sync_followers()
             .map(|broker| self.followers.get(&broker).map_or(Offset::ZERO, |known| known.start))
             .fold(own, Offset::min)
     }
 
-    /// A follower that has just [`fetched`](Self::fetched) says where its log starts.
+    /// Notes the log start offset of a follower that has just [`fetched`](Self::fetched).
     pub fn starts_at(&mut self, by: Fetched, start: Offset) {
         if let Some(known) = self.followers.get_mut(&by.broker).filter(|known| known.life == by.life) {
             known.start = known.start.max(start);
         }
     }
 
-    /// How far it has come, and whether it may say so.
+    /// The high watermark, and whether it may be acknowledged.
     pub fn progress(&self) -> Progress {
         Progress {
             high_watermark: self.high_watermark,
@@ -251,12 +253,12 @@ impl Replication {
         self.policy.min_in_sync.min(self.role.replicas.len())
     }
 
-    /// The other replicas in sync.
+    /// The other in-sync replicas.
     pub fn in_sync_followers(&self) -> impl Iterator<Item = BrokerId> {
         self.role.isr.iter().copied().filter(|broker| *broker != self.me)
     }
 
-    /// The registry says who leads; what is older than what we know is ignored. Whether it was news.
+    /// Applies a role from the registry; returns false if it is stale.
     pub fn set_role(&mut self, role: Role, now: Moment) -> bool {
         if role.leader_epoch < self.role.leader_epoch || role.version < self.role.version {
             return false;
@@ -271,7 +273,7 @@ impl Replication {
                 (self.inherited_end, self.leader_acknowledged) = (self.own_end, Offset::ZERO);
             }
         }
-        // A view from before our change, come late, says nothing about it.
+        // A late view from before our change says nothing about it.
         self.pending.take_if(|pending| role.version > pending.version);
         self.role = role;
         self.advance_high_watermark();
@@ -307,7 +309,7 @@ impl Replication {
         self.leader_acknowledged = self.leader_acknowledged.max(end);
     }
 
-    /// Our own log was cut.
+    /// Our own log was truncated to `end`.
     pub fn truncated(&mut self, end: Offset) {
         self.own_end = end;
         self.own_flushed = self.own_flushed.min(end);
@@ -315,7 +317,7 @@ impl Replication {
         self.announced = self.announced.min(end);
     }
 
-    /// A follower whose log agrees with ours asks for what comes next.
+    /// Notes the fetch of a follower whose log agrees with ours.
     pub fn fetched(&mut self, by: Fetched, now: Moment) {
         if !self.leads() || by.broker == self.me || !self.role.replicas.contains(&by.broker) {
             return;
@@ -338,9 +340,9 @@ impl Replication {
         self.advance_high_watermark();
     }
 
-    /// The new ISR and ELR, if they differ from the current ones: without those that are dead or have lagged for longer
-    /// than `lag_ms`, with those that have caught up in the life that `life_of` says they are in. A joining
-    /// replica counts towards the high watermark at once, until a later state is seen.
+    /// The new ISR and ELR, if they differ from the current ones. Replicas leave if they are dead or have
+    /// lagged for more than `lag_ms`, and join if they have caught up in their current broker epoch. A
+    /// joining replica counts towards the high watermark at once, until a later state is seen.
     pub fn isr_change(
         &mut self,
         now: Moment,
@@ -357,7 +359,8 @@ impl Replication {
         let mut isr: BTreeSet<BrokerId> =
             self.role.isr.iter().copied().filter(|broker| *broker == self.me || !lags(broker)).collect();
         let reached = self.high_watermark.max(self.epoch_start);
-        // Only an electable replica can show that our log is short, and another one in the ISR would end that chance.
+        // Only an electable replica can show that our log is short, and another one in the ISR would end that
+        // chance.
         let is_waiting = self.awaits_comparison()
             && now.since(self.led_since) <= ELR_WAIT_MS
             && self.in_sync_followers().chain(self.role.elr.replicas.iter().copied()).next().is_some();
@@ -396,13 +399,15 @@ impl Replication {
         if self.knows_its_end() {
             elr.high_watermark = (!elr.is_empty()).then_some(self.high_watermark);
         } else if now.since(self.led_since) > ELR_WAIT_MS && !elr.replicas.iter().any(is_alive) {
-            // The inherited records may be acknowledged and must be served, but the eligible replicas may lack them.
+            // The inherited records may be acknowledged and must be served, but the eligible replicas may
+            // lack them.
             return Elr::NONE;
         }
         elr
     }
 
-    /// The eligible replica that is to lead, because we have too few replicas and none of the live ones reaches us.
+    /// The eligible replica that is to lead, because we have too few replicas and none of the live ones
+    /// reaches us.
     fn successor(&self, now: Moment, lag_ms: i64, is_alive: impl Fn(&BrokerId) -> bool) -> Option<BrokerId> {
         let is_unreachable = now.since(self.fetched_at) > lag_ms.saturating_mul(2);
         if !is_unreachable || self.progress().enough || self.leader_acknowledged > self.high_watermark {
@@ -419,7 +424,7 @@ impl Replication {
         self.pending.as_ref().filter(|pending| self.leads() && pending.version == self.role.version)
     }
 
-    /// As a follower we are told by the leader of our epoch how far its high watermark is.
+    /// Updates a follower's high watermark from its leader's.
     pub fn leader_says(&mut self, high_watermark: Offset) {
         if !self.leads() {
             self.is_compared |= high_watermark > Offset::ZERO && self.own_end >= high_watermark;
@@ -442,8 +447,8 @@ impl Replication {
         flushed.min().map_or(0, |flushed| (self.own_end.raw() - flushed.raw()).max(0))
     }
 
-    /// The replicas in sync that have flushed everything before `offset`, furthest first: who may serve a consumer
-    /// from there (KIP-392).
+    /// The in-sync replicas that have flushed everything before `offset`, furthest first, for follower
+    /// fetching (KIP-392).
     pub fn holders_of(&self, offset: Offset) -> Vec<BrokerId> {
         let mut holders: Vec<(Offset, BrokerId)> = self
             .followers
@@ -455,7 +460,7 @@ impl Replication {
         holders.into_iter().map(|(_, broker)| broker).collect()
     }
 
-    /// How far our own log may be shown. A flush can be reported before its append is.
+    /// How far our own log may be exposed. A flush can be reported before its append is.
     fn exposable(&self) -> Offset {
         if self.policy.exposes_appended { self.own_end } else { self.own_flushed.min(self.own_end) }
     }
@@ -475,7 +480,7 @@ impl Replication {
                 least
             };
             self.high_watermark = self.high_watermark.max(committed);
-            // What we commit ourselves, no other log can replace.
+            // No other log can replace what we have committed ourselves.
             self.is_compared |= self.high_watermark > self.inherited_end;
         } else {
             self.high_watermark = self.high_watermark.max(self.announced.min(self.exposable()));

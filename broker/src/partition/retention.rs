@@ -1,4 +1,4 @@
-//! Moves a partition's log start: by retention, or on request. Called by `table` and by the handler of DeleteRecords.
+//! Advances a partition's log start offset, by retention or DeleteRecords.
 
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
@@ -6,9 +6,10 @@ use loggos_protocol::kafka::ErrorCode;
 use super::{Partition, code_of};
 
 impl Partition {
-    /// Gives up the records before `offset`, or before the high watermark if that is -1. Waits for the disk.
+    /// Deletes the records before `offset`, or before the high watermark if that is -1. Waits for the disk.
     ///
     /// # Errors
+    ///
     /// Kafka's error code.
     pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
         self.check_leader(LeaderEpoch::NONE)?;
@@ -40,10 +41,11 @@ impl Partition {
         }
     }
 
-    /// The least log start of the replicas in sync.
+    /// The least log start offset of the in-sync replicas.
     ///
     /// # Errors
-    /// `NOT_LEADER_OR_FOLLOWER`: only the leader knows it.
+    ///
+    /// `NOT_LEADER_OR_FOLLOWER`, since only the leader knows it.
     pub fn low_watermark(&self) -> Result<Offset, ErrorCode> {
         self.check_leader(LeaderEpoch::NONE)?;
         let own = self.log.log_start();

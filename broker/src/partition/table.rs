@@ -1,7 +1,5 @@
-//! All partitions of this broker. It follows the metadata: makes the logs of new partitions, gives roles and configs,
-//! deletes what is no longer ours.
-//!
-//! Called by `broker`, which feeds it views, and by the api, which looks partitions up.
+//! All partitions of this broker, kept in line with the metadata: it creates their logs, applies roles and
+//! configs, and deletes the replicas that are no longer assigned here.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -25,25 +23,25 @@ use crate::config::{BrokerConfig, ConfigSources, TopicConfig};
 use crate::log::{Log, LogDir, LogError};
 use crate::metadata::{PartitionView, View};
 
-/// Logs that are made with one write at most.
+/// The most logs that one journal write creates.
 const CREATED_AT_ONCE: usize = 1000;
 
 /// A timestamp further ahead than this is a mistake of its producer.
 const CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
-/// A partition whose log is wanted.
+/// A partition that needs a log.
 type WantedLog = (TopicId, TopicName, PartitionId);
 /// The partitions of one topic.
 type OfTopic = BTreeMap<PartitionId, Arc<Partition>>;
 
-/// The table.
+/// This broker's replicas, as in Kafka's `ReplicaManager`.
 pub struct Table {
     me: BrokerId,
     dir: Arc<LogDir>,
     topics: RwLock<HashMap<TopicId, OfTopic>>,
     names: RwLock<HashMap<TopicName, TopicId>>,
     configs: RwLock<Arc<BrokerConfig>>,
-    /// Which life of this broker it is.
+    /// This broker's epoch.
     epoch: Mutex<BrokerEpoch>,
     fencing: Arc<Fencing>,
     /// The replication throttles (KIP-73). Only replicas that are not in sync count, so that a reassignment
@@ -51,7 +49,7 @@ pub struct Table {
     given: Mutex<TokenBucket>,
     copied: Mutex<TokenBucket>,
     applying: Mutex<Arc<View>>,
-    /// Topics of which some log could not be made yet.
+    /// Topics with a log that could not be created yet.
     unmade: Mutex<BTreeSet<TopicId>>,
     /// Stray replicas that could not be set aside yet.
     strays: Mutex<Vec<Arc<Log>>>,
@@ -89,12 +87,12 @@ impl Table {
         }
     }
 
-    /// The partition, if this broker keeps a replica of it.
+    /// The partition, if this broker has a replica of it.
     pub fn get(&self, topic: &TopicName, partition: PartitionId) -> Option<Arc<Partition>> {
         self.get_by_id(self.topic_id(topic)?, partition)
     }
 
-    /// The same by the topic's identity.
+    /// The same by topic id.
     pub fn get_by_id(&self, topic: TopicId, partition: PartitionId) -> Option<Arc<Partition>> {
         self.topics.read().get(&topic)?.get(&partition).cloned()
     }
@@ -117,12 +115,12 @@ impl Table {
             .collect()
     }
 
-    /// All partitions that this broker keeps a replica of.
+    /// All partitions of which this broker has a replica.
     pub fn all(&self) -> Vec<Arc<Partition>> {
         self.topics.read().values().flat_map(BTreeMap::values).cloned().collect()
     }
 
-    /// The broker's configs in force.
+    /// The broker's current configs.
     pub fn configs(&self) -> Arc<BrokerConfig> {
         Arc::clone(&self.configs.read())
     }
@@ -132,12 +130,12 @@ impl Table {
         &self.dir
     }
 
-    /// The number of the view that was applied last.
+    /// The version of the view that was applied last.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    /// All partitions, and from then on those that change. [`Table::applied`] tells when.
+    /// All partitions, and afterwards those that change. [`Table::applied`] signals the changes.
     pub fn subscribe(&self) -> Subscription {
         self.subscribers.subscribe(|| {
             let topics = self.topics.read();
@@ -148,7 +146,7 @@ impl Table {
         })
     }
 
-    /// Something that a view doesn't show has changed: whoever follows looks again.
+    /// Notifies the subscribers of a change that no view shows.
     pub fn look_again(&self) {
         self.look_again_at(&self.all());
     }
@@ -159,30 +157,30 @@ impl Table {
         self.applied.send_modify(|_| ());
     }
 
-    /// This broker stops: from now on it follows only where a leader counts on it.
+    /// Begins a shutdown, during which this broker follows only where it is in the ISR.
     pub(crate) fn retire(&self) {
         self.is_retiring.store(true, Ordering::Release);
     }
 
-    /// Whether this broker is to replicate a partition that another leads. One that stops or has a sick disk doesn't
-    /// catch up, and so joins no ISR; but a hung disk may be better than too few replicas.
+    /// Whether this broker is to replicate a partition that another leads. One that stops or has a sick disk
+    /// doesn't catch up, and so joins no ISR; but a hung disk may be better than too few replicas.
     pub fn follows(&self, partition: &Partition) -> bool {
         let disk = self.disk_health.borrow().state;
         let is_fit = !disk.is_sick() || (disk == DiskState::Hung && !partition.has_enough_in_sync());
         (is_fit && !self.is_retiring.load(Ordering::Acquire)) || partition.is_in_sync()
     }
 
-    /// This broker.
+    /// This broker's id.
     pub const fn me(&self) -> BrokerId {
         self.me
     }
 
-    /// How the disk is.
+    /// The disk's health.
     pub fn disk_health(&self) -> watch::Receiver<DiskHealth> {
         self.disk_health.subscribe()
     }
 
-    /// Sets that; gives how it was. Never waits for the disk.
+    /// Sets the disk's health and returns the previous one. Never waits for the disk.
     pub fn set_disk_health(&self, health: DiskHealth) -> DiskHealth {
         let (before, state) = (self.disk_health.borrow().clone(), health.state);
         if before != health {
@@ -194,21 +192,21 @@ impl Table {
         before
     }
 
-    /// This broker begins another life: it leads nothing in the epochs of the last one.
+    /// Begins a new broker epoch, in which the leaderships of the previous one are void.
     pub fn set_epoch(&self, epoch: BrokerEpoch) {
         *self.epoch.lock() = epoch;
-        // Every role is looked at again with the next view.
+        // The next view re-evaluates every role.
         let mut last = self.applying.lock();
         let version = last.version;
         *last = Arc::new(View { version, ..View::default() });
     }
 
-    /// Which life of this broker it is.
+    /// This broker's epoch.
     pub fn epoch(&self) -> BrokerEpoch {
         *self.epoch.lock()
     }
 
-    /// How long this broker may act as the leader that it was.
+    /// The lease under which this broker acts as a leader.
     pub fn lease(&self) -> &Arc<Lease> {
         self.fencing.lease()
     }
@@ -218,42 +216,43 @@ impl Table {
         &self.fencing
     }
 
-    /// Whether more may be given to throttled followers now (`leader.replication.throttled.rate`).
+    /// Whether `leader.replication.throttled.rate` allows sending more to throttled followers.
     pub fn may_give(&self) -> bool {
         self.given.lock().has_token(self.configs().leader_replication_throttled_rate as f64, Instant::now())
     }
 
-    /// So much was given to them.
+    /// Counts bytes sent to throttled followers.
     pub fn gave(&self, bytes: usize) {
         self.given.lock().take(bytes as f64, Instant::now());
     }
 
-    /// Whether more may be copied to throttled replicas here (`follower.replication.throttled.rate`).
+    /// Whether `follower.replication.throttled.rate` allows fetching more for throttled replicas.
     pub fn may_copy(&self) -> bool {
         self.copied
             .lock()
             .has_token(self.configs().follower_replication_throttled_rate as f64, Instant::now())
     }
 
-    /// So much was copied to them.
+    /// Counts bytes fetched for throttled replicas.
     pub fn copied(&self, bytes: usize) {
         self.copied.lock().take(bytes as f64, Instant::now());
     }
 
-    /// The brokers that lead something of which this one keeps a replica.
+    /// The brokers that lead a partition of which this one has a replica.
     pub fn leaders(&self) -> BTreeSet<BrokerId> {
         self.leaders.lock().clone()
     }
 
-    /// Makes this broker's partitions what `view` says. A replica whose folder can't be made holds up nothing else:
-    /// [`Table::retry`] tries again. Waits for the disk.
+    /// Applies `view` to this broker's partitions. A replica whose directory can't be created blocks no
+    /// other, and is left to [`Table::retry`]. Waits for the disk.
     ///
     /// # Errors
-    /// An error that takes the directory offline, or a full disk: to be tried again.
+    ///
+    /// An error that takes the log directory offline, or a full disk; the caller retries.
     pub fn apply(&self, view: &Arc<View>) -> Result<(), LogError> {
         let mut last = self.applying.lock();
         if view.version < last.version {
-            // A newer one came first.
+            // A newer view was applied already.
             return Ok(());
         }
         let began = Instant::now();
@@ -264,7 +263,7 @@ impl Table {
         } else {
             changed_topics(&last, view)
         };
-        // First what goes: a topic of the same name may have come since, whose logs lie in the same folders.
+        // Deletions go first, because a new topic of the same name uses the same directories.
         if is_whole || self.loses_replicas(&last, view) {
             self.drop_unwanted(&last, view)?;
         }
@@ -287,7 +286,7 @@ impl Table {
         Ok(())
     }
 
-    /// Tries again to make the logs that could not be made. Waits for the disk.
+    /// Retries the logs that could not be created. Waits for the disk.
     pub fn retry(&self) {
         let last = self.applying.lock();
         let unmade = std::mem::take(&mut *self.unmade.lock());
@@ -308,11 +307,11 @@ impl Table {
         self.applied.send_modify(|_| ());
     }
 
-    /// The registry has taken these states from this broker: they count before a view shows them.
+    /// Applies states that this broker has written to the registry, before a view shows them.
     pub fn learn(&self, states: &[NewState]) {
         for new in states {
             let Some(partition) = self.get_by_id(new.topic_id, new.partition) else { continue };
-            // They don't count once the leadership has ended, as it does with a life.
+            // They are void once the leadership has ended, as it does with a broker epoch.
             partition.change_role(|replication| {
                 replication.leads().then(|| Role {
                     leader: new.state.leader,
@@ -366,7 +365,7 @@ impl Table {
         })
     }
 
-    /// Opens or makes the logs that `topics` want and the table hasn't, and notes whose could not be made.
+    /// Opens or creates the missing logs of `topics`, and notes the topics for which that failed.
     fn make_missing(&self, topics: &[ChangedTopic<'_>]) -> Result<(), LogError> {
         let mut missing = Vec::new();
         for ChangedTopic { topic, partitions } in topics {
@@ -384,7 +383,7 @@ impl Table {
         for chunk in absent.chunks(CREATED_AT_ONCE) {
             match self.dir.create(chunk, &TopicConfig::default()) {
                 Ok(made) => logs.extend(made),
-                // The failure of a folder or of the disk is logged already, and the other partitions need their roles.
+                // The failure is logged already, and the other partitions need their roles.
                 Err(LogError::Io { .. } | LogError::Full { .. } | LogError::Journal(_)) => {
                     let (made, unmade) = self.find_logs(chunk.to_vec());
                     logs.extend(made);
@@ -410,7 +409,7 @@ impl Table {
         Ok(())
     }
 
-    /// The logs of these partitions that there are, and those that have none.
+    /// The existing logs of these partitions, and the partitions that have none.
     fn find_logs(&self, wanted: Vec<WantedLog>) -> (Vec<Arc<Log>>, Vec<WantedLog>) {
         let topics: BTreeSet<TopicId> = wanted.iter().map(|(topic, ..)| *topic).collect();
         let mut found: HashMap<(TopicId, PartitionId), Arc<Log>> = self
@@ -430,7 +429,7 @@ impl Table {
         (logs, absent)
     }
 
-    /// Gives a topic's partitions their configs and roles; how many this broker has come to lead, and leads no more.
+    /// Applies a topic's configs and roles; returns how many leaderships this broker has gained and lost.
     fn update(&self, ChangedTopic { topic, partitions }: &ChangedTopic<'_>) -> (usize, usize) {
         let config = Arc::new(TopicConfig::new(&topic.configs, &self.configs()));
         let epoch = *self.epoch.lock();
@@ -440,7 +439,8 @@ impl Table {
             if *partition.config() != *config {
                 partition.set_config(Arc::clone(&config));
             }
-            // A leader of an older life waits for its new epoch (docs/decisions/0005).
+            // A leader that was elected in an earlier broker epoch waits for a new leader epoch
+            // (docs/decisions/0005).
             let stale = view.leader == self.me && view.is_older_than(epoch);
             let led = partition.leads();
             partition.set_role(Role {
@@ -459,8 +459,8 @@ impl Table {
         (taken, given)
     }
 
-    /// Removes the replicas that are no longer this broker's. Records are deleted only where this broker has seen the replica
-    /// go, between two views of one connection; the others are set aside.
+    /// Removes the replicas that are no longer this broker's. Records are deleted only where this broker has
+    /// seen the replica go, between two views of one connection; the others are set aside.
     fn drop_unwanted(&self, last: &View, view: &View) -> Result<(), LogError> {
         let is_watched = is_continuous(last, view) && view.read_whole_at == last.read_whole_at;
         let assigns = |view: &View, log: &Log| self.is_assigned(view, log.id().topic_id, log.id().partition);
@@ -473,7 +473,8 @@ impl Table {
             }
             if (is_watched && assigns(last, &log)) || log.size() == 0 {
                 tracing::info!(%topic, %topic_id, %partition, "a replica is deleted");
-                // On a failed disk each of them is only closed, and the next attempt gives the others their roles.
+                // On a failed disk each of them is only closed, and the next attempt gives the others their
+                // roles.
                 deleted = deleted.and(self.dir.delete(&log));
             } else {
                 strays.push(log);
@@ -482,7 +483,7 @@ impl Table {
         deleted
     }
 
-    /// Takes a partition out of the table.
+    /// Removes a partition from the table.
     fn take(&self, topic: TopicId, partition: PartitionId) -> Option<Arc<Partition>> {
         let mut topics = self.topics.write();
         let partitions = topics.get_mut(&topic)?;
@@ -585,7 +586,7 @@ mod tests {
     fn a_folder_that_can_not_be_made_holds_up_no_other_topic_and_is_tried_again() {
         let folder = tempfile::tempdir().expect("a folder");
         let table = table(folder.path());
-        // No file system takes it.
+        // No file system allows such a name.
         let endless = "n".repeat(300);
         table.apply(&view(1, &[("a", 1), (&endless, 2), ("z", 3)])).expect("the others are there");
         assert!(has(&table, "a") && has(&table, "z") && !has(&table, &endless));

@@ -1,5 +1,5 @@
-//! Transactions at a partition's leader: transactional batches, which pass `admission`, and markers.
-//! Both are appended under the lock of the parked batches, so that no marker comes between a check and its append.
+//! Transactions at a partition's leader: transactional batches, which pass `admission`, and markers. Both are
+//! appended under the lock of the parked batches, so that no marker comes between a check and its append.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,17 +18,18 @@ use crate::log::{MarkerSource, ProducerState};
 
 /// How long a batch waits for the transaction coordinator.
 const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The error after which every client sends its batch again; Kafka uses it for an unavailable coordinator too.
+/// The error after which every client sends its batch again; Kafka uses it for an unavailable coordinator
+/// too.
 pub const RETRY_BATCH: ErrorCode = ErrorCode::NOT_ENOUGH_REPLICAS;
 
-/// Asks the transaction coordinator whether the partition is part of the producer's open transaction.
+/// Verifies with the transaction coordinator that the partition is part of the producer's open transaction.
 pub type Verify = Box<dyn Fn() -> BoxFuture<'static, Result<(), ErrorCode>> + Send + Sync>;
 
 /// A transactional batch to append.
 pub struct TransactionalBatch {
     /// The batch.
     pub batch: Batch,
-    /// What its producer waits for.
+    /// Its producer's `acks`.
     pub acks: Acks,
     /// Whether the producer numbers each transaction's records from 0, as in transaction version 2.
     pub restarts_sequence: bool,
@@ -49,13 +50,13 @@ enum Attempt {
 }
 
 impl Partition {
-    /// Consumers that read only committed records see nothing at or behind it.
+    /// `read_committed` consumers see only the offsets before it.
     pub fn last_stable_offset(&self) -> Offset {
         self.log.last_stable_offset(self.high_watermark())
     }
 
-    /// Appends a transactional batch, at once if its transaction is open here. A producer's batches keep the order of the
-    /// calls. The result is that of [`Partition::append`], or the error of the verification.
+    /// Appends a transactional batch, at once if its transaction is open here. A producer's batches keep the
+    /// order of the calls. The result is that of [`Partition::append`], or the error of the verification.
     pub fn append_transactional(
         self: &Arc<Self>,
         request: TransactionalBatch,
@@ -77,7 +78,7 @@ impl Partition {
         result
     }
 
-    /// Admits `first` and the batches parked behind it. Those of a refused transaction get the same error.
+    /// Admits `first` and the batches parked after it. Those of a rejected transaction get the same error.
     async fn admit_in_order(self: Arc<Self>, first: Pending) {
         let (mut next, mut refused) = (Some(first), None);
         while let Some(Pending { request, deadline, reply }) = next {
@@ -87,7 +88,7 @@ impl Partition {
                 _ => timeout_at(deadline, self.admit(&request)).await.unwrap_or(Err(RETRY_BATCH)),
             };
             refused = result.as_ref().err().map(|code| (header.producer_epoch, self.refuse(header, *code)));
-            // Before the reply, so that a retry is not taken for a batch behind the refused one.
+            // This precedes the response, so that a retry is not parked as a successor of the rejected batch.
             next = self.parked.lock().next(header.producer_id);
             let _ = reply.send(result);
         }
@@ -139,9 +140,11 @@ impl Partition {
         code
     }
 
-    /// Appends a marker, unless it is there already. The ticket is answered when the high watermark has passed it.
+    /// Appends a marker, unless it is there already. The ticket completes when the high watermark has passed
+    /// it.
     ///
     /// # Errors
+    ///
     /// Kafka's error code.
     pub fn append_marker(
         &self,

@@ -1,7 +1,6 @@
-//! Requests parked on a partition: producers until an offset is flushed or replicated, and fetches until there is
-//! more to see. A fetch that watches a thousand partitions is told which of them moved, and looks at no other.
-//!
-//! Called by `partition` and by the fetch handler.
+//! Requests parked on a partition, as in Kafka's purgatory: produces until an offset is flushed or
+//! replicated, and fetches until there are new records. A fetch is notified of the partitions that advanced,
+//! and reads no others.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Weak};
@@ -11,7 +10,7 @@ use loggos_protocol::kafka::ErrorCode;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-/// The final answer to a producer.
+/// The outcome of a parked produce.
 pub type Answer = Result<(), ErrorCode>;
 
 /// The condition that a producer waits for.
@@ -19,7 +18,7 @@ pub type Answer = Result<(), ErrorCode>;
 pub enum Goal {
     /// The leader's own flush (`acks=1`).
     Flushed,
-    /// Every replica in sync (`acks=all`).
+    /// The flush of every in-sync replica (`acks=all`).
     Committed,
 }
 
@@ -28,14 +27,14 @@ struct Producer {
     tell: oneshot::Sender<Answer>,
 }
 
-/// A fetch that waits. It stays registered for as long as it lives, a fetch session over many requests.
+/// A waiting fetch. It stays registered until it is dropped, so a fetch session registers only once.
 #[derive(Debug, Default)]
 pub struct FetchWatch {
     moved: Mutex<Moved>,
     notify: Notify,
 }
 
-/// Partitions that moved, each once, the longest waiting first.
+/// The partitions that advanced, each once and oldest first.
 #[derive(Debug, Default)]
 struct Moved {
     order: Vec<u32>,
@@ -43,12 +42,12 @@ struct Moved {
 }
 
 impl FetchWatch {
-    /// The partitions that moved since the last call, by the numbers that they were registered under.
+    /// The tokens of the partitions that advanced since the last call.
     pub fn take_moved(&self) -> Vec<u32> {
         std::mem::take(&mut *self.moved.lock()).order
     }
 
-    /// Waits until one has moved.
+    /// Waits until a partition has advanced.
     pub async fn moved(&self) {
         if self.moved.lock().order.is_empty() {
             self.notify.notified().await;
@@ -65,7 +64,7 @@ impl FetchWatch {
     }
 }
 
-/// Everybody who waits for one partition.
+/// The requests that wait for one partition.
 #[derive(Default)]
 pub(super) struct Waiters {
     /// A queue for each [`Goal`], sorted by end.
@@ -82,12 +81,12 @@ struct Registered {
 }
 
 impl Waiters {
-    /// Waits for `end`; the caller looks again afterwards, for it may have passed meanwhile.
+    /// Waits for `end`. The caller checks again afterwards, since it may have been reached meanwhile.
     pub fn wait(&self, goal: Goal, end: Offset) -> oneshot::Receiver<Answer> {
         let (tell, answer) = oneshot::channel();
         let producers = &mut self.producers.lock()[goal as usize];
         if producers.len() == producers.capacity() {
-            // A coordinator asks again and again for a marker that is not replicated yet.
+            // A coordinator retries a marker until it is replicated, and abandons the earlier attempts.
             producers.retain(|producer| !producer.tell.is_closed());
             producers.reserve(producers.len());
         }
@@ -99,7 +98,7 @@ impl Waiters {
     pub fn watch(&self, watch: &Arc<FetchWatch>, token: u32, follows: bool) {
         let mut fetches = self.fetches.lock();
         if fetches.len() == fetches.capacity() {
-            // Only now and then, or thousands of consumers would each pay for all others.
+            // Pruning on every call would be quadratic in the number of consumers.
             fetches.retain(|known| known.watch.strong_count() > 0);
             let live = fetches.len();
             fetches.reserve(live);
@@ -107,13 +106,13 @@ impl Waiters {
         fetches.push(Registered { watch: Arc::downgrade(watch), token, follows });
     }
 
-    /// Takes a fetch out.
+    /// Unregisters a fetch.
     pub fn unwatch(&self, watch: &Arc<FetchWatch>, token: u32) {
         let watch = Arc::downgrade(watch);
         self.fetches.lock().retain(|known| !(known.watch.ptr_eq(&watch) && known.token == token));
     }
 
-    /// Answers the producers whose goal is reached with what `verdict` says of such a goal.
+    /// Completes the produces whose goal is reached, with the result of `verdict`.
     pub fn reached(&self, flushed: Offset, committed: Offset, verdict: impl Fn(Goal) -> Answer) {
         let mut producers = self.producers.lock();
         for (goal, reached) in [(Goal::Flushed, flushed), (Goal::Committed, committed)] {
@@ -125,12 +124,12 @@ impl Waiters {
         }
     }
 
-    /// There is more to see, or the log begins later: tells the fetches.
+    /// Notifies all fetches that the high watermark or the log start has advanced.
     pub fn moved(&self) {
         self.tell(|_| true);
     }
 
-    /// There is more to copy: tells the followers.
+    /// Notifies the followers of an append.
     pub fn appended(&self) {
         self.tell(|known| known.follows);
     }
@@ -142,14 +141,14 @@ impl Waiters {
         });
     }
 
-    /// Tells those who wait for all replicas that there are too few.
+    /// Fails the produces that wait for all replicas.
     pub fn fail_committed(&self, code: ErrorCode) {
         for producer in self.producers.lock()[Goal::Committed as usize].drain(..) {
             let _ = producer.tell.send(Err(code));
         }
     }
 
-    /// Nothing will be reached any more.
+    /// Fails all produces, and wakes all fetches.
     pub fn fail(&self, code: ErrorCode) {
         for producer in self.producers.lock().iter_mut().flat_map(|queue| queue.drain(..)) {
             let _ = producer.tell.send(Err(code));

@@ -1,5 +1,5 @@
-//! Brokers that come back with another data directory: an empty one, a backup, another broker's, or an earlier one of their
-//! own; and the operator who brings back a directory that is awaited.
+//! Brokers that come back with another data directory: an empty one, a backup, another broker's, or an
+//! earlier one of their own; and the operator who brings back a directory that is awaited.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ impl World {
         self.shelf.push((broker, self.directories[&broker].copy()));
     }
 
-    /// Takes a block-level snapshot of a directory in use. Nothing tells it from the original in the same life.
+    /// Takes a block-level snapshot of a directory in use, which is indistinguishable from the original.
     pub fn take_snapshot(&mut self, broker: BrokerId) {
         if self.running.contains_key(&broker) {
             self.shelf = vec![(broker, Directory { is_copy: false, ..self.directories[&broker].copy() })];
@@ -69,7 +69,8 @@ impl World {
         }
     }
 
-    /// Restarts a broker on another directory. The one that it had is kept, as it may have the only copy of a record.
+    /// Restarts a broker on another directory. The one that it had is kept, as it may have the only copy of a
+    /// record.
     pub fn replace_directory(&mut self, broker: BrokerId) {
         let other = self.any(&self.brokers());
         let next =
@@ -99,7 +100,8 @@ impl World {
         self.after(200, Event::Start(broker));
     }
 
-    /// Plays the operator, who reads why a partition has no leader and brings back the directory that it waits for.
+    /// Plays the operator, who reads why a partition has no leader and brings back the directory that it
+    /// waits for.
     pub fn operate(&mut self) {
         let delay = if self.is_peace { 600 } else { self.rng.random_range(300..1_200) };
         self.after(delay, Event::Operate);
@@ -125,7 +127,8 @@ impl World {
         }
     }
 
-    /// Adds a replica to a partition whose only one is in the directory that the operator is about to take away.
+    /// Adds a replica to a partition whose only one is in the directory that the operator is about to take
+    /// away.
     fn copy_lone_replica(&mut self, broker: BrokerId) -> bool {
         let view = Arc::clone(&self.registry.view);
         let is_lone = |id: &PartitionId| {

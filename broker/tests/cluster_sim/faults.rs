@@ -11,7 +11,8 @@ use crate::process::{election_write, reassignment_write};
 use crate::registry::topic;
 use crate::world::{Event, PARTITIONS, World};
 
-/// The kind of run. In all but a storm, three brokers have three replicas, and only one of them is ever faulty.
+/// The kind of run. In all but a storm, three brokers have three replicas, and only one of them is ever
+/// faulty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scenario {
     /// Any faults but corruption on any number of brokers, with reassignments and replaced directories.
@@ -182,7 +183,7 @@ impl World {
         if self.rng.random_bool(0.2) && !self.running.contains_key(&victim) {
             self.restore_snapshot();
         }
-        // A second restart must not make the broker forget what the first one found.
+        // A second restart must not lose what the first one found.
         if self.faults.corrupted.is_none() || self.rng.random() {
             self.corrupt(victim);
         }

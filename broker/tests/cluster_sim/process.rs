@@ -1,4 +1,5 @@
-//! A broker's process: the calls that its tasks make into the production code, without their sockets and timers.
+//! A broker's process: the calls that its tasks make into the production code, without their sockets and
+//! timers.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -40,7 +41,8 @@ pub struct Process {
     pub watchdog: Watchdog,
     /// Whether it has a registration in `session`.
     is_registered: bool,
-    /// The version of its lives node after it has fenced its earlier lives, and after it has left the ISRs.
+    /// The version of its incarnations node after it has fenced its earlier incarnations, and after it has
+    /// left the ISRs.
     fenced: Option<i32>,
     disowned: Option<i32>,
     /// What it has to leave before its first registration.
@@ -237,7 +239,8 @@ impl World {
         self.apply(broker, view);
     }
 
-    /// Takes the next step out of the ISRs if the directory is corrupt or not that of the last life; true once there is none.
+    /// Takes the next step out of the ISRs if the directory is corrupt or not the last incarnation's; true
+    /// once there is none.
     fn has_disowned(&mut self, broker: BrokerId) -> bool {
         let (version, life) = self.registry.lives(broker);
         let process = self.running.get_mut(&broker).unwrap();
@@ -355,7 +358,8 @@ impl World {
         table.look_again();
     }
 
-    /// As `Admin::leave`: the write with which a broker leaves a partition's ISR, if another replica can lead.
+    /// As `Admin::leave`: the write with which a broker leaves a partition's ISR, if another replica can
+    /// lead.
     pub fn departure(&self, broker: BrokerId, id: PartitionId) -> Option<Write> {
         let view = self.running[&broker].view.as_ref()?;
         let is_alive = |other: BrokerId| other != broker && view.brokers.contains_key(&other);

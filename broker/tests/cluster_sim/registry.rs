@@ -1,4 +1,5 @@
-//! The coordinator as brokers see it: sessions that expire, registrations that end with them, and versioned states.
+//! The coordinator as brokers see it: sessions that expire, registrations that end with them, and versioned
+//! states.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +35,7 @@ pub struct Registry {
     sessions: BTreeMap<u64, i64>,
     /// The session of each registration.
     owners: BTreeMap<BrokerId, u64>,
-    /// The version of each broker's lives node, and the names of its lives.
+    /// The version of each broker's incarnations node, and their names.
     lives: BTreeMap<BrokerId, (i32, Vec<String>)>,
     leaders: BTreeMap<(PartitionId, LeaderEpoch), BrokerId>,
     zxid: i64,
@@ -109,7 +110,7 @@ impl Registry {
         self.sessions.get_mut(&session).map(|deadline| *deadline = now + SESSION_MS).is_some()
     }
 
-    /// Gives every session its whole timeout, as a new leader of the cell does.
+    /// Gives every session its whole timeout, as a new leader of the ensemble does.
     pub fn touch_all(&mut self, now: i64) {
         self.sessions.values_mut().for_each(|deadline| *deadline = now + SESSION_MS);
     }
@@ -133,7 +134,7 @@ impl Registry {
         self.owners.get(&broker).copied()
     }
 
-    /// The version of a broker's lives node, and the name of its last life.
+    /// The version of a broker's incarnations node, and the name of its last one.
     pub fn lives(&self, broker: BrokerId) -> (i32, String) {
         let lives = self.lives.get(&broker);
         lives.map_or_else(Default::default, |(version, names)| {
@@ -148,7 +149,7 @@ impl Registry {
         *version
     }
 
-    /// Registers a broker whose directory holds the lives `held`.
+    /// Registers a broker whose directory holds the incarnations `held`.
     pub fn register(&mut self, broker: BrokerId, session: u64, held: &[String]) -> BrokerEpoch {
         let lives = self.fence_lives(broker);
         let (_, names) = self.lives.get_mut(&broker).unwrap();
