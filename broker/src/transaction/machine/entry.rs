@@ -105,7 +105,8 @@ impl Entry {
     }
 
     pub(super) fn on_read(&mut self, now: Now, result: ReadResult, out: &mut Outbox) {
-        self.pending = None;
+        let pending = self.pending.take();
+        assert!(matches!(pending, Some(Pending::Read)), "{}: a result without a read in flight", self.id);
         // A node that was deleted and created again may repeat a version, but has another producer id.
         let identity = |stored: &StoredTransaction| (stored.version, stored.record.producer);
         match result {
@@ -120,7 +121,9 @@ impl Entry {
     }
 
     pub(super) fn on_written(&mut self, now: Now, result: WriteResult, out: &mut Outbox) {
-        let Some(Pending::Write { record, timed_out }) = self.pending.take() else { return };
+        let Some(Pending::Write { record, timed_out }) = self.pending.take() else {
+            unreachable!("{}: a result without a write in flight", self.id)
+        };
         match result {
             WriteResult::Durable => {
                 self.report(&record, timed_out, out);
@@ -134,7 +137,9 @@ impl Entry {
     }
 
     pub(super) fn on_allocated(&mut self, now: Instant, producer: Option<ProducerId>, out: &mut Outbox) {
-        (self.pending, self.spare) = (None, producer);
+        let pending = self.pending.take();
+        assert!(matches!(pending, Some(Pending::ProducerId)), "{}: an unrequested producer id", self.id);
+        self.spare = producer;
         if producer.is_none() {
             self.back_off(now, out);
         }
@@ -157,6 +162,13 @@ impl Entry {
         }
         self.check_markers(now.instant, out);
         let mut draft = self.record().cloned();
+        let is_ongoing = draft.as_ref().is_some_and(|record| record.state == Ongoing);
+        assert_eq!(
+            self.ongoing.is_some(),
+            is_ongoing,
+            "{}: only an ongoing transaction has a timeout",
+            self.id
+        );
         let timed_out = self.ongoing.as_ref().is_some_and(|ongoing| ongoing.expires <= now.instant);
         let needs_producer_id = self.evaluate(now, &mut draft, timed_out);
         let is_changed =
@@ -282,17 +294,25 @@ impl Entry {
     }
 
     fn write(&mut self, record: TransactionRecord, timed_out: bool, out: &mut Outbox) {
+        let awaits_markers = self.record().is_some_and(|stored| matches!(stored.state, Prepare(_)));
+        assert!(
+            !awaits_markers,
+            "{}: a decision is overwritten before all its markers are delivered",
+            self.id
+        );
         let expected = self.stored.as_ref().map(|stored| stored.version);
         out.rounds.write(TransactionWrite { id: self.id.clone(), record: record.clone(), expected });
         self.begin(Pending::Write { record: Box::new(record), timed_out });
     }
 
     fn begin(&mut self, access: Pending) {
+        assert!(self.pending.is_none(), "{}: two registry accesses in flight", self.id);
         self.pending = Some(access);
         self.waiters.iter_mut().for_each(|waiter| waiter.is_covered = true);
     }
 
     fn send_replies(&mut self, out: &mut Outbox) {
+        assert!(self.pending.is_none(), "{}: a reply before its registry access has completed", self.id);
         for waiter in self.waiters.extract_if(.., |waiter| waiter.is_covered && waiter.reply.is_some()) {
             let is_current_producer =
                 matches!(waiter.reply, Some(Ok(_) | Err(ErrorCode::CONCURRENT_TRANSACTIONS)));

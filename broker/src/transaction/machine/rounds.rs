@@ -35,10 +35,12 @@ impl Rounds {
     }
 
     pub(super) const fn on_read(&mut self) {
+        assert!(self.is_reading, "a result without a round of reads in flight");
         self.is_reading = false;
     }
 
     pub(super) const fn on_written(&mut self) {
+        assert!(self.writing > 0, "a result without a round of writes in flight");
         self.writing -= 1;
     }
 

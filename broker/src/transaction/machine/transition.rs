@@ -168,7 +168,12 @@ impl Transition<'_> {
         let epoch = record.producer.epoch.raw().saturating_add(1);
         let fence = Producer { id: record.producer.id, epoch: ProducerEpoch::new(epoch) };
         // No client gets the last epoch, because nothing could fence it.
-        record.producer = if epoch == i16::MAX { self.new_producer()? } else { fence };
+        let next = if epoch == i16::MAX { self.new_producer()? } else { fence };
+        assert!(
+            next != record.producer && next.epoch.raw() < i16::MAX,
+            "{next:?} is no fresh, fenceable epoch"
+        );
+        record.producer = next;
         (record.previous, record.timed_out) = (previous, false);
         Ok(fence)
     }
@@ -180,6 +185,7 @@ impl Transition<'_> {
 }
 
 fn decide(record: &mut TransactionRecord, producer: Producer, outcome: Outcome) {
+    assert_eq!(record.state, Ongoing, "a transaction is decided only once");
     record.state = Prepare(Marker { producer, number: record.number, outcome });
     record.commits_since =
         (outcome == Outcome::Commit).then(|| record.commits_since.unwrap_or(record.number));
