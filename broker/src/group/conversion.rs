@@ -145,17 +145,7 @@ impl ConsumerState {
         let mut answers = Vec::with_capacity(leavers.len());
         let mut changed = false;
         for leaver in leavers {
-            let id = match &leaver.instance {
-                None => Ok(MemberId::new(leaver.member.as_str())),
-                Some(instance) => match self.statics.get(instance) {
-                    None => Err(ErrorCode::UNKNOWN_MEMBER_ID),
-                    Some(bearer) if !leaver.member.is_empty() && bearer.as_str() != leaver.member => {
-                        Err(ErrorCode::FENCED_INSTANCE_ID)
-                    }
-                    Some(bearer) => Ok(bearer.clone()),
-                },
-            };
-            let code = match id {
+            let code = match leaver.resolve(&self.statics) {
                 Ok(id) if self.take_out(&id) => ErrorCode::NONE,
                 Ok(_) => ErrorCode::UNKNOWN_MEMBER_ID,
                 Err(code) => code,
@@ -182,15 +172,7 @@ impl ConsumerState {
         state.protocol_type = Some(CONSUMER.to_owned());
         for kept in self.members.values() {
             let classic = kept.classic.as_ref()?;
-            let info = MemberInfo {
-                instance: kept.profile.instance.clone(),
-                since: kept.profile.since,
-                client_id: kept.profile.client_id.clone(),
-                client_host: kept.profile.client_host.clone(),
-                session_timeout: kept.profile.session_timeout,
-                rebalance_timeout: kept.profile.rebalance_timeout,
-                protocols: classic.protocols.clone(),
-            };
+            let info = kept.profile.info(classic.protocols.clone());
             let mut member = Member::new(kept.id.clone(), info, now);
             member.assignment = consumer_protocol::write_assignment(&named(&kept.assigned, &self.topics));
             if let Some(instance) = &member.info.instance {
@@ -270,28 +252,12 @@ fn protocol_of(member: &ConsumerMember) -> String {
 }
 
 fn profile(info: &MemberInfo, said: &Subscription) -> Profile {
-    Profile {
-        instance: info.instance.clone(),
-        rack: said.rack.clone(),
-        since: info.since,
-        client_id: info.client_id.clone(),
-        client_host: info.client_host.clone(),
-        session_timeout: info.session_timeout,
-        rebalance_timeout: info.rebalance_timeout,
-        names: said.topics.iter().cloned().collect(),
-        regex: None,
-        assignor: None,
-    }
+    Profile::new(info, said.rack.clone(), said.topics.iter().cloned().collect())
 }
 
 fn spots(partitions: &Partitions, topics: &Topics) -> Held {
-    let of_topic = |(name, partitions): (&TopicName, &Vec<PartitionId>)| {
-        let id = topics.id(name);
-        let partitions = partitions.clone();
-        id.into_iter()
-            .flat_map(move |id| partitions.clone().into_iter().map(move |partition| (id, partition)))
-    };
-    partitions.iter().flat_map(of_topic).collect()
+    let known = partitions.iter().filter_map(|(name, partitions)| Some((topics.id(name)?, partitions)));
+    known.flat_map(|(id, partitions)| partitions.iter().map(move |partition| (id, *partition))).collect()
 }
 
 /// Partitions by their topics' names, as far as they are there.

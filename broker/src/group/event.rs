@@ -1,15 +1,16 @@
 //! The events that both group machines take, and the actions and replies that they give. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_protocol::ids::{Generation, MemberId, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::registry::group::ConsumerRecord;
 
 use super::assignor::{Held, Topics};
-use super::record::Change;
+use super::record::{Change, MemberRecord, Text};
 
 /// The epoch with which a member joins.
 pub const JOINING: i32 = 0;
@@ -48,6 +49,44 @@ pub struct MemberInfo {
     pub rebalance_timeout: Duration,
     /// Its assignment strategies, preferred first.
     pub protocols: Vec<Protocol>,
+}
+
+impl MemberInfo {
+    /// The stored form, without an assignment. `topics` and `pattern` fill the fields that Kafka 0.8's tools read.
+    pub(super) fn into_record<'a>(
+        self,
+        id: MemberId,
+        topics: impl IntoIterator<Item = &'a TopicName>,
+        pattern: &str,
+    ) -> MemberRecord {
+        let streams = topics.into_iter().map(|topic| (topic.as_str().to_owned(), 1)).collect();
+        MemberRecord {
+            consumer: ConsumerRecord::new(streams, pattern, self.since.raw()),
+            id,
+            instance: self.instance,
+            client_id: self.client_id,
+            client_host: self.client_host,
+            session_timeout_ms: self.session_timeout.as_millis() as u64,
+            rebalance_timeout_ms: self.rebalance_timeout.as_millis() as u64,
+            protocols: self.protocols.into_iter().map(|one| (one.name, Text(one.metadata))).collect(),
+            assignment: Bytes::new(),
+            reconciling: None,
+        }
+    }
+
+    pub(super) fn from_record(record: MemberRecord) -> Self {
+        let protocols =
+            record.protocols.into_iter().map(|(name, Text(metadata))| Protocol { name, metadata });
+        Self {
+            since: Timestamp::new(record.consumer.timestamp.parse().unwrap_or(-1)),
+            instance: record.instance,
+            client_id: record.client_id,
+            client_host: record.client_host,
+            session_timeout: Duration::from_millis(record.session_timeout_ms),
+            rebalance_timeout: Duration::from_millis(record.rebalance_timeout_ms),
+            protocols: protocols.collect(),
+        }
+    }
 }
 
 /// A JoinGroup request.
@@ -96,6 +135,18 @@ pub struct Leaver {
     pub member: String,
     /// Its static name.
     pub instance: Option<String>,
+}
+
+impl Leaver {
+    /// The id of the member that is meant, given the group's static members.
+    pub(super) fn resolve(&self, statics: &BTreeMap<String, MemberId>) -> Result<MemberId, ErrorCode> {
+        let Some(instance) = &self.instance else { return Ok(MemberId::new(self.member.as_str())) };
+        match statics.get(instance) {
+            None => Err(ErrorCode::UNKNOWN_MEMBER_ID),
+            Some(id) if self.member.is_empty() || id.as_str() == self.member => Ok(id.clone()),
+            Some(_) => Err(ErrorCode::FENCED_INSTANCE_ID),
+        }
+    }
 }
 
 /// An input of a group's machine.

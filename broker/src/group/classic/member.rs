@@ -1,15 +1,14 @@
 //! One member of a classic group: what it asked for, what it was given, and how long it may stay silent.
 //! Pure; called by `state`.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
-use loggos_protocol::ids::{MemberId, Timestamp};
+use loggos_protocol::ids::MemberId;
 use loggos_protocol::kafka::consumer_protocol;
-use loggos_protocol::registry::group::ConsumerRecord;
 
-use crate::group::event::{MemberInfo, Protocol, Waiting};
-use crate::group::record::{MemberRecord, Text};
+use crate::group::event::{MemberInfo, Waiting};
+use crate::group::record::MemberRecord;
 
 /// A member of the group.
 #[derive(Clone, Debug)]
@@ -72,45 +71,12 @@ impl Member {
 }
 
 impl MemberRecord {
-    /// A classic member as the registry keeps it.
+    /// The stored form of a classic member.
     pub fn of(member: &Member) -> Self {
-        let said = &member.info;
-        let topics =
-            said.protocols.first().and_then(|offered| consumer_protocol::subscription(&offered.metadata));
-        let streams =
-            topics.unwrap_or_default().topics.into_iter().map(|topic| (topic.as_str().to_owned(), 1));
-        Self {
-            consumer: ConsumerRecord::new(streams.collect(), "static", said.since.raw()),
-            id: member.id.clone(),
-            instance: said.instance.clone(),
-            client_id: said.client_id.clone(),
-            client_host: said.client_host.clone(),
-            session_timeout_ms: said.session_timeout.as_millis() as u64,
-            rebalance_timeout_ms: said.rebalance_timeout.as_millis() as u64,
-            protocols: said
-                .protocols
-                .iter()
-                .map(|offered| (offered.name.clone(), Text(offered.metadata.clone())))
-                .collect(),
-            assignment: member.assignment.clone(),
-            reconciling: None,
-        }
-    }
-
-    /// The member's details as it sent them.
-    pub fn into_info(self) -> MemberInfo {
-        MemberInfo {
-            since: Timestamp::new(self.consumer.timestamp.parse().unwrap_or(-1)),
-            instance: self.instance,
-            client_id: self.client_id,
-            client_host: self.client_host,
-            session_timeout: Duration::from_millis(self.session_timeout_ms),
-            rebalance_timeout: Duration::from_millis(self.rebalance_timeout_ms),
-            protocols: self
-                .protocols
-                .into_iter()
-                .map(|(name, Text(metadata))| Protocol { name, metadata })
-                .collect(),
-        }
+        let first = member.info.protocols.first();
+        let subscription = first.and_then(|protocol| consumer_protocol::subscription(&protocol.metadata));
+        let topics = subscription.unwrap_or_default().topics;
+        let record = member.info.clone().into_record(member.id.clone(), &topics, "static");
+        Self { assignment: member.assignment.clone(), ..record }
     }
 }

@@ -213,7 +213,7 @@ impl State {
     }
 
     /// The longest that any member may take to come again.
-    fn rebalance_timeout(&self) -> Duration {
+    pub(super) fn rebalance_timeout(&self) -> Duration {
         self.members.values().map(|member| member.info.rebalance_timeout).max().unwrap_or_default()
     }
 

@@ -13,7 +13,7 @@ use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
 use super::member::Member;
-use crate::group::event::{Action, Caller, Event, Leaver, Reply, Waiting, unknown};
+use crate::group::event::{Action, Caller, Event, Leaver, MemberInfo, Reply, Waiting, unknown};
 use crate::group::record::{CONSUMER, Change, HeadRecord, Kind, MemberRecord};
 use crate::group::setting::Limits;
 
@@ -102,7 +102,7 @@ impl State {
                 continue;
             }
             let assignment = kept.assignment.clone();
-            let mut member = Member::new(kept.id.clone(), kept.into_info(), now);
+            let mut member = Member::new(kept.id.clone(), MemberInfo::from_record(kept), now);
             member.assignment = assignment;
             member.synced = true;
             if let Some(instance) = &member.info.instance {
@@ -115,8 +115,7 @@ impl State {
             (true, _) => Phase::Empty,
             (false, false) => Phase::Stable,
             (false, true) => {
-                let patience = state.members.values().map(|member| member.info.rebalance_timeout);
-                state.phase_deadline = Some(now + patience.max().unwrap_or_default());
+                state.phase_deadline = Some(now + state.rebalance_timeout());
                 Phase::PreparingRebalance
             }
         };
@@ -296,15 +295,9 @@ impl State {
     }
 
     fn leave_one(&mut self, leaver: &Leaver, actions: &mut Vec<Action>) -> ErrorCode {
-        let id = match (&leaver.instance, leaver.member.as_str()) {
-            (Some(instance), named) => match self.statics.get(instance) {
-                None => return ErrorCode::UNKNOWN_MEMBER_ID,
-                Some(bearer) if !named.is_empty() && bearer.as_str() != named => {
-                    return ErrorCode::FENCED_INSTANCE_ID;
-                }
-                Some(bearer) => bearer.clone(),
-            },
-            (None, named) => MemberId::from(named),
+        let id = match leaver.resolve(&self.statics) {
+            Ok(id) => id,
+            Err(code) => return code,
         };
         if self.pending.remove(&id).is_some() {
             return ErrorCode::NONE;

@@ -278,7 +278,7 @@ impl ConsumerState {
     fn learn(&mut self, pattern: &str) -> Result<(), Refusal> {
         if !self.patterns.contains_key(pattern) {
             let found = matching(pattern, &self.topics)
-                .map_err(|message| (ErrorCode::INVALID_REGULAR_EXPRESSION, message))?;
+                .map_err(|error| (ErrorCode::INVALID_REGULAR_EXPRESSION, error.to_string()))?;
             self.patterns.insert(pattern.to_owned(), found);
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use loggos_protocol::ids::{MemberId, Timestamp, TopicId, TopicName};
 
 use crate::group::assignor::{Assignor, Held, TopicIdPartition};
-use crate::group::event::{JOINING, Protocol};
+use crate::group::event::{JOINING, MemberInfo, Protocol};
 
 /// How far a member has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,6 +54,37 @@ pub struct Profile {
     pub regex: Option<String>,
     /// The assignor that it would like.
     pub assignor: Option<Assignor>,
+}
+
+impl Profile {
+    /// A profile without a regex or an assignor.
+    pub(crate) fn new(info: &MemberInfo, rack: Option<String>, names: BTreeSet<TopicName>) -> Self {
+        Self {
+            instance: info.instance.clone(),
+            rack,
+            since: info.since,
+            client_id: info.client_id.clone(),
+            client_host: info.client_host.clone(),
+            session_timeout: info.session_timeout,
+            rebalance_timeout: info.rebalance_timeout,
+            names,
+            regex: None,
+            assignor: None,
+        }
+    }
+
+    /// The same member in terms of the classic protocol.
+    pub(crate) fn info(&self, protocols: Vec<Protocol>) -> MemberInfo {
+        MemberInfo {
+            instance: self.instance.clone(),
+            since: self.since,
+            client_id: self.client_id.clone(),
+            client_host: self.client_host.clone(),
+            session_timeout: self.session_timeout,
+            rebalance_timeout: self.rebalance_timeout,
+            protocols,
+        }
+    }
 }
 
 /// A member.

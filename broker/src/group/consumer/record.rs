@@ -3,16 +3,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use loggos_protocol::ids::{Generation, PartitionId, Timestamp, TopicId, TopicName};
-use loggos_protocol::registry::group::ConsumerRecord;
+use loggos_protocol::ids::{Generation, TopicId, TopicName};
 
 use super::member::{ClassicSide, ConsumerMember, Profile, Progress};
 use super::state::ConsumerState;
 use crate::group::assignor::{Assignor, Held};
-use crate::group::event::Protocol;
-use crate::group::record::{CONSUMER, Change, ConsumerPart, HeadRecord, Kept, Kind, MemberRecord, Text};
+use crate::group::event::MemberInfo;
+use crate::group::record::{CONSUMER, Change, ConsumerPart, HeadRecord, Kept, Kind, MemberRecord};
 use crate::group::setting::Setting;
 
 /// The group's own record.
@@ -38,20 +37,10 @@ pub(crate) fn change(state: &mut ConsumerState) -> Change {
 /// A member as it is kept.
 pub(crate) fn record(state: &ConsumerState, member: &ConsumerMember) -> MemberRecord {
     let said = &member.profile;
-    let streams = said.names.iter().map(|topic| (topic.as_str().to_owned(), 1)).collect();
     let pattern = if said.regex.is_some() { "white_list" } else { "static" };
     let classic = member.classic.as_ref();
     let protocols = classic.map(|classic| classic.protocols.clone()).unwrap_or_default();
     MemberRecord {
-        consumer: ConsumerRecord::new(streams, pattern, said.since.raw()),
-        id: member.id.clone(),
-        instance: said.instance.clone(),
-        client_id: said.client_id.clone(),
-        client_host: said.client_host.clone(),
-        session_timeout_ms: said.session_timeout.as_millis() as u64,
-        rebalance_timeout_ms: said.rebalance_timeout.as_millis() as u64,
-        protocols: protocols.into_iter().map(|offered| (offered.name, Text(offered.metadata))).collect(),
-        assignment: bytes::Bytes::new(),
         reconciling: Some(ConsumerPart {
             epoch: member.epoch,
             previous_epoch: member.previous_epoch,
@@ -63,6 +52,7 @@ pub(crate) fn record(state: &ConsumerState, member: &ConsumerMember) -> MemberRe
             revoking: kept(&member.revoking),
             target: state.target.get(&member.id).map(kept).unwrap_or_default(),
         }),
+        ..said.info(protocols).into_record(member.id.clone(), &said.names, pattern)
     }
 }
 
@@ -78,7 +68,11 @@ pub(crate) fn restore(
     let mut taken: BTreeSet<_> = BTreeSet::new();
     for kept in members {
         let Some(part) = kept.reconciling.clone() else { continue };
-        let mut member = ConsumerMember::new(kept.id.clone(), profile(&kept, &part), now);
+        let names = kept.consumer.subscription.keys().map(|name| TopicName::new(name.as_str())).collect();
+        let (id, info) = (kept.id.clone(), MemberInfo::from_record(kept));
+        let assignor = part.assignor.as_deref().and_then(Assignor::named);
+        let profile = Profile { regex: part.regex, assignor, ..Profile::new(&info, part.rack, names) };
+        let mut member = ConsumerMember::new(id, profile, now);
         (member.epoch, member.previous_epoch) = (part.epoch, part.previous_epoch);
         // A change that was written in pieces and not to its end may name two holders: the second waits.
         member.assigned = held(&part.assigned).into_iter().filter(|spot| taken.insert(*spot)).collect();
@@ -93,30 +87,13 @@ pub(crate) fn restore(
             member.revoke_deadline = Some(now + member.profile.rebalance_timeout);
         }
         if part.classic {
-            let offered = kept.protocols.into_iter();
-            let protocols = offered.map(|(name, Text(metadata))| Protocol { name, metadata }).collect();
-            member.classic = Some(ClassicSide { protocols, sync_deadline: None });
+            member.classic = Some(ClassicSide { protocols: info.protocols, sync_deadline: None });
         }
         state.put(member, target);
     }
     // A topic may have grown while nobody ran the group, and nobody will tell of it again.
     state.catch_up();
     state
-}
-
-fn profile(kept: &MemberRecord, part: &ConsumerPart) -> Profile {
-    Profile {
-        instance: kept.instance.clone(),
-        rack: part.rack.clone(),
-        since: Timestamp::new(kept.consumer.timestamp.parse().unwrap_or(-1)),
-        client_id: kept.client_id.clone(),
-        client_host: kept.client_host.clone(),
-        session_timeout: Duration::from_millis(kept.session_timeout_ms),
-        rebalance_timeout: Duration::from_millis(kept.rebalance_timeout_ms),
-        names: kept.consumer.subscription.keys().map(|name| TopicName::new(name.as_str())).collect(),
-        regex: part.regex.clone(),
-        assignor: part.assignor.as_deref().and_then(Assignor::named),
-    }
 }
 
 fn kept(held: &Held) -> Kept {
@@ -128,11 +105,6 @@ fn kept(held: &Held) -> Kept {
 }
 
 fn held(kept: &Kept) -> Held {
-    let of_topic = |(topic, partitions): (&String, &Vec<PartitionId>)| {
-        let partitions = partitions.clone();
-        let id = TopicId::parse(topic);
-        id.into_iter()
-            .flat_map(move |id| partitions.clone().into_iter().map(move |partition| (id, partition)))
-    };
-    kept.iter().flat_map(of_topic).collect()
+    let known = kept.iter().filter_map(|(topic, partitions)| Some((TopicId::parse(topic)?, partitions)));
+    known.flat_map(|(id, partitions)| partitions.iter().map(move |partition| (id, *partition))).collect()
 }

@@ -270,18 +270,26 @@ impl ConsumerState {
     }
 }
 
+/// A client's pattern that doesn't compile.
+#[derive(Debug, thiserror::Error)]
+#[error("'{pattern}' is not a regular expression: {source}")]
+pub(crate) struct InvalidPattern {
+    pattern: String,
+    source: regex::Error,
+}
+
 /// The topics whose whole names match.
-pub(crate) fn matching(pattern: &str, topics: &Topics) -> Result<BTreeSet<TopicId>, String> {
+pub(crate) fn matching(pattern: &str, topics: &Topics) -> Result<BTreeSet<TopicId>, InvalidPattern> {
     let regex = whole_name_regex(pattern)?;
     Ok(topics.names().filter(|(name, _)| regex.is_match(name.as_str())).map(|(_, id)| id).collect())
 }
 
 /// Compiles a client's RE2 pattern, which must match a name as a whole.
-pub(crate) fn whole_name_regex(pattern: &str) -> Result<regex::Regex, String> {
+pub(crate) fn whole_name_regex(pattern: &str) -> Result<regex::Regex, InvalidPattern> {
     RegexBuilder::new(&format!("^(?:{})$", unquoted(pattern)))
         .size_limit(REGEX_BYTES)
         .build()
-        .map_err(|error| format!("'{pattern}' is not a regular expression: {error}"))
+        .map_err(|source| InvalidPattern { pattern: pattern.to_owned(), source })
 }
 
 /// Escapes what stands between `\Q` and `\E`: RE2 has these, Java's `Pattern.quote` writes them, our engine lacks them.
