@@ -10,7 +10,7 @@ use super::early_batches::EarlyBatches;
 use super::fetch_session::FetchSessions;
 use super::request_order::RequestOrder;
 use crate::facts::clients::Client;
-use crate::group::Presence;
+use crate::group::ClientConnection;
 use crate::security::{Identity, Throttle};
 
 /// A client's connection, without its socket.
@@ -18,7 +18,7 @@ pub struct Connection {
     pub(super) peer: SocketAddr,
     pub(super) local: LocalEndpoint,
     /// Whether the client still waits for responses.
-    pub(super) presence: Presence,
+    pub(super) presence: ClientConnection,
     identity: Mutex<Arc<Identity>>,
     pub(super) throttle: Mutex<Throttle>,
     pub(super) client: Arc<Client>,
@@ -39,7 +39,7 @@ impl Connection {
         Self {
             peer,
             local,
-            presence: Presence::default(),
+            presence: ClientConnection::default(),
             identity: Mutex::default(),
             throttle: Mutex::default(),
             client: Arc::default(),
@@ -62,6 +62,6 @@ impl Connection {
 
     /// Records that the connection is closed.
     pub fn hang_up(&self) {
-        self.presence.hang_up();
+        self.presence.close();
     }
 }

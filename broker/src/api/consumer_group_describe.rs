@@ -11,7 +11,7 @@ use loggos_protocol::kafka::messages::{self, ConsumerGroupDescribeRequest, Consu
 
 use super::guard::{Check, Denial, TOPIC_DENIED, Verdict, restrict, take_denied};
 use super::{RequestContext, names, operations};
-use crate::group::assignor::{Held, Topics};
+use crate::group::assignor::{PartitionSet, Topics};
 use crate::group::consumer::member::ConsumerMember;
 use crate::group::consumer::state::ConsumerState;
 use crate::group::machine::Machine;
@@ -105,7 +105,7 @@ fn describe_member(state: &ConsumerState, member: &ConsumerMember, version: i16)
     described.with_member_type(i8::from(member.classic.is_none()))
 }
 
-fn assignment(held: &Held, topics: &Topics) -> Assignment {
+fn assignment(held: &PartitionSet, topics: &Topics) -> Assignment {
     let mut assigned: Vec<TopicPartitions> = Vec::new();
     for (id, partition) in held {
         let Some(name) = topics.name(*id) else { continue };

@@ -14,9 +14,9 @@ use loggos_protocol::kafka::messages::{ConsumerGroupHeartbeatRequest, ConsumerGr
 
 use super::guard::{Check, Denial, Verdict};
 use super::{RequestContext, names};
-use crate::group::assignor::Held;
+use crate::group::assignor::PartitionSet;
 use crate::group::event::{
-    AWAY, ConsumerHeartbeat, Event, HeartbeatReply, JOINING, Refusal, Reply, TopicFilter,
+    ConsumerHeartbeat, Event, HeartbeatReply, JOINING, LEAVING_STATIC, Rejection, Reply, TopicFilter,
 };
 use crate::group::ownership::table::Groups;
 use crate::security::Enforcement;
@@ -46,7 +46,7 @@ pub(super) async fn handle(
         return failure((ErrorCode::INVALID_REQUEST, message.to_owned()));
     }
     let heartbeat = heartbeat(request, context);
-    match context.groups.ask(&group, |waiting| Event::ConsumerHeartbeat(heartbeat, waiting)).await {
+    match context.groups.request(&group, |waiting| Event::ConsumerHeartbeat(heartbeat, waiting)).await {
         Ok(Reply::ConsumerHeartbeat(Ok(reply))) => success(reply),
         Ok(Reply::ConsumerHeartbeat(Err((code, message)))) => {
             context.log_error(code, format_args!("a member of group {:?} ({message})", group.as_str()));
@@ -101,8 +101,8 @@ fn check(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Result<(), &'
         JOINING if request.subscribed_topic_names.is_none() && request.subscribed_topic_regex.is_none() => {
             Err("Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining.")
         }
-        AWAY if request.instance_id.is_none() => Err("InstanceId can't be null."),
-        ..AWAY => Err("MemberEpoch is invalid."),
+        LEAVING_STATIC if request.instance_id.is_none() => Err("InstanceId can't be null."),
+        ..LEAVING_STATIC => Err("MemberEpoch is invalid."),
         _ => Ok(()),
     }
 }
@@ -123,7 +123,7 @@ fn heartbeat(request: ConsumerGroupHeartbeatRequest, context: &RequestContext) -
             let id = TopicId::new(topic.topic_id);
             topic.partitions.into_iter().map(move |partition| (id, PartitionId::new(partition)))
         });
-        each.collect::<Held>()
+        each.collect::<PartitionSet>()
     });
     let timeout = u64::try_from(request.rebalance_timeout_ms).ok();
     ConsumerHeartbeat {
@@ -143,7 +143,7 @@ fn heartbeat(request: ConsumerGroupHeartbeatRequest, context: &RequestContext) -
     }
 }
 
-fn failure((code, message): Refusal) -> ConsumerGroupHeartbeatResponse {
+fn failure((code, message): Rejection) -> ConsumerGroupHeartbeatResponse {
     ConsumerGroupHeartbeatResponse::default()
         .with_error_code(code.raw())
         .with_error_message(Some(names::text(&message)))

@@ -10,7 +10,7 @@ use loggos_protocol::kafka::messages::{FindCoordinatorRequest, FindCoordinatorRe
 
 use super::guard::{Check, Denial, Verdict, take_denied};
 use super::{Context, RequestContext, names};
-use crate::group::ownership::runner::runner;
+use crate::group::ownership::routing::coordinator_of;
 
 /// The first version with batched keys.
 const BATCHED: i16 = 4;
@@ -82,7 +82,7 @@ fn find(context: &RequestContext, key: &str, key_type: i8) -> Coordinator {
     let view = context.metadata.view();
     let coordinator = match key_type {
         TRANSACTION => context.transactions.coordinator(&view, &TransactionalId::new(key)),
-        _ => runner(view.brokers.keys().copied(), key),
+        _ => coordinator_of(view.brokers.keys().copied(), key),
     };
     let chosen = coordinator.and_then(|id| view.brokers.get_key_value(&id));
     match chosen.and_then(|(id, broker)| context.advertised(context.connection.local, *id, broker)) {

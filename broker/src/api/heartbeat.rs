@@ -23,7 +23,7 @@ pub(super) async fn handle(context: &RequestContext, request: HeartbeatRequest) 
         instance: request.group_instance_id.as_ref().map(ToString::to_string),
         generation: Generation::new(request.generation_id),
     };
-    let code = match context.groups.ask(&group, |waiting| Event::Heartbeat(caller, waiting)).await {
+    let code = match context.groups.request(&group, |waiting| Event::Heartbeat(caller, waiting)).await {
         Ok(Reply::Heartbeat(code)) | Err(code) => code,
         Ok(_) => ErrorCode::UNKNOWN_SERVER_ERROR,
     };

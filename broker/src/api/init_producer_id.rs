@@ -52,7 +52,7 @@ async fn init(context: &RequestContext, request: &InitProducerIdRequest) -> Resu
     if !id.is_empty() && !allowed.contains(&i64::from(timeout_ms)) {
         return Err(context.log_transaction_error(id, ErrorCode::INVALID_TRANSACTION_TIMEOUT));
     }
-    let init = Init { timeout_ms, expected, may_create: context.transactions.has_room() };
+    let init = Init { timeout_ms, expected, may_create: context.transactions.has_capacity() };
     context.call_transaction_coordinator(id, Operation::Init(init), FENCED).await
 }
 

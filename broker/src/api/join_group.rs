@@ -41,10 +41,10 @@ pub(super) async fn handle(context: &RequestContext, request: JoinGroupRequest) 
         .protocols
         .iter()
         .map(|offered| Protocol { name: offered.name.to_string(), metadata: offered.metadata.clone() });
-    let fresh = MemberId::new(format!("{client_id}-{}", uuid::Uuid::new_v4()));
+    let new_member_id = MemberId::new(format!("{client_id}-{}", uuid::Uuid::new_v4()));
     let join = Join {
         member: member.clone(),
-        fresh,
+        new_member_id,
         info: MemberInfo {
             instance: request.group_instance_id.as_ref().map(ToString::to_string),
             client_id,
@@ -55,10 +55,10 @@ pub(super) async fn handle(context: &RequestContext, request: JoinGroupRequest) 
             protocols: protocols.collect(),
         },
         protocol_type: request.protocol_type.to_string(),
-        must_return: version >= MEMBER_ID_REQUIRED,
-        may_skip_assignment: version >= SKIP_ASSIGNMENT,
+        require_known_member_id: version >= MEMBER_ID_REQUIRED,
+        supports_skipping_assignment: version >= SKIP_ASSIGNMENT,
     };
-    let response = match context.groups.ask(&group, |waiting| Event::Join(join, waiting)).await {
+    let response = match context.groups.request(&group, |waiting| Event::Join(join, waiting)).await {
         Ok(Reply::Joined(joined)) => success(joined, version),
         Ok(Reply::NotJoined(code, id)) => failure(code, id.or(member), version),
         Ok(_) => failure(ErrorCode::UNKNOWN_SERVER_ERROR, member, version),

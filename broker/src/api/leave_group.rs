@@ -9,7 +9,7 @@ use loggos_protocol::kafka::messages::{LeaveGroupRequest, LeaveGroupResponse};
 
 use super::guard::{Check, Verdict};
 use super::{RequestContext, names};
-use crate::group::event::{Event, Leaver, Reply};
+use crate::group::event::{Event, MemberIdentity, Reply};
 
 /// The first version with a list of members.
 const BATCHED: i16 = 3;
@@ -23,19 +23,19 @@ pub(super) fn guard(request: &LeaveGroupRequest, check: &mut Check<'_>) -> Verdi
 pub(super) async fn handle(context: &RequestContext, request: LeaveGroupRequest) -> LeaveGroupResponse {
     let version = context.version();
     let group = GroupId::new(request.group_id.0.as_str());
-    let leavers: Vec<Leaver> = if version >= BATCHED {
+    let leavers: Vec<MemberIdentity> = if version >= BATCHED {
         let members = request.members.iter();
         members
-            .map(|member| Leaver {
+            .map(|member| MemberIdentity {
                 member: member.member_id.to_string(),
                 instance: member.group_instance_id.as_ref().map(ToString::to_string),
             })
             .collect()
     } else {
-        vec![Leaver { member: request.member_id.to_string(), instance: None }]
+        vec![MemberIdentity { member: request.member_id.to_string(), instance: None }]
     };
     let response = LeaveGroupResponse::default();
-    match context.groups.ask(&group, |waiting| Event::Leave(leavers, waiting)).await {
+    match context.groups.request(&group, |waiting| Event::Leave(leavers, waiting)).await {
         Ok(Reply::Left(left)) if version >= BATCHED => {
             for member in &request.members {
                 if let Some(reason) = &member.reason {

@@ -38,7 +38,7 @@ pub(super) async fn handle(context: &RequestContext, request: SyncGroupRequest) 
         assignments: assignments.collect(),
     };
     let failure = |code: ErrorCode| SyncGroupResponse::default().with_error_code(code.raw());
-    match context.groups.ask(&group, |waiting| Event::Sync(sync, waiting)).await {
+    match context.groups.request(&group, |waiting| Event::Sync(sync, waiting)).await {
         Ok(Reply::Synced(kind, protocol, assignment)) => {
             let response = SyncGroupResponse::default().with_assignment(assignment);
             if context.version() < PROTOCOLS {

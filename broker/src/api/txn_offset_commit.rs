@@ -64,7 +64,7 @@ pub(super) async fn handle(
             generation: Generation::new(request.generation_id),
         },
         offsets: offsets.iter().flatten().cloned().collect(),
-        presence: context.connection.presence.clone(),
+        connection: context.connection.presence.clone(),
     };
     let code = context.transactions.commit_offsets(commit).await.err().unwrap_or_default();
     let code = match context.log_transaction_error(&request.transactional_id, code) {

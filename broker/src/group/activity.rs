@@ -1,5 +1,5 @@
-//! A group's recent rebalances and departures, from which operators learn why it is stuck. Pure. Kept in memory by
-//! `ownership`.
+//! A group's recent rebalances and departures, which show operators why it is stuck. Kept in memory only.
+//! Pure.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -29,9 +29,9 @@ impl Activity {
     /// Notes the members that `event` is about to remove.
     pub(super) fn before(&mut self, machine: &Machine, event: &Event, now: Instant, at: Timestamp) {
         match event {
-            Event::Leave(leavers, _) => {
-                for leaver in leavers {
-                    self.depart(machine, &MemberId::new(leaver.member.as_str()), "", at);
+            Event::Leave(identities, _) => {
+                for identity in identities {
+                    self.depart(machine, &MemberId::new(identity.member.as_str()), "", at);
                 }
             }
             Event::ConsumerHeartbeat(beat, _) if beat.epoch < 0 => self.depart(machine, &beat.member, "", at),

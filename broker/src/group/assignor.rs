@@ -1,21 +1,20 @@
-//! The server-side assignors (KIP-848): `uniform` shares all partitions evenly and moves as few as it can;
-//! `range` gives each member a run of each topic's partitions, the same run of each topic. Pure. Called by
-//! `state`.
+//! The server-side assignors (KIP-848). `uniform` spreads all partitions evenly and moves as few as it can;
+//! `range` gives each member the same consecutive range of each topic. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_protocol::ids::{MemberId, PartitionId, TopicId, TopicName};
 
-/// A partition of a topic's identity.
+/// A partition, named by topic id.
 pub type TopicIdPartition = (TopicId, PartitionId);
 
-/// Partitions that somebody has or is to have.
-pub type Held = BTreeSet<TopicIdPartition>;
+/// The partitions that a member owns or is assigned.
+pub type PartitionSet = BTreeSet<TopicIdPartition>;
 
-/// Rounds of moves towards balance where members read different topics; each makes some member's share smaller.
+/// The most balancing rounds when subscriptions differ; each shrinks some member's share.
 const BALANCE_ROUNDS: usize = 64;
 
-/// The topics that there are.
+/// The cluster's topics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topics {
     by_name: BTreeMap<TopicName, (TopicId, i32)>,
@@ -23,7 +22,7 @@ pub struct Topics {
 }
 
 impl Topics {
-    /// Topics with their identities and counts of partitions.
+    /// Takes each topic's name, id and partition count.
     pub fn new(topics: impl Iterator<Item = (TopicName, TopicId, i32)>) -> Self {
         let mut found = Self::default();
         for (name, id, partitions) in topics {
@@ -33,7 +32,7 @@ impl Topics {
         found
     }
 
-    /// A topic's identity.
+    /// A topic's id.
     pub fn id(&self, name: &TopicName) -> Option<TopicId> {
         self.by_name.get(name).map(|(id, _)| *id)
     }
@@ -48,7 +47,7 @@ impl Topics {
         self.name(id).and_then(|name| self.by_name.get(name)).map_or(0, |(_, count)| *count)
     }
 
-    /// All names.
+    /// Each topic's name and id.
     pub fn names(&self) -> impl Iterator<Item = (&TopicName, TopicId)> {
         self.by_name.iter().map(|(name, (id, _))| (name, *id))
     }
@@ -60,13 +59,13 @@ pub enum Assignor {
     /// Even, and sticky.
     #[default]
     Uniform,
-    /// Runs of each topic.
+    /// A range of each topic.
     Range,
 }
 
 impl Assignor {
     /// The assignor of that name.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         match name {
             "uniform" => Some(Self::Uniform),
             "range" => Some(Self::Range),
@@ -82,8 +81,8 @@ impl Assignor {
         }
     }
 
-    /// Shares the partitions out.
-    pub fn assign(self, members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, Held> {
+    /// Computes the target assignment.
+    pub fn assign(self, members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, PartitionSet> {
         match self {
             Self::Uniform => uniform(members, topics),
             Self::Range => range(members, topics),
@@ -98,105 +97,116 @@ pub struct Subscriber {
     pub id: MemberId,
     /// Its instance id: a static member keeps its rank across restarts.
     pub instance: Option<String>,
-    /// The topics that it reads.
+    /// The topics that it subscribes to.
     pub topics: BTreeSet<TopicId>,
     /// Its previous target assignment.
-    pub held: Held,
+    pub previous: PartitionSet,
 }
 
 fn all_of(topic: TopicId, topics: &Topics) -> impl Iterator<Item = TopicIdPartition> {
     (0..topics.partitions(topic)).map(move |partition| (topic, PartitionId::new(partition)))
 }
 
-fn range(members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, Held> {
+fn range(members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, PartitionSet> {
     let mut order: Vec<&Subscriber> = members.iter().collect();
     order.sort_by_key(|member| (member.instance.is_none(), member.instance.clone(), member.id.clone()));
-    let mut given: BTreeMap<MemberId, Held> =
-        members.iter().map(|member| (member.id.clone(), Held::new())).collect();
-    let read: BTreeSet<TopicId> = members.iter().flat_map(|member| member.topics.iter().copied()).collect();
-    for topic in read {
-        let readers: Vec<&&Subscriber> =
+    let mut assignment: BTreeMap<MemberId, PartitionSet> =
+        members.iter().map(|member| (member.id.clone(), PartitionSet::new())).collect();
+    let subscribed: BTreeSet<TopicId> =
+        members.iter().flat_map(|member| member.topics.iter().copied()).collect();
+    for topic in subscribed {
+        let subscribers: Vec<&&Subscriber> =
             order.iter().filter(|member| member.topics.contains(&topic)).collect();
-        let spots: Vec<TopicIdPartition> = all_of(topic, topics).collect();
-        let (least, more) = (spots.len() / readers.len(), spots.len() % readers.len());
-        let mut rest = spots.into_iter();
-        for (at, reader) in readers.iter().enumerate() {
+        let partitions: Vec<TopicIdPartition> = all_of(topic, topics).collect();
+        let (least, more) = (partitions.len() / subscribers.len(), partitions.len() % subscribers.len());
+        let mut rest = partitions.into_iter();
+        for (at, subscriber) in subscribers.iter().enumerate() {
             let share = least + usize::from(at < more);
-            given.entry(reader.id.clone()).or_default().extend(rest.by_ref().take(share));
+            assignment.entry(subscriber.id.clone()).or_default().extend(rest.by_ref().take(share));
         }
     }
-    given
+    assignment
 }
 
-fn uniform(members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, Held> {
-    let read: BTreeSet<TopicId> = members.iter().flat_map(|member| member.topics.iter().copied()).collect();
-    let mut free: Held = read.iter().flat_map(|topic| all_of(*topic, topics)).collect();
-    // Everybody keeps what it may.
-    let mut given: BTreeMap<MemberId, Held> = BTreeMap::new();
+fn uniform(members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, PartitionSet> {
+    let subscribed: BTreeSet<TopicId> =
+        members.iter().flat_map(|member| member.topics.iter().copied()).collect();
+    let mut free: PartitionSet = subscribed.iter().flat_map(|topic| all_of(*topic, topics)).collect();
+    // Each member keeps the partitions that it still subscribes to.
+    let mut assignment: BTreeMap<MemberId, PartitionSet> = BTreeMap::new();
     for member in members {
-        let mine = member.held.iter().filter(|spot| member.topics.contains(&spot.0) && free.contains(spot));
-        let mine: Held = mine.copied().collect();
-        for spot in &mine {
-            free.remove(spot);
+        let kept = member.previous.iter().filter(|topic_partition| {
+            member.topics.contains(&topic_partition.0) && free.contains(topic_partition)
+        });
+        let kept: PartitionSet = kept.copied().collect();
+        for topic_partition in &kept {
+            free.remove(topic_partition);
         }
-        given.insert(member.id.clone(), mine);
+        assignment.insert(member.id.clone(), kept);
     }
-    if members.iter().all(|member| member.topics == read) {
-        even(members.len(), &mut given, free);
+    if members.iter().all(|member| member.topics == subscribed) {
+        homogeneous(members.len(), &mut assignment, free);
     } else {
-        fair(members, &mut given, free);
+        heterogeneous(members, &mut assignment, free);
     }
-    given
+    assignment
 }
 
-/// Everybody reads the same: shares differ by one at most.
-fn even(count: usize, given: &mut BTreeMap<MemberId, Held>, mut free: Held) {
+/// For equal subscriptions: shares differ by one at most.
+fn homogeneous(count: usize, assignment: &mut BTreeMap<MemberId, PartitionSet>, mut free: PartitionSet) {
     if count == 0 {
         return;
     }
-    let total = free.len() + given.values().map(BTreeSet::len).sum::<usize>();
+    let total = free.len() + assignment.values().map(BTreeSet::len).sum::<usize>();
     let (least, more) = (total / count, total % count);
     // The members that hold the most get the larger shares, so that fewer partitions move.
-    let mut order: Vec<MemberId> = given.keys().cloned().collect();
-    order.sort_by_key(|id| std::cmp::Reverse(given[id].len()));
+    let mut order: Vec<MemberId> = assignment.keys().cloned().collect();
+    order.sort_by_key(|id| std::cmp::Reverse(assignment[id].len()));
     let shares: Vec<(MemberId, usize)> =
         order.into_iter().enumerate().map(|(at, id)| (id, least + usize::from(at < more))).collect();
     for (id, share) in &shares {
-        let held = given.get_mut(id).expect("every member has an entry");
-        while held.len() > *share {
-            free.extend(held.pop_last());
+        let owned = assignment.get_mut(id).expect("every member has an entry");
+        while owned.len() > *share {
+            free.extend(owned.pop_last());
         }
     }
     for (id, share) in &shares {
-        let held = given.get_mut(id).expect("every member has an entry");
-        while held.len() < *share {
-            held.extend(free.pop_first());
+        let owned = assignment.get_mut(id).expect("every member has an entry");
+        while owned.len() < *share {
+            owned.extend(free.pop_first());
         }
     }
 }
 
-/// Members read different topics: each partition goes to its reader with the least, and moves while that evens out.
-fn fair(members: &[Subscriber], given: &mut BTreeMap<MemberId, Held>, free: Held) {
-    let readers = |topic: TopicId| members.iter().filter(move |member| member.topics.contains(&topic));
-    let least = |topic: TopicId, given: &BTreeMap<MemberId, Held>| {
-        readers(topic).map(|member| &member.id).min_by_key(|id| given[*id].len()).cloned()
+/// For differing subscriptions: each partition goes to its least loaded subscriber, and moves while that
+/// improves the balance.
+fn heterogeneous(
+    members: &[Subscriber],
+    assignment: &mut BTreeMap<MemberId, PartitionSet>,
+    free: PartitionSet,
+) {
+    let subscribers = |topic: TopicId| members.iter().filter(move |member| member.topics.contains(&topic));
+    let least = |topic: TopicId, assignment: &BTreeMap<MemberId, PartitionSet>| {
+        subscribers(topic).map(|member| &member.id).min_by_key(|id| assignment[*id].len()).cloned()
     };
     let mut order: Vec<TopicIdPartition> = free.into_iter().collect();
-    order.sort_by_key(|spot| (readers(spot.0).count(), *spot));
-    for spot in order {
-        if let Some(id) = least(spot.0, given) {
-            given.entry(id).or_default().insert(spot);
+    order.sort_by_key(|topic_partition| (subscribers(topic_partition.0).count(), *topic_partition));
+    for topic_partition in order {
+        if let Some(id) = least(topic_partition.0, assignment) {
+            assignment.entry(id).or_default().insert(topic_partition);
         }
     }
     for _ in 0..BALANCE_ROUNDS {
         let mut moved = false;
-        let places: Vec<(MemberId, TopicIdPartition)> =
-            given.iter().flat_map(|(id, held)| held.iter().map(|spot| (id.clone(), *spot))).collect();
-        for (from, spot) in places {
-            let Some(to) = least(spot.0, given) else { continue };
-            if given[&to].len() + 1 < given[&from].len() {
-                given.entry(from).or_default().remove(&spot);
-                given.entry(to).or_default().insert(spot);
+        let assigned: Vec<(MemberId, TopicIdPartition)> = assignment
+            .iter()
+            .flat_map(|(id, owned)| owned.iter().map(|topic_partition| (id.clone(), *topic_partition)))
+            .collect();
+        for (from, topic_partition) in assigned {
+            let Some(to) = least(topic_partition.0, assignment) else { continue };
+            if assignment[&to].len() + 1 < assignment[&from].len() {
+                assignment.entry(from).or_default().remove(&topic_partition);
+                assignment.entry(to).or_default().insert(topic_partition);
                 moved = true;
             }
         }
@@ -223,38 +233,51 @@ mod tests {
         }))
     }
 
-    fn reader(n: usize, read: &[u8], held: Held) -> Subscriber {
-        let topics = read.iter().map(|n| topic(*n)).collect();
-        Subscriber { id: MemberId::new(format!("m{n:03}")), instance: None, topics, held }
+    fn subscriber(n: usize, subscribed: &[u8], previous: PartitionSet) -> Subscriber {
+        let topics = subscribed.iter().map(|n| topic(*n)).collect();
+        Subscriber { id: MemberId::new(format!("m{n:03}")), instance: None, topics, previous }
     }
 
-    fn whole(given: &BTreeMap<MemberId, Held>, members: &[Subscriber], topics: &Topics) {
-        let mut seen = Held::new();
+    fn assert_complete(
+        assignment: &BTreeMap<MemberId, PartitionSet>,
+        members: &[Subscriber],
+        topics: &Topics,
+    ) {
+        let mut seen = PartitionSet::new();
         for member in members {
-            for spot in &given[&member.id] {
-                assert!(member.topics.contains(&spot.0), "{} reads what it didn't ask for", member.id);
-                assert!(seen.insert(*spot), "{spot:?} is given twice");
+            for topic_partition in &assignment[&member.id] {
+                assert!(
+                    member.topics.contains(&topic_partition.0),
+                    "{} is assigned a topic that it doesn't subscribe to",
+                    member.id
+                );
+                assert!(seen.insert(*topic_partition), "{topic_partition:?} is assigned twice");
             }
         }
-        let read: BTreeSet<TopicId> = members.iter().flat_map(|member| member.topics.clone()).collect();
-        let all: Held = read.iter().flat_map(|id| all_of(*id, topics)).collect();
-        assert_eq!(seen, all, "every partition has a reader");
+        let subscribed: BTreeSet<TopicId> = members.iter().flat_map(|member| member.topics.clone()).collect();
+        let all: PartitionSet = subscribed.iter().flat_map(|id| all_of(*id, topics)).collect();
+        assert_eq!(seen, all, "every partition is assigned");
     }
 
     #[test]
-    fn range_gives_runs_and_the_first_members_one_more() {
+    fn range_assigns_ranges_and_the_first_members_one_more() {
         let topics = topics(&[7, 7]);
-        let members: Vec<_> = (0..3).map(|n| reader(n, &[0, 1], Held::new())).collect();
-        let given = Assignor::Range.assign(&members, &topics);
-        whole(&given, &members, &topics);
-        let of = |n: usize| given[&members[n].id].iter().map(|spot| spot.1.raw()).collect::<Vec<_>>();
+        let members: Vec<_> = (0..3).map(|n| subscriber(n, &[0, 1], PartitionSet::new())).collect();
+        let assignment = Assignor::Range.assign(&members, &topics);
+        assert_complete(&assignment, &members, &topics);
+        let of = |n: usize| {
+            assignment[&members[n].id]
+                .iter()
+                .map(|topic_partition| topic_partition.1.raw())
+                .collect::<Vec<_>>()
+        };
         assert_eq!((of(0), of(1), of(2)), (vec![0, 1, 2, 0, 1, 2], vec![3, 4, 3, 4], vec![5, 6, 5, 6]));
     }
 
     #[test]
     fn a_hundred_partitions_over_seven_differ_by_one_at_most() {
         let topics = topics(&[100]);
-        let members: Vec<_> = (0..7).map(|n| reader(n, &[0], Held::new())).collect();
+        let members: Vec<_> = (0..7).map(|n| subscriber(n, &[0], PartitionSet::new())).collect();
         let sizes: BTreeSet<usize> =
             Assignor::Uniform.assign(&members, &topics).values().map(BTreeSet::len).collect();
         assert_eq!(sizes, BTreeSet::from([14, 15]));
@@ -262,44 +285,44 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_partition_has_exactly_one_reader_who_asked_for_it(
+        fn every_partition_is_assigned_to_exactly_one_subscriber(
             counts in prop::collection::vec(0..12i32, 1..4),
-            wishes in prop::collection::vec(prop::collection::vec(any::<bool>(), 3), 1..7),
+            subscriptions in prop::collection::vec(prop::collection::vec(any::<bool>(), 3), 1..7),
             range in any::<bool>(),
         ) {
             let topics = topics(&counts);
             let assignor = if range { Assignor::Range } else { Assignor::Uniform };
-            let read = |wish: &Vec<bool>| -> Vec<u8> {
-                (0..u8::try_from(counts.len()).expect("few")).filter(|n| wish[usize::from(*n)]).collect()
+            let subscribed = |subscription: &Vec<bool>| -> Vec<u8> {
+                (0..u8::try_from(counts.len()).expect("few")).filter(|n| subscription[usize::from(*n)]).collect()
             };
             let members: Vec<_> =
-                wishes.iter().enumerate().map(|(n, wish)| reader(n, &read(wish), Held::new())).collect();
-            let given = assignor.assign(&members, &topics);
-            whole(&given, &members, &topics);
-            // Asked again, nothing moves.
+                subscriptions.iter().enumerate().map(|(n, subscription)| subscriber(n, &subscribed(subscription), PartitionSet::new())).collect();
+            let assignment = assignor.assign(&members, &topics);
+            assert_complete(&assignment, &members, &topics);
+            // A second run moves nothing.
             let again: Vec<_> = members
                 .iter()
-                .map(|member| Subscriber { held: given[&member.id].clone(), ..member.clone() })
+                .map(|member| Subscriber { previous: assignment[&member.id].clone(), ..member.clone() })
                 .collect();
-            prop_assert_eq!(assignor.assign(&again, &topics), given);
+            prop_assert_eq!(assignor.assign(&again, &topics), assignment);
         }
 
         #[test]
         fn uniform_moves_no_more_than_balance_needs(count in 1..40i32, before in 1..9usize, after in 1..9usize) {
             let topics = topics(&[count]);
-            let old: Vec<_> = (0..before).map(|n| reader(n, &[0], Held::new())).collect();
-            let given = Assignor::Uniform.assign(&old, &topics);
-            let held = |n: usize| given.get(&MemberId::new(format!("m{n:03}"))).cloned().unwrap_or_default();
-            let new: Vec<_> = (0..after).map(|n| reader(n, &[0], held(n))).collect();
+            let old: Vec<_> = (0..before).map(|n| subscriber(n, &[0], PartitionSet::new())).collect();
+            let assignment = Assignor::Uniform.assign(&old, &topics);
+            let previous = |n: usize| assignment.get(&MemberId::new(format!("m{n:03}"))).cloned().unwrap_or_default();
+            let new: Vec<_> = (0..after).map(|n| subscriber(n, &[0], previous(n))).collect();
             let next = Assignor::Uniform.assign(&new, &topics);
-            whole(&next, &new, &topics);
+            assert_complete(&next, &new, &topics);
             let sizes: Vec<usize> = next.values().map(BTreeSet::len).collect();
             let (least, most) = (sizes.iter().min().expect("some"), sizes.iter().max().expect("some"));
             prop_assert!(most - least <= 1);
             for member in &new {
                 // A member that stays gives up only the excess over its new share.
-                let kept = next[&member.id].intersection(&member.held).count();
-                prop_assert!(kept == member.held.len().min(next[&member.id].len()));
+                let kept = next[&member.id].intersection(&member.previous).count();
+                prop_assert!(kept == member.previous.len().min(next[&member.id].len()));
             }
         }
     }

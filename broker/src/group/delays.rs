@@ -1,4 +1,4 @@
-//! Names the members that a group waits for, or is about to remove, with the reason. Pure. Called by `upkeep`, which logs it.
+//! The members that a group waits for or is about to remove, and why. Pure.
 
 use std::fmt;
 use std::time::Instant;
@@ -45,12 +45,12 @@ pub(super) struct Delay<'a> {
     pub client_id: &'a str,
     pub host: &'a str,
     pub omission: Omission,
-    /// When the group goes on without it, unless it is heard from.
+    /// When the group removes it, unless it responds.
     pub until: Instant,
 }
 
 impl Machine {
-    /// The members that hold up a rebalance, and those whose session is over.
+    /// The members that delay a rebalance, and those whose session has expired.
     pub(super) fn delays(&self, now: Instant) -> Vec<Delay<'_>> {
         match self {
             Self::Classic(state) => {
@@ -69,8 +69,14 @@ fn classic<'a>(state: &State, member: &'a Member, now: Instant) -> Option<Delay<
         _ => return None,
     };
     let until = state.phase_deadline.map_or(member.deadline, |deadline| deadline.min(member.deadline));
-    let said = &member.info;
-    Some(Delay { member: &member.id, client_id: &said.client_id, host: &said.client_host, omission, until })
+    let client = &member.info;
+    Some(Delay {
+        member: &member.id,
+        client_id: &client.client_id,
+        host: &client.client_host,
+        omission,
+        until,
+    })
 }
 
 fn consumer(member: &ConsumerMember, now: Instant) -> Option<Delay<'_>> {
@@ -80,6 +86,12 @@ fn consumer(member: &ConsumerMember, now: Instant) -> Option<Delay<'_>> {
         _ if member.is_expired(now) => Omission::Join,
         _ => return None,
     };
-    let (said, until) = (&member.profile, member.first_deadline());
-    Some(Delay { member: &member.id, client_id: &said.client_id, host: &said.client_host, omission, until })
+    let (client, until) = (&member.profile, member.first_deadline());
+    Some(Delay {
+        member: &member.id,
+        client_id: &client.client_id,
+        host: &client.client_host,
+        omission,
+        until,
+    })
 }

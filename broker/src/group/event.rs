@@ -1,4 +1,4 @@
-//! The events that both group machines take, and the actions and replies that they give. Pure.
+//! The events, actions and replies of both group state machines. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,21 +9,21 @@ use loggos_protocol::ids::{Generation, MemberId, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::ConsumerRecord;
 
-use super::assignor::{Held, Topics};
+use super::assignor::{PartitionSet, Topics};
 use super::record::{Change, MemberRecord, Text};
 
 /// The epoch with which a member joins.
 pub const JOINING: i32 = 0;
 /// The epoch with which a member leaves.
 pub const LEAVING: i32 = -1;
-/// The epoch of a static member that is away for a while.
-pub const AWAY: i32 = -2;
+/// The epoch with which a static member leaves temporarily.
+pub const LEAVING_STATIC: i32 = -2;
 
-/// A handle on a request that waits for its answer; the shell knows which connection stands behind it.
+/// Identifies a request that waits for its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Waiting(pub u64);
+pub struct RequestId(pub u64);
 
-/// An assignment strategy that a member offers, with the bytes that only its peers understand.
+/// An assignment strategy that a member supports, with its opaque metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocol {
     /// The strategy's name, such as `range` or `cooperative-sticky`.
@@ -32,18 +32,18 @@ pub struct Protocol {
     pub metadata: Bytes,
 }
 
-/// A member as it introduced itself.
+/// A member's details from JoinGroup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberInfo {
-    /// The static member's own name (KIP-345), if it has one.
+    /// Its `group.instance.id`, if it is a static member (KIP-345).
     pub instance: Option<String>,
-    /// When it came.
+    /// When it joined.
     pub since: Timestamp,
     /// Its `client.id`.
     pub client_id: String,
-    /// The address it came from, as Kafka shows it: `/127.0.0.1`.
+    /// Its address, as Kafka shows it: `/127.0.0.1`.
     pub client_host: String,
-    /// How long the member may be silent.
+    /// Its `session.timeout.ms`.
     pub session_timeout: Duration,
     /// How long a rebalance waits for the member to rejoin.
     pub rebalance_timeout: Duration,
@@ -52,7 +52,8 @@ pub struct MemberInfo {
 }
 
 impl MemberInfo {
-    /// The stored form, without an assignment. `topics` and `pattern` fill the fields that Kafka 0.8's tools read.
+    /// The stored form, without an assignment. `topics` and `pattern` fill the fields that Kafka 0.8's tools
+    /// read.
     pub(super) fn into_record<'a>(
         self,
         id: MemberId,
@@ -94,16 +95,16 @@ impl MemberInfo {
 pub struct Join {
     /// The member's id; `None` for one that has none yet.
     pub member: Option<MemberId>,
-    /// An id to give it if it has none: randomness is the shell's.
-    pub fresh: MemberId,
-    /// Its registration.
+    /// The id to assign if it has none. It is random, so the caller generates it.
+    pub new_member_id: MemberId,
+    /// Its details.
     pub info: MemberInfo,
     /// `consumer` for consumers, `connect` for Connect.
     pub protocol_type: String,
-    /// Whether a new member must come again with the id that it is given (KIP-394).
-    pub must_return: bool,
-    /// Whether the client understands that a returning leader need not assign again (KIP-814).
-    pub may_skip_assignment: bool,
+    /// Whether a new member must rejoin with the id that it is assigned (KIP-394).
+    pub require_known_member_id: bool,
+    /// Whether the client understands that a rejoining leader need not assign again (KIP-814).
+    pub supports_skipping_assignment: bool,
 }
 
 /// A SyncGroup request.
@@ -111,37 +112,37 @@ pub struct Join {
 pub struct Sync {
     /// The sender.
     pub caller: Caller,
-    /// The protocol type and name that the member believes in, where its version says so (KIP-559).
+    /// The protocol type and name that the member expects, if its version sends them (KIP-559).
     pub protocol: (Option<String>, Option<String>),
-    /// The leader's assignments; empty from everybody else.
+    /// The leader's assignments; empty from other members.
     pub assignments: Vec<(MemberId, Bytes)>,
 }
 
-/// How a member names itself in every request after the first.
+/// How a member identifies itself in every request after the first.
 #[derive(Clone, Debug)]
 pub struct Caller {
     /// Its id.
     pub member: MemberId,
-    /// Its static name, if it has one.
+    /// Its instance id, if it is static.
     pub instance: Option<String>,
-    /// The generation that it believes in.
+    /// Its current generation.
     pub generation: Generation,
 }
 
-/// A member that leaves: by id, or a static one by its name alone.
+/// A member in a LeaveGroup request. A static member may be named by its instance id alone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leaver {
-    /// Its id; empty where only the name is known.
+pub struct MemberIdentity {
+    /// Its member id; empty if only the instance id is known.
     pub member: String,
-    /// Its static name.
+    /// Its instance id.
     pub instance: Option<String>,
 }
 
-impl Leaver {
+impl MemberIdentity {
     /// The id of the member that is meant, given the group's static members.
-    pub(super) fn resolve(&self, statics: &BTreeMap<String, MemberId>) -> Result<MemberId, ErrorCode> {
+    pub(super) fn resolve(&self, static_members: &BTreeMap<String, MemberId>) -> Result<MemberId, ErrorCode> {
         let Some(instance) = &self.instance else { return Ok(MemberId::new(self.member.as_str())) };
-        match statics.get(instance) {
+        match static_members.get(instance) {
             None => Err(ErrorCode::UNKNOWN_MEMBER_ID),
             Some(id) if self.member.is_empty() || id.as_str() == self.member => Ok(id.clone()),
             Some(_) => Err(ErrorCode::FENCED_INSTANCE_ID),
@@ -152,48 +153,48 @@ impl Leaver {
 /// An input of a group's machine.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A member wants in, or comes again for a rebalance.
-    Join(Join, Waiting),
-    /// A member wants its assignment.
-    Sync(Sync, Waiting),
-    /// A member is alive.
-    Heartbeat(Caller, Waiting),
-    /// Members go.
-    Leave(Vec<Leaver>, Waiting),
-    /// A member of a consumer group says what it has (KIP-848).
-    ConsumerHeartbeat(ConsumerHeartbeat, Waiting),
-    /// Topics were made, deleted or enlarged.
+    /// A JoinGroup request.
+    Join(Join, RequestId),
+    /// A SyncGroup request.
+    Sync(Sync, RequestId),
+    /// A Heartbeat request.
+    Heartbeat(Caller, RequestId),
+    /// A LeaveGroup request.
+    Leave(Vec<MemberIdentity>, RequestId),
+    /// A ConsumerGroupHeartbeat request (KIP-848).
+    ConsumerHeartbeat(ConsumerHeartbeat, RequestId),
+    /// Topics were created, deleted or given more partitions.
     Topics(Arc<Topics>),
     /// Time has passed.
     Tick,
 }
 
-/// An effect for the shell to perform, in order.
+/// An effect for the caller to perform, in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Keep this in the registry before anything after it.
+    /// Write this to the registry before performing any later action.
     Persist(Change),
-    /// Answer a request.
-    Reply(Waiting, Reply),
+    /// Respond to a request.
+    Reply(RequestId, Reply),
 }
 
-/// The answers.
+/// A response.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
     /// To JoinGroup.
     Joined(Joined),
-    /// To JoinGroup, a refusal with the id that the member should use.
+    /// To JoinGroup: an error, with the id that the member should use.
     NotJoined(ErrorCode, Option<MemberId>),
     /// To SyncGroup: protocol type, protocol name, assignment.
     Synced(String, String, Bytes),
-    /// To SyncGroup, a refusal.
+    /// To SyncGroup: an error.
     NotSynced(ErrorCode),
     /// To Heartbeat.
     Heartbeat(ErrorCode),
-    /// To LeaveGroup, one code for each leaver.
-    Left(Vec<(Leaver, ErrorCode)>),
+    /// To LeaveGroup: an error code for each member.
+    Left(Vec<(MemberIdentity, ErrorCode)>),
     /// To ConsumerGroupHeartbeat.
-    ConsumerHeartbeat(Result<HeartbeatReply, Refusal>),
+    ConsumerHeartbeat(Result<HeartbeatReply, Rejection>),
 }
 
 /// A completed join.
@@ -207,9 +208,9 @@ pub struct Joined {
     pub leader: MemberId,
     /// The group's protocol type.
     pub protocol_type: String,
-    /// The strategy that all share.
+    /// The chosen assignment strategy.
     pub protocol: String,
-    /// For the leader: everybody's id, static name and metadata.
+    /// For the leader: each member's id, instance id and metadata.
     pub members: Vec<(MemberId, Option<String>, Bytes)>,
     /// Whether the leader should leave the assignments as they are.
     pub skip_assignment: bool,
@@ -230,34 +231,34 @@ impl std::fmt::Debug for TopicFilter {
 pub struct ConsumerHeartbeat {
     /// The member's id.
     pub member: MemberId,
-    /// The epoch that it believes in, or that it joins or leaves with.
+    /// Its current member epoch, or the one for joining or leaving.
     pub epoch: i32,
-    /// Its static name.
+    /// Its instance id.
     pub instance: Option<String>,
-    /// Its rack, where it says so.
+    /// Its rack; `None` if unchanged.
     pub rack: Option<String>,
-    /// How long it may take to give partitions up, where it says so.
+    /// How long it may take to revoke partitions; `None` if unchanged.
     pub rebalance_timeout: Option<Duration>,
-    /// Topics by name, where it says so.
+    /// The subscribed topic names; `None` if unchanged.
     pub names: Option<BTreeSet<TopicName>>,
-    /// Topics by pattern, where it says so; empty to take the pattern back.
+    /// The subscribed pattern; `None` if unchanged, empty to remove it.
     pub regex: Option<String>,
     /// The topics that its pattern may match, if not all.
     pub authorized: Option<TopicFilter>,
-    /// The assignor that it would like, where it says so.
+    /// Its preferred assignor; `None` if unchanged.
     pub assignor: Option<String>,
     /// The partitions that it owns, if it lists them.
-    pub owned: Option<Held>,
+    pub owned: Option<PartitionSet>,
     /// Its `client.id`.
     pub client_id: String,
-    /// The address that it comes from.
+    /// Its address.
     pub client_host: String,
-    /// When it comes.
+    /// When the request arrived.
     pub at: Timestamp,
 }
 
 impl ConsumerHeartbeat {
-    /// Whether it says everything that there is to say, and wants to be told everything.
+    /// Whether this is a full request, whose response must include the assignment.
     pub(super) fn is_full(&self) -> bool {
         self.epoch == JOINING
             || (self.rebalance_timeout.is_some()
@@ -266,23 +267,23 @@ impl ConsumerHeartbeat {
     }
 }
 
-/// The answer to a heartbeat.
+/// A ConsumerGroupHeartbeat response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeartbeatReply {
     /// The recipient.
     pub member: MemberId,
-    /// The epoch that it is in now.
+    /// Its new member epoch.
     pub epoch: i32,
-    /// How long until it should come again.
+    /// The heartbeat interval.
     pub interval: Duration,
-    /// Its assignment, if that changed or was asked for.
-    pub assignment: Option<Held>,
+    /// Its assignment, if that changed or the request was a full one.
+    pub assignment: Option<PartitionSet>,
 }
 
-/// A refusal with a sentence.
-pub type Refusal = (ErrorCode, String);
+/// An error code with its message.
+pub type Rejection = (ErrorCode, String);
 
-/// The refusal of a member that the group doesn't have.
-pub(super) fn unknown(member: &MemberId) -> Refusal {
+/// The error for a member that is not in the group.
+pub(super) fn unknown(member: &MemberId) -> Rejection {
     (ErrorCode::UNKNOWN_MEMBER_ID, format!("Member {member} is not in the group."))
 }

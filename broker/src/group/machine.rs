@@ -1,5 +1,5 @@
-//! A group of either protocol as one machine: `step(now, Event, &mut Vec<Action>)`. A group is classic or a consumer
-//! group (KIP-848); it changes from one to the other while its members go on reading. Pure. Called by `table`.
+//! One state machine for a group of either protocol, classic or consumer (KIP-848). A group converts between
+//! the two while its members keep consuming. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,16 +8,16 @@ use std::time::Instant;
 use loggos_protocol::ids::{Generation, MemberId, TopicName};
 use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
-use loggos_registry::Place;
 
 use super::classic::state::{Phase, State};
+use super::config::GroupConfig;
 use super::consumer;
 use super::consumer::member::ConsumerMember;
 use super::consumer::state::ConsumerState;
-use super::conversion::{can_upgrade, named};
+use super::conversion::{by_topic_name, can_upgrade};
 use super::event::{Action, Caller, Event, Reply};
 use super::record::{CONSUMER, HeadRecord, Kind, MemberRecord};
-use super::setting::Setting;
+use crate::group::TopicNamePartition;
 
 /// A group of either protocol.
 #[derive(Clone, Debug)]
@@ -30,35 +30,35 @@ pub enum Machine {
 
 impl Machine {
     /// A group without members.
-    pub fn new(setting: &Setting) -> Self {
-        Self::Classic(State::new(setting.classic.clone()))
+    pub fn new(config: &GroupConfig) -> Self {
+        Self::Classic(State::new(config.classic.clone()))
     }
 
-    /// A group as its last broker left it.
-    pub fn restore(setting: &Setting, head: HeadRecord, members: Vec<MemberRecord>, now: Instant) -> Self {
+    /// Restores a group from its stored records.
+    pub fn restore(config: &GroupConfig, head: HeadRecord, members: Vec<MemberRecord>, now: Instant) -> Self {
         match head.kind {
-            Kind::Classic => Self::Classic(State::restore(setting.classic.clone(), head, members, now)),
-            Kind::Consumer => Self::Consumer(consumer::record::restore(setting, &head, members, now)),
+            Kind::Classic => Self::Classic(State::restore(config.classic.clone(), head, members, now)),
+            Kind::Consumer => Self::Consumer(consumer::record::restore(config, &head, members, now)),
         }
     }
 
-    /// Takes one event and says what must be done.
-    pub fn step(&mut self, now: Instant, setting: &Setting, event: Event, actions: &mut Vec<Action>) {
-        self.convert(now, setting, &event, actions);
+    /// Handles one event, and appends the resulting actions.
+    pub fn step(&mut self, now: Instant, config: &GroupConfig, event: Event, actions: &mut Vec<Action>) {
+        self.convert(now, config, &event, actions);
         match self {
             Self::Classic(state) => match event {
-                Event::ConsumerHeartbeat(beat, waiting) if beat.epoch == 0 => {
+                Event::ConsumerHeartbeat(beat, request) if beat.epoch == 0 => {
                     let message = "The group's members follow the classic protocol.".to_owned();
-                    let refusal = (ErrorCode::GROUP_ID_NOT_FOUND, message);
-                    actions.push(Action::Reply(waiting, Reply::ConsumerHeartbeat(Err(refusal))));
+                    let rejection = (ErrorCode::GROUP_ID_NOT_FOUND, message);
+                    actions.push(Action::Reply(request, Reply::ConsumerHeartbeat(Err(rejection))));
                 }
                 event => state.step(now, event, actions),
             },
             Self::Consumer(state) => {
                 let mut replies = Vec::new();
-                consumer_step(state, now, setting, event, &mut replies);
-                if setting.migration.downgrade
-                    && let Some(classic) = state.downgraded(now, &setting.classic)
+                consumer_step(state, now, config, event, &mut replies);
+                if config.migration.downgrade
+                    && let Some(classic) = state.downgraded(now, &config.classic)
                 {
                     let mut classic = classic;
                     actions.push(Action::Persist(classic.change()));
@@ -72,21 +72,21 @@ impl Machine {
         }
     }
 
-    /// Changes the group's protocol where the newcomer's asks for it.
-    fn convert(&mut self, now: Instant, setting: &Setting, event: &Event, actions: &mut Vec<Action>) {
+    /// Converts the group if a joining member uses the other protocol.
+    fn convert(&mut self, now: Instant, config: &GroupConfig, event: &Event, actions: &mut Vec<Action>) {
         match (&mut *self, event) {
             (Self::Classic(state), Event::ConsumerHeartbeat(beat, _)) if beat.epoch == 0 => {
-                let may = state.phase() == Phase::Empty || setting.migration.upgrade;
-                if !may || !can_upgrade(state) {
+                let is_allowed = state.phase() == Phase::Empty || config.migration.upgrade;
+                if !is_allowed || !can_upgrade(state) {
                     return;
                 }
-                let (limits, topics) = (setting.consumer.clone(), Arc::clone(&setting.topics));
+                let (limits, topics) = (config.consumer.clone(), Arc::clone(&config.topics));
                 if let Some(group) = ConsumerState::upgraded(state, limits, topics, now, actions) {
                     *self = Self::Consumer(group);
                 }
             }
             (Self::Consumer(group), Event::Join(..)) if group.members.is_empty() => {
-                let mut state = State::new(setting.classic.clone());
+                let mut state = State::new(config.classic.clone());
                 state.generation = Generation::new(group.epoch);
                 state.dirty.extend(group.dirty.iter().cloned());
                 *self = Self::Classic(state);
@@ -103,11 +103,11 @@ impl Machine {
         }
     }
 
-    /// When newcomers are answered, if there are any: sooner than anybody's silence ends.
-    pub fn welcomes_at(&self) -> Option<Instant> {
+    /// When new members get their responses, if any wait. That is sooner than any session expires.
+    pub fn new_members_due(&self) -> Option<Instant> {
         match self {
             Self::Classic(_) => None,
-            Self::Consumer(state) => state.newcomers.due(),
+            Self::Consumer(state) => state.new_members.due(),
         }
     }
 
@@ -127,7 +127,7 @@ impl Machine {
         }
     }
 
-    /// The protocol type, if anybody ever joined.
+    /// The protocol type, if a member has ever joined.
     pub fn protocol_type(&self) -> Option<&str> {
         match self {
             Self::Classic(state) => state.protocol_type(),
@@ -135,7 +135,7 @@ impl Machine {
         }
     }
 
-    /// Whether nobody is in it.
+    /// Whether it has no members.
     pub fn is_empty(&self) -> bool {
         match self {
             Self::Classic(state) => state.members().next().is_none(),
@@ -143,7 +143,7 @@ impl Machine {
         }
     }
 
-    /// Whether nobody has ever joined, and nobody is about to.
+    /// Whether no member has ever joined or is about to.
     pub fn is_untouched(&self) -> bool {
         match self {
             Self::Classic(state) => state.is_untouched(),
@@ -160,37 +160,40 @@ impl Machine {
     }
 
     /// The owner of each partition that is assigned or not yet revoked.
-    pub fn holders(&self) -> BTreeMap<Place, MemberId> {
+    pub fn owners(&self) -> BTreeMap<TopicNamePartition, MemberId> {
         match self {
             Self::Classic(state) if state.protocol_type() == Some(CONSUMER) => {
-                let given = state.members().map(|member| {
+                let assigned = state.members().map(|member| {
                     (&member.id, consumer_protocol::assignment(&member.assignment).unwrap_or_default())
                 });
-                by_place(given)
+                by_partition(assigned)
             }
             Self::Classic(_) => BTreeMap::new(),
-            Self::Consumer(state) => by_place(state.members().map(|member| holding(state, member))),
+            Self::Consumer(state) => by_partition(state.members().map(|member| owned_by(state, member))),
         }
     }
 
-    /// The same of some members alone.
-    pub fn holders_among<'a>(&self, ids: impl Iterator<Item = &'a MemberId>) -> BTreeMap<Place, MemberId> {
+    /// Like [`Machine::owners`], for these members only.
+    pub fn owners_among<'a>(
+        &self,
+        ids: impl Iterator<Item = &'a MemberId>,
+    ) -> BTreeMap<TopicNamePartition, MemberId> {
         match self {
             Self::Classic(_) => {
                 let ids: BTreeSet<&MemberId> = ids.collect();
-                self.holders().into_iter().filter(|(_, id)| ids.contains(id)).collect()
+                self.owners().into_iter().filter(|(_, id)| ids.contains(id)).collect()
             }
             Self::Consumer(state) => {
                 let members = ids.filter_map(|id| state.members.get(id));
-                by_place(members.map(|member| holding(state, member)))
+                by_partition(members.map(|member| owned_by(state, member)))
             }
         }
     }
 
-    /// Topics that somebody reads; `None` when members are there that don't say.
-    pub fn topics_read(&self) -> Option<BTreeSet<TopicName>> {
+    /// The subscribed topics; `None` if some member's subscription is unknown.
+    pub fn subscribed_topics(&self) -> Option<BTreeSet<TopicName>> {
         match self {
-            Self::Classic(state) => state.topics_read(),
+            Self::Classic(state) => state.subscribed_topics(),
             Self::Consumer(state) => {
                 let ids = state.members().flat_map(|member| state.topics_of(member));
                 Some(ids.filter_map(|id| state.topics().name(id).cloned()).collect())
@@ -206,15 +209,15 @@ impl Machine {
         }
     }
 
-    /// Whether a caller whose epoch is stale may commit this partition all the same: it has held it ever since, so that its
-    /// commit has merely crossed a heartbeat (KIP-1251).
-    pub fn has_held(&self, caller: &Caller, (topic, partition): &Place) -> bool {
+    /// Whether a caller with a stale epoch may still commit this partition: it has owned it ever since, so
+    /// its commit has merely raced with a heartbeat (KIP-1251).
+    pub fn has_held(&self, caller: &Caller, (topic, partition): &TopicNamePartition) -> bool {
         let Self::Consumer(state) = self else { return false };
         let found = state.members.get(&caller.member).zip(state.topics().id(topic));
         found.is_some_and(|(member, topic)| member.has_held(&(topic, *partition), caller.generation.raw()))
     }
 
-    /// Whether a fetch of offsets that names a member is by a current one. As in Kafka, a classic group does not check.
+    /// Validates the member that an OffsetFetch names. As in Kafka, a classic group does not check.
     pub fn may_fetch(&self, member: &MemberId, epoch: Generation) -> ErrorCode {
         match self {
             Self::Classic(_) => ErrorCode::NONE,
@@ -223,51 +226,51 @@ impl Machine {
     }
 }
 
-fn holding<'a>(
+fn owned_by<'a>(
     state: &ConsumerState,
     member: &'a ConsumerMember,
 ) -> (&'a MemberId, consumer_protocol::Partitions) {
-    (&member.id, named(&member.holds().copied().collect(), state.topics()))
+    (&member.id, by_topic_name(&member.holds().copied().collect(), state.topics()))
 }
 
-fn by_place<'a>(
-    given: impl Iterator<Item = (&'a MemberId, consumer_protocol::Partitions)>,
-) -> BTreeMap<Place, MemberId> {
-    let mut holders = BTreeMap::new();
-    for (id, given) in given {
-        for (topic, partitions) in given {
-            holders.extend(partitions.into_iter().map(|partition| ((topic.clone(), partition), id.clone())));
+fn by_partition<'a>(
+    assigned: impl Iterator<Item = (&'a MemberId, consumer_protocol::Partitions)>,
+) -> BTreeMap<TopicNamePartition, MemberId> {
+    let mut owners = BTreeMap::new();
+    for (id, assigned) in assigned {
+        for (topic, partitions) in assigned {
+            owners.extend(partitions.into_iter().map(|partition| ((topic.clone(), partition), id.clone())));
         }
     }
-    holders
+    owners
 }
 
 fn consumer_step(
     state: &mut ConsumerState,
     now: Instant,
-    setting: &Setting,
+    config: &GroupConfig,
     event: Event,
     replies: &mut Vec<Action>,
 ) {
     match event {
-        Event::ConsumerHeartbeat(beat, waiting) => state.beat(now, beat, waiting, replies),
+        Event::ConsumerHeartbeat(beat, request) => state.heartbeat(now, beat, request, replies),
         Event::Topics(topics) => state.set_topics(topics),
-        Event::Join(join, waiting) => {
-            replies.push(Action::Reply(waiting, state.classic_join(now, join, &setting.classic)));
+        Event::Join(join, request) => {
+            replies.push(Action::Reply(request, state.classic_join(now, join, &config.classic)));
         }
-        Event::Sync(sync, waiting) => {
-            replies.push(Action::Reply(waiting, state.classic_sync(now, &sync)));
+        Event::Sync(sync, request) => {
+            replies.push(Action::Reply(request, state.classic_sync(now, &sync)));
         }
-        Event::Heartbeat(caller, waiting) => {
+        Event::Heartbeat(caller, request) => {
             let code = state.classic_heartbeat(now, &caller);
-            replies.push(Action::Reply(waiting, Reply::Heartbeat(code)));
+            replies.push(Action::Reply(request, Reply::Heartbeat(code)));
         }
-        Event::Leave(leavers, waiting) => {
-            replies.push(Action::Reply(waiting, state.classic_leave(leavers)));
+        Event::Leave(identities, request) => {
+            replies.push(Action::Reply(request, state.classic_leave(identities)));
         }
         Event::Tick => {
             state.tick(now);
-            state.welcome(now, replies);
+            state.admit_new_members(now, replies);
         }
     }
 }

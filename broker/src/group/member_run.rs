@@ -1,5 +1,4 @@
-//! A group that its members run themselves, as the broker's tools show it, read from the registry.
-//! Called by `table` and `offsets`.
+//! A read-only view of a member-run group, from the registry, for Kafka's tools.
 
 use std::time::Instant;
 
@@ -9,35 +8,35 @@ use loggos_protocol::registry::group::{ConsumerRecord, OffsetRecord};
 use loggos_protocol::registry::record::Record;
 use loggos_registry::SeenGroup;
 
+use super::config::GroupConfig;
 use super::machine::Machine;
 use super::offsets::committed::Offsets;
 use super::record::{CONSUMER, HeadRecord, Kind, MemberRecord};
-use super::setting::Setting;
 
 /// The assignment strategy that tools are shown.
 const STRATEGY: &str = "registry";
 
-/// The group as tools of classic groups show it.
-pub(super) fn shown(setting: &Setting, seen: &SeenGroup, now: Instant) -> Machine {
+/// Presents the group as a classic one.
+pub(super) fn as_classic(config: &GroupConfig, stored: &SeenGroup, now: Instant) -> Machine {
     let mut head = HeadRecord::new(Kind::Classic, Generation::new(0));
     head.protocol_type = CONSUMER.to_owned();
     head.protocol = Some(STRATEGY.to_owned());
-    let members = seen.members.iter().map(|(id, bytes)| {
+    let members = stored.members.iter().map(|(id, bytes)| {
         // An owner is a stream of a member: the member's id and the stream's number.
-        let is_mine = |owner: &[u8]| {
+        let is_member = |owner: &[u8]| {
             let rest = owner.strip_prefix(id.as_str().as_bytes());
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(b"-"))
         };
-        let mut held = Partitions::new();
-        for ((topic, partition), _) in seen.owners.iter().filter(|(_, owner)| is_mine(owner)) {
-            held.entry(topic.clone()).or_default().push(*partition);
+        let mut owned = Partitions::new();
+        for ((topic, partition), _) in stored.owners.iter().filter(|(_, owner)| is_member(owner)) {
+            owned.entry(topic.clone()).or_default().push(*partition);
         }
-        member(id, bytes, &held)
+        member(id, bytes, &owned)
     });
-    Machine::restore(setting, head, members.collect(), now)
+    Machine::restore(config, head, members.collect(), now)
 }
 
-fn member(id: &MemberId, bytes: &[u8], held: &Partitions) -> MemberRecord {
+fn member(id: &MemberId, bytes: &[u8], owned: &Partitions) -> MemberRecord {
     let consumer = ConsumerRecord::from_bytes(bytes);
     MemberRecord {
         consumer: consumer.unwrap_or_else(|_| ConsumerRecord::new(Default::default(), "static", -1)),
@@ -48,13 +47,13 @@ fn member(id: &MemberId, bytes: &[u8], held: &Partitions) -> MemberRecord {
         session_timeout_ms: 0,
         rebalance_timeout_ms: 0,
         protocols: Vec::new(),
-        assignment: consumer_protocol::write_assignment(held),
+        assignment: consumer_protocol::write_assignment(owned),
         reconciling: None,
     }
 }
 
 /// The group's committed offsets.
-pub(super) fn offsets(seen: &SeenGroup) -> Offsets {
-    let read = seen.offsets.iter();
-    read.filter_map(|(place, bytes)| Some((place.clone(), OffsetRecord::read(bytes)?))).collect()
+pub(super) fn offsets(stored: &SeenGroup) -> Offsets {
+    let read = stored.offsets.iter();
+    read.filter_map(|(partition, bytes)| Some((partition.clone(), OffsetRecord::read(bytes)?))).collect()
 }

@@ -1,4 +1,4 @@
-//! Consumer groups that the broker runs for Kafka's clients. A group's state stands in the registry, so that any broker can
+//! The group coordinator. A group's state is in the registry, so that any broker can
 //! take it over.
 //!
 //! | file | job |
@@ -10,14 +10,15 @@
 //! | `conversion` | online migration between the two |
 //! | `delays` | the members that a group waits for, and why |
 //! | `activity` | its recent rebalances and departures |
-//! | `record`, `setting` | a group's values in the registry; the broker's configs as the machines take them |
+//! | `record`, `config` | a group's records in the registry; the configs of the machines |
 //! | `offsets` | committed offsets |
-//! | `ownership` | the groups that this broker runs: claims, I/O, timers |
-//! | `member_run` | a group that its members run, as tools show it |
+//! | `ownership` | the groups that this broker coordinates: claims, I/O, timers |
+//! | `member_run` | a member-run group, as Kafka's tools show it |
 
 mod activity;
 pub mod assignor;
 pub mod classic;
+pub mod config;
 pub mod consumer;
 mod conversion;
 mod delays;
@@ -27,9 +28,9 @@ mod member_run;
 mod offsets;
 pub mod ownership;
 pub mod record;
-pub mod setting;
 
+pub use loggos_registry::Place as TopicNamePartition;
 pub use offsets::committed::Offsets;
+pub use offsets::connection::ClientConnection;
 pub use offsets::guards::{CommitGuard, CommitGuards};
-pub use offsets::presence::Presence;
 pub(crate) use offsets::transactional::PendingCommit;

@@ -1,5 +1,5 @@
-//! The registry's records of a broker-run group, so that another broker takes it over as it stands: a head in the
-//! group's own node, and each member in its own, which 0.8's tools read too. Values only; `table` stores them.
+//! The registry's records of a broker-run group, from which another broker takes it over: a head in the
+//! group's node, and one node for each member, which Kafka 0.8's tools read too.
 
 use std::collections::BTreeMap;
 
@@ -28,21 +28,21 @@ pub struct HeadRecord {
     /// Which protocol it follows.
     #[serde(default)]
     pub kind: Kind,
-    /// Which generation, or group epoch.
+    /// The generation, or the group epoch.
     pub generation: Generation,
-    /// Whether that generation has no assignments yet: its members are to come again.
+    /// Whether that generation has no assignments yet, so that its members must rejoin.
     #[serde(default)]
     pub rebalancing: bool,
-    /// `consumer`, `connect`, or what the members said.
+    /// The members' protocol type, such as `consumer` or `connect`.
     #[serde(default)]
     pub protocol_type: String,
-    /// The strategy in force; none in an empty group.
+    /// The chosen assignment strategy; none in an empty group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<String>,
     /// The member that assigned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<MemberId>,
-    /// Since when nobody is in it, in milliseconds since 1970; its offsets expire by that.
+    /// When it became empty, in milliseconds since 1970; its offsets expire from then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub empty_since: Option<Timestamp>,
 }
@@ -76,16 +76,16 @@ pub struct MemberRecord {
     pub consumer: ConsumerRecord,
     /// Its id.
     pub id: MemberId,
-    /// Its static name.
+    /// Its instance id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
     /// Its `client.id`.
     pub client_id: String,
-    /// Where it came from.
+    /// Its address.
     pub client_host: String,
-    /// How long it may be silent, in milliseconds.
+    /// Its session timeout.
     pub session_timeout_ms: u64,
-    /// How long a rebalance waits for it, in milliseconds.
+    /// Its rebalance timeout.
     pub rebalance_timeout_ms: u64,
     /// Strategies and subscriptions of the classic protocol, as base64.
     #[serde(default)]
@@ -93,7 +93,7 @@ pub struct MemberRecord {
     /// Its assignment in the classic protocol, as base64.
     #[serde(default, with = "text_bytes")]
     pub assignment: Bytes,
-    /// How far it has come in a consumer group.
+    /// Its reconciliation state in a consumer group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reconciling: Option<ConsumerPart>,
 }
@@ -102,15 +102,14 @@ impl Record for MemberRecord {
     const WHAT: &'static str = "a member of a broker-run group";
 }
 
-/// Partitions by their topics' identities.
-pub(super) type Kept = BTreeMap<String, Vec<PartitionId>>;
+/// Partitions by topic id.
+pub(super) type StoredPartitions = BTreeMap<String, Vec<PartitionId>>;
 
 /// The fields that only members of a consumer group have.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ConsumerPart {
-    /// The epoch that it is in.
+    /// Its member epoch.
     pub(super) epoch: i32,
-    /// The one before.
     pub(super) previous_epoch: i32,
     /// Whether it speaks the classic protocol.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -123,26 +122,26 @@ pub struct ConsumerPart {
     pub(super) assignor: Option<String>,
     /// Its assigned partitions.
     #[serde(default)]
-    pub(super) assigned: Kept,
+    pub(super) assigned: StoredPartitions,
     /// The partitions that it is revoking.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) revoking: Kept,
+    pub(super) revoking: StoredPartitions,
     /// Its target assignment in the group's epoch.
     #[serde(default)]
-    pub(super) target: Kept,
+    pub(super) target: StoredPartitions,
 }
 
-/// Bytes that stand as base64 in JSON.
+/// Bytes that are base64 in JSON.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Text(#[serde(with = "text_bytes")] pub Bytes);
 
-/// A change of a group that is to be in the registry before what follows it is done.
+/// A change of a group, which must be durable before any later action.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
     /// The group's new record.
     pub head: HeadRecord,
-    /// Members that changed; `None` for those that have gone.
+    /// Members that changed; `None` for those that were removed.
     pub members: BTreeMap<MemberId, Option<MemberRecord>>,
 }
 

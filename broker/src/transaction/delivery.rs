@@ -1,4 +1,4 @@
-//! Delivers markers by WriteTxnMarkers, and takes those that are addressed to this broker's groups.
+//! Delivers markers by WriteTxnMarkers, and handles those that are addressed to this broker's groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,8 @@ use super::service::{Transactions, is_valid_name};
 
 /// The version of WriteTxnMarkers that is sent.
 const VERSION: i16 = 2;
-/// Partitions recognize a repeated marker by its number, so the epoch rule of transaction version 1 serves both protocols.
+/// Partitions recognize a repeated marker by its number, so the epoch rule of transaction version 1 serves
+/// both protocols.
 const TRANSACTION_VERSION: i8 = 1;
 /// How long one group may delay the response for the others.
 const GROUP_DEADLINE: Duration = Duration::from_secs(1);
@@ -40,7 +41,7 @@ pub(crate) fn is_for_groups(request: &WriteTxnMarkersRequest) -> bool {
 }
 
 impl Transactions {
-    /// Sends markers, and tells for each whether it needs no further attempt.
+    /// Sends markers, and returns for each whether it needs no retry.
     pub(super) async fn deliver(
         &self,
         to: Destination,
@@ -58,13 +59,14 @@ impl Transactions {
         };
         let results =
             response.markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions);
-        // A partition that fences a marker has seen a later transaction, which began only after this one was complete.
+        // A partition that fences a marker has seen a later transaction, which began only after this one was
+        // complete.
         let done =
             [ErrorCode::NONE, ErrorCode::INVALID_PRODUCER_EPOCH, ErrorCode::TRANSACTION_COORDINATOR_FENCED];
         results.map(|result| done.contains(&ErrorCode::new(result.error_code))).collect()
     }
 
-    /// The view may be older than a partition, so only the registry can say that it is gone.
+    /// The view may be older than a partition, so only the registry can confirm its deletion.
     async fn confirm_deleted(&self, deliveries: &[Delivery]) -> Result<Vec<bool>, RegistryError> {
         let connection = self.registry.session().connection();
         self.registry.session().sync().await?;

@@ -53,7 +53,7 @@ struct Driver {
 }
 
 impl Transactions {
-    /// Coordinates transactions until the task is ended.
+    /// Coordinates transactions until the task is cancelled.
     pub(crate) async fn run(self: Arc<Self>, queue: mpsc::Receiver<Command>, local: LocalMarkers) {
         let driver = Driver {
             shared: Arc::clone(&self),
@@ -81,7 +81,8 @@ impl Driver {
             tokio::select! {
                 Some(command) = queue.recv() => {
                     self.on_command(command);
-                    // The other partitions of the same Produce request are about to follow; together they cost one write.
+                    // The other partitions of the same Produce request are about to follow; together they
+                    // cost one write.
                     tokio::task::yield_now().await;
                 }
                 Some(result) = self.in_flight.join_next() => self.on_result(result),

@@ -1,5 +1,5 @@
-//! Asks other brokers to add or verify participants (KIP-890). One AddPartitionsToTxn request per broker is in flight, and the next
-//! carries all that gathered meanwhile.
+//! Forwards requests to add or verify participants to other brokers (KIP-890). One AddPartitionsToTxn request
+//! per broker is in flight, and the next carries all that accumulated meanwhile.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::peers::{Peers, wire_topics};
 
-/// The most participants in a request, and in the queue behind it.
+/// The most participants in a request, and in the queue.
 const BATCH: usize = 4096;
 /// The version of AddPartitionsToTxn that is sent.
 const VERSION: i16 = 5;
 
-/// What a partition's leader or a group's coordinator asks before a transaction's first write.
+/// What a partition's leader or a group's coordinator requests before a transaction's first write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Enlist {
     /// Add the participant to the transaction (protocol version 2).
@@ -30,7 +30,7 @@ pub enum Enlist {
     Verify,
 }
 
-/// One question for a coordinator.
+/// One participant to add or verify.
 #[derive(Clone)]
 pub(super) struct Enlistment {
     pub id: TransactionalId,
@@ -51,16 +51,16 @@ impl Forwarder {
         Self { peers, queues: Mutex::default() }
     }
 
-    pub(super) async fn ask(&self, broker: BrokerId, enlistment: Enlistment) -> Result<(), ErrorCode> {
+    pub(super) async fn send(&self, broker: BrokerId, enlistment: Enlistment) -> Result<(), ErrorCode> {
         let start = || {
             let (sender, queue) = mpsc::channel(BATCH);
             tokio::spawn(forward(Arc::clone(&self.peers), broker, queue));
             sender
         };
         let queue = self.queues.lock().entry(broker).or_insert_with(start).clone();
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         queue.send((enlistment, reply)).await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
-        answer.await.unwrap_or(ErrorCode::COORDINATOR_NOT_AVAILABLE).ok()
+        response.await.unwrap_or(ErrorCode::COORDINATOR_NOT_AVAILABLE).ok()
     }
 }
 

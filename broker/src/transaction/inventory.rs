@@ -1,5 +1,5 @@
-//! Work on all transactional ids, by scanning the registry: finishing a lost coordinator's transactions, evicting idle ids, listing,
-//! and recognizing orphans. No producer waits for a scan.
+//! Work on all transactional ids, by scanning the registry: finishing a lost coordinator's transactions,
+//! evicting idle ids, listing, and recognizing orphans. No producer waits for a scan.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -19,7 +19,7 @@ use crate::metadata::View;
 
 loggos_metrics::declare! {
     TRANSACTIONAL_IDS_EVICTED_TOTAL: Counter(Count) = "loggos_transactional_ids_evicted_total",
-        "Idle transactional ids that were deleted to make room";
+        "Idle transactional ids that were evicted at loggos.transaction.ids.max";
 }
 
 /// Buckets that are read at the same time.
@@ -28,7 +28,8 @@ const BUCKETS_AT_ONCE: usize = 8;
 const DELETES_AT_ONCE: usize = 128;
 /// How often the need for a scan is checked.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// A change of the brokers is followed by a second scan, for what the former coordinator wrote before it noticed.
+/// A change of the brokers is followed by a second scan, for what the former coordinator wrote before it
+/// noticed.
 const RESCAN_AFTER: Duration = Duration::from_secs(5);
 /// The time between scans otherwise.
 const SCAN_EVERY: Duration = Duration::from_secs(600);
@@ -60,7 +61,8 @@ impl OpenTransaction {
         if record.previous == Some(self.producer) && record.state.outcome().is_some() {
             return record.state.outcome();
         }
-        // Otherwise it is one of those after the last marker. A restored registry may have forgotten it, but is then older than it.
+        // Otherwise it is one of those after the last marker. A restored registry may lack it, but is then
+        // older than it.
         let earliest = self.last_marker.unwrap_or(0).checked_add(1)?;
         let decided = record.number - i32::from(record.state == TransactionState::Ongoing);
         let is_committed =
@@ -74,7 +76,7 @@ fn broker_epochs(view: &View) -> Vec<BrokerEpoch> {
 }
 
 impl Transactions {
-    /// Scans this broker's buckets whenever that is due, until the task is ended.
+    /// Scans this broker's buckets whenever that is due, until the task is cancelled.
     pub(super) async fn keep_inventory(&self) {
         let (mut scanned_for, mut scanned_at, mut interval) = (Vec::new(), Instant::now(), SCAN_EVERY);
         loop {
@@ -95,8 +97,8 @@ impl Transactions {
         }
     }
 
-    /// Whether a new id may be created. Eviction begins at the limit, and refusal at twice the limit.
-    pub(crate) fn has_room(&self) -> bool {
+    /// Whether a new id may be created. Eviction begins at the limit, and rejection at twice the limit.
+    pub(crate) fn has_capacity(&self) -> bool {
         self.ids.load(Ordering::Relaxed) < self.share_of_ids().saturating_mul(2)
     }
 
@@ -105,7 +107,8 @@ impl Transactions {
         limit.div_ceil(self.metadata.view().brokers.len().max(1))
     }
 
-    /// Counts this broker's ids, hands the unfinished transactions to the driver, and evicts the ids that have been idle longest.
+    /// Counts this broker's ids, hands the unfinished transactions to the driver, and evicts the ids that
+    /// have been idle longest.
     async fn take_inventory(&self) -> Result<(), ErrorCode> {
         let min_idle = (self.groups.configs)().loggos_transaction_ids_min_idle;
         let idle_before = clock::now().raw().saturating_sub(min_idle.as_millis() as i64);
@@ -166,8 +169,9 @@ impl Transactions {
         Ok(())
     }
 
-    /// For transactions that are open in partitions: `None` if a coordinator will send the marker, else the outcome with which the
-    /// partition should end it. That holds only for a transaction that was open before this call and still is.
+    /// For transactions that are open in partitions: `None` if a coordinator will send the marker, else the
+    /// outcome with which the partition should end it. That holds only for a transaction that was open before
+    /// this call and still is.
     ///
     /// # Errors
     /// `COORDINATOR_NOT_AVAILABLE`.

@@ -1,5 +1,5 @@
-//! Offsets in transactions, at the group's coordinator (KIP-447). It reads the transaction's record from the registry itself, so
-//! consumers never wait for a transaction coordinator once the decision is durable.
+//! Offsets in transactions, at the group's coordinator (KIP-447). It reads the transaction's record from the
+//! registry itself, so consumers never wait for a transaction coordinator once the decision is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,16 +8,17 @@ use loggos_protocol::ids::{Generation, GroupId, MemberId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::TransactionKey;
 use loggos_protocol::registry::transaction::{Participant, Producer};
-use loggos_registry::{Place, clock};
+use loggos_registry::clock;
 
 use super::forwarder::Enlist;
 use super::machine::verify;
 use super::service::{Transactions, is_valid_name, unavailable};
+use crate::group::TopicNamePartition;
 use crate::group::event::Caller;
-use crate::group::{Offsets, PendingCommit, Presence};
+use crate::group::{ClientConnection, Offsets, PendingCommit};
 
-/// A `require_stable` fetch waits for pending offsets up to this age. Older ones belong to long transactions, and the wait would delay
-/// the heartbeats behind it on the connection.
+/// A `require_stable` fetch waits for pending offsets up to this age. Older ones belong to long transactions,
+/// and the wait would delay the heartbeats that follow on the connection.
 const STABLE_WAIT_MS: i64 = 500;
 
 /// A group's offsets, as one OffsetFetch request sees them.
@@ -25,7 +26,7 @@ const STABLE_WAIT_MS: i64 = 500;
 pub(crate) struct FetchedOffsets {
     pub offsets: Offsets,
     /// The partitions that had to be stable, and are not.
-    pub unstable: BTreeSet<Place>,
+    pub unstable: BTreeSet<TopicNamePartition>,
 }
 
 /// A TxnOffsetCommit request.
@@ -36,13 +37,13 @@ pub(crate) struct TransactionalCommit {
     pub group: GroupId,
     pub caller: Caller,
     pub offsets: Offsets,
-    pub presence: Presence,
+    pub connection: ClientConnection,
 }
 
 impl Transactions {
     /// Stores offsets as pending, and returns when they are durable.
     pub(crate) async fn commit_offsets(&self, commit: TransactionalCommit) -> Result<(), ErrorCode> {
-        let TransactionalCommit { id, producer, mode, group, caller, offsets, presence } = commit;
+        let TransactionalCommit { id, producer, mode, group, caller, offsets, connection } = commit;
         if !is_valid_name(group.as_str()) {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
@@ -53,7 +54,8 @@ impl Transactions {
         if mode == Enlist::Add {
             self.enlist(&id, producer, participant.clone(), mode).await?;
         }
-        // The guard comes before the read: a marker that passes in between would leave the offsets pending for ever.
+        // The guard comes before the read: a marker that passes in between would leave the offsets pending
+        // for ever.
         let guard = self.groups.guard_commit(&group, &caller, producer.id).await?;
         let read = self
             .registry
@@ -74,7 +76,7 @@ impl Transactions {
                     transactional_id: id,
                     key,
                     offsets,
-                    presence,
+                    connection,
                     epoch_per_transaction,
                 },
             )
@@ -83,21 +85,22 @@ impl Transactions {
 
     /// A group's offsets. Those of transactions that were decided before this call are no longer pending.
     ///
-    /// For the partitions that `must_be_stable`, it waits briefly for the offsets that are pending on arrival. Later ones count as
-    /// having come after this fetch: a busy group is hardly ever without any.
+    /// For the partitions that `must_be_stable`, it waits briefly for the offsets that are pending on
+    /// arrival. Later ones count as having come after this fetch: a busy group is hardly ever without any.
     pub(crate) async fn fetch_offsets(
         &self,
         group: &GroupId,
         caller: Option<(MemberId, Generation)>,
-        must_be_stable: impl Fn(&Place) -> bool,
+        must_be_stable: impl Fn(&TopicNamePartition) -> bool,
     ) -> Result<FetchedOffsets, ErrorCode> {
         let mut offsets = self.groups.stored_offsets(group, caller.clone()).await?;
         let (mut awaited, now, mut age_ms) = (Vec::new(), clock::now().raw(), 0);
-        for (place, record) in
-            offsets.iter().filter(|(place, record)| !record.pending().is_empty() && must_be_stable(place))
+        for (partition, record) in offsets
+            .iter()
+            .filter(|(partition, record)| !record.pending().is_empty() && must_be_stable(partition))
         {
             for pending in record.pending() {
-                awaited.push((place.clone(), pending.key));
+                awaited.push((partition.clone(), pending.key));
                 age_ms = age_ms.max(now.saturating_sub(pending.offset.timestamp.raw()));
             }
         }
@@ -109,10 +112,13 @@ impl Transactions {
         if has_changed || !awaited.is_empty() {
             offsets = self.groups.stored_offsets(group, caller).await?;
         }
-        awaited.retain(|(place, key)| {
-            offsets.get(place).is_some_and(|record| record.pending().iter().any(|one| one.key == *key))
+        awaited.retain(|(partition, key)| {
+            offsets.get(partition).is_some_and(|record| record.pending().iter().any(|one| one.key == *key))
         });
-        Ok(FetchedOffsets { offsets, unstable: awaited.into_iter().map(|(place, _)| place).collect() })
+        Ok(FetchedOffsets {
+            offsets,
+            unstable: awaited.into_iter().map(|(partition, _)| partition).collect(),
+        })
     }
 
     /// Applies the decisions whose markers have not arrived yet, and returns whether there were any.

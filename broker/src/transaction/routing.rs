@@ -5,7 +5,7 @@ use loggos_protocol::registry::transaction::Participant;
 
 use super::machine::Destination;
 use crate::features::TRANSACTION_VERSION;
-use crate::group::ownership::runner::runner;
+use crate::group::ownership::routing::coordinator_of;
 use crate::metadata::View;
 
 /// The live brokers that support transactions.
@@ -15,14 +15,14 @@ pub(super) fn candidates(view: &View) -> impl Iterator<Item = BrokerId> {
 
 /// The coordinator of all ids in a bucket, by rendezvous hashing.
 pub(super) fn coordinator_of_bucket(view: &View, bucket: &str) -> Option<BrokerId> {
-    runner(candidates(view), bucket)
+    coordinator_of(candidates(view), bucket)
 }
 
 /// Where a participant's marker goes; `None` while no live broker is responsible for it.
 pub(super) fn destination(view: &View, participant: &Participant) -> Option<Destination> {
     match participant {
         Participant::Group(group) => {
-            runner(view.brokers.keys().copied(), group.as_str()).map(Destination::GroupCoordinator)
+            coordinator_of(view.brokers.keys().copied(), group.as_str()).map(Destination::GroupCoordinator)
         }
         Participant::Partition(topic, id) => {
             match view.topics.get(topic).and_then(|topic| topic.partitions.get(id)) {

@@ -1,4 +1,5 @@
-//! The entry point of the transaction coordinator: checks that this broker is responsible, and passes requests to the `driver`.
+//! The entry point of the transaction coordinator: checks that this broker is responsible, and passes
+//! requests to the `driver`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -23,10 +24,10 @@ use crate::metadata::{Metadata, View};
 pub(crate) const CLIENT_WAIT: Duration = Duration::from_secs(1);
 /// How long a request may take in all.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
-/// How long [`Transactions::enlist`] tries: longer than a failover.
+/// How long [`Transactions::enlist`] retries: longer than a failover.
 const ENLIST_DEADLINE: Duration = Duration::from_millis(1500);
-/// Its pauses double from the first to the second.
-const ENLIST_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(64));
+/// Its initial and maximum backoff.
+const ENLIST_BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(64));
 /// Commands that wait for the driver.
 pub(super) const QUEUE: usize = 4096;
 /// The longest transactional id, and the longest id of a group in a transaction, in bytes.
@@ -39,7 +40,7 @@ pub(crate) enum Command {
     Adopt(TransactionalId),
 }
 
-/// This broker's transaction coordinator, and its way to the others.
+/// This broker's transaction coordinator, and its client of the others.
 pub struct Transactions {
     pub(super) me: BrokerId,
     pub(super) registry: Registry,
@@ -59,13 +60,13 @@ pub(crate) const fn is_valid_name(name: &str) -> bool {
     !name.is_empty() && name.len() <= NAME_BYTES_MAX
 }
 
-/// The answer to clients when the registry has failed.
+/// Logs a registry error, and returns the error code for clients.
 pub(super) fn unavailable(error: &RegistryError) -> ErrorCode {
     // The broker's registration reports outages.
     if error.retriable() {
         tracing::debug!(%error, "can't reach the registry for a transaction");
     } else {
-        tracing::warn!(%error, "the registry refused access to a transaction's state; retrying");
+        tracing::warn!(%error, "the registry rejected access to a transaction's state; retrying");
     }
     ErrorCode::COORDINATOR_NOT_AVAILABLE
 }
@@ -135,12 +136,12 @@ impl Transactions {
         {
             return Err(ErrorCode::NOT_COORDINATOR);
         }
-        let answered = tokio::time::timeout(REQUEST_DEADLINE, async {
-            let (reply, answer) = oneshot::channel();
+        let response = tokio::time::timeout(REQUEST_DEADLINE, async {
+            let (reply, receiver) = oneshot::channel();
             self.commands.send(Command::Request(request, reply)).await.ok()?;
-            answer.await.ok()
+            receiver.await.ok()
         });
-        answered.await.ok().flatten().unwrap_or(Err(ErrorCode::COORDINATOR_NOT_AVAILABLE))
+        response.await.ok().flatten().unwrap_or(Err(ErrorCode::COORDINATOR_NOT_AVAILABLE))
     }
 
     /// The current record of an id that this broker coordinates.
@@ -149,11 +150,13 @@ impl Transactions {
         self.request(request).await?.record.map(|record| *record).ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)
     }
 
-    /// Adds a participant to a producer's transaction, or verifies that it is there, at whichever broker coordinates it. After a
-    /// success the participant is sure to get a marker that was decided after this call began.
+    /// Adds a participant to a producer's transaction, or verifies that it is there, at whichever broker
+    /// coordinates it. After a success the participant is sure to get a marker that was decided after this
+    /// call began.
     ///
     /// # Errors
-    /// `PRODUCER_FENCED`, `INVALID_PRODUCER_ID_MAPPING`, `TRANSACTION_ABORTABLE`; `COORDINATOR_NOT_AVAILABLE` if a retry may help.
+    /// `PRODUCER_FENCED`, `INVALID_PRODUCER_ID_MAPPING`, `TRANSACTION_ABORTABLE`; `COORDINATOR_NOT_AVAILABLE`
+    /// if a retry may help.
     pub async fn enlist(
         &self,
         id: &TransactionalId,
@@ -163,15 +166,15 @@ impl Transactions {
     ) -> Result<(), ErrorCode> {
         let enlistment = Enlistment { id: id.clone(), producer, participant, mode };
         let attempts = tokio::time::timeout(ENLIST_DEADLINE, async {
-            let (mut pause, longest) = ENLIST_PAUSES;
+            let (mut backoff, longest) = ENLIST_BACKOFF;
             loop {
                 match self.enlist_once(enlistment.clone()).await {
                     Err(ErrorCode::CONCURRENT_TRANSACTIONS | ErrorCode::OPERATION_NOT_ATTEMPTED) => {}
                     Err(code) if code.retriable() => {}
                     result => return result,
                 }
-                tokio::time::sleep(pause).await;
-                pause = longest.min(pause * 2);
+                tokio::time::sleep(backoff).await;
+                backoff = longest.min(backoff * 2);
             }
         });
         attempts.await.unwrap_or(Err(ErrorCode::COORDINATOR_NOT_AVAILABLE))
@@ -180,7 +183,7 @@ impl Transactions {
     async fn enlist_once(&self, enlistment: Enlistment) -> Result<(), ErrorCode> {
         let coordinator = self.coordinator(&self.metadata.view(), &enlistment.id);
         if let Some(other) = coordinator.filter(|broker| *broker != self.me) {
-            return self.forwarder.ask(other, enlistment).await;
+            return self.forwarder.send(other, enlistment).await;
         }
         let Enlistment { id, producer, participant, mode } = enlistment;
         let operation = match mode {

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use loggos_broker::group::assignor::Topics;
+use loggos_broker::group::config::{ConsumerLimits, GroupConfig, Limits, Migration};
 use loggos_broker::group::event::{
-    Action, Caller, ConsumerHeartbeat, Event, Join, MemberInfo, Protocol, Reply, Sync, Waiting,
+    Action, Caller, ConsumerHeartbeat, Event, Join, MemberInfo, Protocol, Reply, RequestId, Sync,
 };
 use loggos_broker::group::machine::Machine;
-use loggos_broker::group::setting::{ConsumerLimits, Limits, Migration, Setting};
 use loggos_protocol::ids::{Generation, MemberId, PartitionId, Timestamp, TopicId, TopicName};
 
 pub const NOTHING: [&str; 0] = [];
@@ -19,14 +19,14 @@ pub const REBALANCE: Duration = Duration::from_secs(20);
 pub struct Group {
     pub machine: Machine,
     pub now: Instant,
-    setting: Setting,
+    config: GroupConfig,
     requests: u64,
 }
 
 impl Group {
     /// An empty group beside the topic `t` of two partitions.
     pub fn new() -> Self {
-        let setting = Setting {
+        let config = GroupConfig {
             classic: Limits {
                 session_min: SESSION,
                 session_max: SESSION,
@@ -37,14 +37,14 @@ impl Group {
             migration: Migration { upgrade: true, downgrade: true },
             topics: topics(2),
         };
-        Self { machine: Machine::new(&setting), now: Instant::now(), setting, requests: 0 }
+        Self { machine: Machine::new(&config), now: Instant::now(), config, requests: 0 }
     }
 
     /// A stable classic group of member `a` in generation 1.
     pub fn classic(first: Join) -> Self {
         let mut group = Self::new();
-        group.ask(Event::Join, first);
-        group.ask(Event::Sync, sync("a", 1, &[("a", "all")]));
+        group.request(Event::Join, first);
+        group.request(Event::Sync, sync("a", 1, &[("a", "all")]));
         Self { requests: 0, ..group }
     }
 
@@ -55,18 +55,18 @@ impl Group {
         Self { requests: 0, ..group }
     }
 
-    /// Lets a member of the consumer protocol join, and waits until it is answered.
+    /// Lets a member of the consumer protocol join, and waits for its response.
     pub fn admit(&mut self, heartbeat: ConsumerHeartbeat) -> Vec<String> {
         assert_eq!(
-            self.ask(Event::ConsumerHeartbeat, heartbeat).iter().find(|line| line.starts_with('#')),
+            self.request(Event::ConsumerHeartbeat, heartbeat).iter().find(|line| line.starts_with('#')),
             None
         );
         self.after(Duration::from_millis(20))
     }
 
-    pub fn ask<T>(&mut self, event: fn(T, Waiting) -> Event, request: T) -> Vec<String> {
+    pub fn request<T>(&mut self, event: fn(T, RequestId) -> Event, request: T) -> Vec<String> {
         self.requests += 1;
-        self.step(event(request, Waiting(self.requests)))
+        self.step(event(request, RequestId(self.requests)))
     }
 
     pub fn after(&mut self, time: Duration) -> Vec<String> {
@@ -76,7 +76,7 @@ impl Group {
 
     pub fn step(&mut self, event: Event) -> Vec<String> {
         let mut actions = Vec::new();
-        self.machine.step(self.now, &self.setting, event, &mut actions);
+        self.machine.step(self.now, &self.config, event, &mut actions);
         actions.iter().map(line).collect()
     }
 }
@@ -87,7 +87,7 @@ fn line(action: &Action) -> String {
             let members = change
                 .members
                 .iter()
-                .map(|(id, kept)| format!(" {}{id}", if kept.is_some() { '+' } else { '-' }));
+                .map(|(id, record)| format!(" {}{id}", if record.is_some() { '+' } else { '-' }));
             let phase = if change.head.rebalancing { " rebalancing" } else { "" };
             format!(
                 "persist {:?} {}{phase}{}",
@@ -96,11 +96,11 @@ fn line(action: &Action) -> String {
                 members.collect::<String>()
             )
         }
-        Action::Reply(Waiting(request), reply) => format!("#{request} {}", answer(reply)),
+        Action::Reply(RequestId(request), reply) => format!("#{request} {}", describe_reply(reply)),
     }
 }
 
-fn answer(reply: &Reply) -> String {
+fn describe_reply(reply: &Reply) -> String {
     match reply {
         Reply::Joined(joined) => {
             let task = if joined.skip_assignment { "keeps" } else { "assigns" };
@@ -111,17 +111,19 @@ fn answer(reply: &Reply) -> String {
             )
         }
         Reply::Synced(_, _, assignment) => format!("synced {}", String::from_utf8_lossy(assignment)),
-        Reply::Left(leavers) => {
-            leavers.iter().map(|(_, code)| code.to_string()).collect::<Vec<_>>().join(" ")
+        Reply::Left(members) => {
+            members.iter().map(|(_, code)| code.to_string()).collect::<Vec<_>>().join(" ")
         }
         Reply::ConsumerHeartbeat(Ok(reply)) => {
-            let held =
-                reply.assignment.as_ref().map(|held| held.iter().map(|(_, id)| id.raw()).collect::<Vec<_>>());
+            let assigned = reply
+                .assignment
+                .as_ref()
+                .map(|assigned| assigned.iter().map(|(_, id)| id.raw()).collect::<Vec<_>>());
             format!(
                 "{} epoch {}{}",
                 reply.member,
                 reply.epoch,
-                held.map(|held| format!(" {held:?}")).unwrap_or_default()
+                assigned.map(|assigned| format!(" {assigned:?}")).unwrap_or_default()
             )
         }
         Reply::NotJoined(code, _)
@@ -160,11 +162,11 @@ pub fn join(id: &str) -> Join {
     };
     Join {
         member: None,
-        fresh: MemberId::new(id),
+        new_member_id: MemberId::new(id),
         info,
         protocol_type: "consumer".to_owned(),
-        must_return: false,
-        may_skip_assignment: true,
+        require_known_member_id: false,
+        supports_skipping_assignment: true,
     }
 }
 
@@ -183,8 +185,8 @@ pub fn caller(id: &str, generation: i32) -> Caller {
     Caller { member: MemberId::new(id), instance: None, generation: Generation::new(generation) }
 }
 
-pub fn sync(id: &str, generation: i32, given: &[(&str, &'static str)]) -> Sync {
-    let assignments = given.iter().map(|(id, bytes)| (MemberId::new(*id), Bytes::from(*bytes))).collect();
+pub fn sync(id: &str, generation: i32, assigned: &[(&str, &'static str)]) -> Sync {
+    let assignments = assigned.iter().map(|(id, bytes)| (MemberId::new(*id), Bytes::from(*bytes))).collect();
     Sync { caller: caller(id, generation), protocol: (None, None), assignments }
 }
 

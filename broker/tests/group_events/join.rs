@@ -5,21 +5,24 @@ use loggos_broker::group::event::{Event, Join};
 use crate::group::*;
 
 #[test]
-fn a_generation_is_persisted_before_a_member_hears_of_it() {
+fn a_generation_is_persisted_before_its_responses() {
     let mut group = Group::new();
-    assert_eq!(group.ask(Event::Join, Join { must_return: true, ..join("a") }), ["#1 MEMBER_ID_REQUIRED"]);
     assert_eq!(
-        group.ask(Event::Join, rejoin("a")),
+        group.request(Event::Join, Join { require_known_member_id: true, ..join("a") }),
+        ["#1 MEMBER_ID_REQUIRED"]
+    );
+    assert_eq!(
+        group.request(Event::Join, rejoin("a")),
         ["persist Classic 1 rebalancing", "#2 a joined consumer 1, leader 'a', assigns 1"]
     );
 }
 
 #[test]
-fn a_newcomer_waits_until_all_have_joined_again() {
+fn a_new_member_waits_until_all_have_rejoined() {
     let mut group = Group::classic(join("a"));
-    assert_eq!(group.ask(Event::Join, join("b")), NOTHING);
+    assert_eq!(group.request(Event::Join, join("b")), NOTHING);
     assert_eq!(
-        group.ask(Event::Join, rejoin("a")),
+        group.request(Event::Join, rejoin("a")),
         [
             "persist Classic 2 rebalancing",
             "#2 a joined consumer 2, leader 'a', assigns 2",
@@ -34,11 +37,11 @@ fn a_static_member_restarts_without_a_rebalance_unless_it_reads_other_topics() {
     let (mut same, mut other) = (static_join("b"), static_join("c"));
     (same.info.protocols, other.info.protocols) = (subscription(b't', 1), subscription(b'u', 1));
     assert_eq!(
-        group.ask(Event::Join, same),
+        group.request(Event::Join, same),
         ["persist Classic 1 -a +b", "#1 b joined consumer 1, leader 'b', keeps 1"]
     );
     assert_eq!(
-        group.ask(Event::Join, other),
+        group.request(Event::Join, other),
         ["persist Classic 2 rebalancing", "#2 c joined consumer 2, leader 'c', assigns 1"]
     );
 }
@@ -46,10 +49,10 @@ fn a_static_member_restarts_without_a_rebalance_unless_it_reads_other_topics() {
 #[test]
 fn only_an_empty_group_takes_another_protocol_type() {
     let mut group = Group::classic(Join { protocol_type: "connect".to_owned(), ..join("a") });
-    assert_eq!(group.ask(Event::Join, join("b")), ["#1 INCONSISTENT_GROUP_PROTOCOL"]);
+    assert_eq!(group.request(Event::Join, join("b")), ["#1 INCONSISTENT_GROUP_PROTOCOL"]);
     group.after(SESSION);
     assert_eq!(
-        group.ask(Event::Join, join("b")),
+        group.request(Event::Join, join("b")),
         ["persist Classic 3 rebalancing", "#2 b joined consumer 3, leader 'b', assigns 1"]
     );
 }
@@ -58,7 +61,7 @@ fn only_an_empty_group_takes_another_protocol_type() {
 fn a_classic_member_takes_the_instance_id_of_a_crashed_member_of_the_consumer_protocol() {
     let mut group = Group::consumer(static_heartbeat("a", 0, &[]));
     assert_eq!(
-        group.ask(Event::Join, static_join("b")),
+        group.request(Event::Join, static_join("b")),
         ["persist Classic 1 rebalancing -a +b", "#1 b joined consumer 1, leader '', keeps 0"]
     );
 }

@@ -7,7 +7,7 @@ use loggos_broker::group::event::{Event, Join};
 use crate::group::*;
 
 #[test]
-fn a_silent_member_is_removed_when_its_session_ends() {
+fn a_member_is_removed_when_its_session_expires() {
     let (mut classic, mut consumer) = (Group::classic(join("a")), Group::consumer(heartbeat("a", 0, &[])));
     assert_eq!(classic.after(SESSION / 2), NOTHING);
     assert_eq!(classic.after(SESSION / 2), ["persist Classic 2 -a"]);
@@ -18,7 +18,7 @@ fn a_silent_member_is_removed_when_its_session_ends() {
 #[test]
 fn a_rebalance_goes_on_without_a_member_that_does_not_join() {
     let mut group = Group::classic(join("a"));
-    group.ask(Event::Join, join("b"));
+    group.request(Event::Join, join("b"));
     assert_eq!(
         group.after(REBALANCE),
         ["persist Classic 2 rebalancing", "#1 b joined consumer 2, leader 'b', assigns 1"]
@@ -28,8 +28,8 @@ fn a_rebalance_goes_on_without_a_member_that_does_not_join() {
 #[test]
 fn an_abandoned_member_id_delays_a_rebalance_by_three_seconds() {
     let mut group = Group::new();
-    group.ask(Event::Join, Join { must_return: true, ..join("a") });
-    assert_eq!(group.ask(Event::Join, join("b")), NOTHING);
+    group.request(Event::Join, Join { require_known_member_id: true, ..join("a") });
+    assert_eq!(group.request(Event::Join, join("b")), NOTHING);
     assert_eq!(
         group.after(Duration::from_secs(3)),
         ["persist Classic 1 rebalancing", "#2 b joined consumer 1, leader 'b', assigns 1"]

@@ -10,7 +10,7 @@ fn new_partitions_begin_an_epoch_of_a_consumer_group() {
     assert_eq!(group.step(Event::Topics(topics(2))), NOTHING);
     assert_eq!(group.step(Event::Topics(topics(3))), ["persist Consumer 2 +a"]);
     assert_eq!(
-        group.ask(Event::ConsumerHeartbeat, heartbeat("a", 1, &[0, 1])),
+        group.request(Event::ConsumerHeartbeat, heartbeat("a", 1, &[0, 1])),
         ["persist Consumer 2 +a", "#1 a epoch 2 [0, 1, 2]"]
     );
 }

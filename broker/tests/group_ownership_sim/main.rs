@@ -1,5 +1,6 @@
-//! Members rebalance and commit at two brokers, whose ownership tables, committers and registry access are the production code. A seed
-//! decides the order in which requests, registry operations and their responses take effect. No time passes.
+//! Members rebalance and commit at two brokers, whose ownership tables, committers and registry access are
+//! the production code. A seed decides the order in which requests, registry operations and their responses
+//! take effect. No time passes.
 //!
 //! | file | job |
 //! |---|---|
@@ -31,7 +32,7 @@ fn runs(faults: Faults) -> impl Iterator<Item = (u64, History)> {
 }
 
 #[test]
-fn commits_that_cross_rebalances_disturb_nobody() {
+fn commits_that_race_with_rebalances_cause_no_other_errors() {
     let ordinary =
         [ErrorCode::ILLEGAL_GENERATION, ErrorCode::REBALANCE_IN_PROGRESS].map(ErrorCode::raw).into();
     let mut crossings = 0;

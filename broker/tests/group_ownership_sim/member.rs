@@ -1,11 +1,14 @@
-//! A static member of a classic group. It commits rising offsets of one partition without waiting for them, and often rejoins.
+//! A static member of a classic group. It commits rising offsets of one partition without waiting for them,
+//! and often rejoins.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use loggos_broker::group::Presence;
-use loggos_broker::group::event::{Caller, Event, Join, Joined, MemberInfo, Protocol, Reply, Sync, Waiting};
+use loggos_broker::group::ClientConnection;
+use loggos_broker::group::event::{
+    Caller, Event, Join, Joined, MemberInfo, Protocol, Reply, RequestId, Sync,
+};
 use loggos_protocol::ids::{
     Generation, GroupId, LeaderEpoch, MemberId, Offset, PartitionId, Timestamp, TopicId,
 };
@@ -49,7 +52,7 @@ impl Member {
         self.sync(joined).await?;
         self.fetch().await?;
         while self.world.chance.below(8) > 0 {
-            let heartbeat = self.ask(|waiting| Event::Heartbeat(self.caller(), waiting)).await;
+            let heartbeat = self.request(|id| Event::Heartbeat(self.caller(), id)).await;
             self.commit_in_background();
             heartbeat?;
         }
@@ -69,8 +72,8 @@ impl Member {
         }
     }
 
-    async fn ask(&self, event: impl FnOnce(Waiting) -> Event) -> Result<Reply, ErrorCode> {
-        let called = self.world.call(async |groups| match groups.ask(&self.group, event).await? {
+    async fn request(&self, event: impl FnOnce(RequestId) -> Event) -> Result<Reply, ErrorCode> {
+        let called = self.world.call(async |groups| match groups.request(&self.group, event).await? {
             Reply::NotJoined(code, _) | Reply::NotSynced(code) | Reply::Heartbeat(code)
                 if !code.is_none() =>
             {
@@ -92,16 +95,16 @@ impl Member {
             rebalance_timeout: TIMEOUT,
             protocols: vec![Protocol { name: "any".to_owned(), metadata: self.unique().into() }],
         };
-        let fresh = MemberId::new(self.unique());
+        let new_member_id = MemberId::new(self.unique());
         let join = Join {
             member: self.id.clone(),
-            fresh,
+            new_member_id,
             info,
             protocol_type: "test".to_owned(),
-            must_return: false,
-            may_skip_assignment: false,
+            require_known_member_id: false,
+            supports_skipping_assignment: false,
         };
-        let Reply::Joined(joined) = self.ask(|waiting| Event::Join(join, waiting)).await? else {
+        let Reply::Joined(joined) = self.request(|id| Event::Join(join, id)).await? else {
             panic!("a response to JoinGroup")
         };
         (self.id, self.generation) = (Some(joined.member.clone()), joined.generation);
@@ -113,7 +116,7 @@ impl Member {
         let bytes = Bytes::from(self.unique());
         let assignments = joined.members.into_iter().map(|(id, ..)| (id, bytes.clone())).collect();
         let sync = Sync { caller: self.caller(), protocol: (None, None), assignments };
-        let Reply::Synced(.., assigned) = self.ask(|waiting| Event::Sync(sync, waiting)).await? else {
+        let Reply::Synced(.., assigned) = self.request(|id| Event::Sync(sync, id)).await? else {
             panic!("a response to SyncGroup")
         };
         let key = (self.group.clone(), self.generation);
@@ -152,7 +155,9 @@ impl Member {
         self.world.tasks.spawn(async move {
             let offsets = [(partition.clone(), record)].into();
             if world
-                .call(async |groups| groups.commit(&group, &caller, Presence::default(), offsets).await)
+                .call(async |groups| {
+                    groups.commit(&group, &caller, ClientConnection::default(), offsets).await
+                })
                 .await
                 .is_ok()
             {

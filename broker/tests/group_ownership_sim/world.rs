@@ -1,4 +1,5 @@
-//! Two brokers whose views change independently, and whose leases never end. So both may believe that they run a group.
+//! Two brokers whose views change independently, and whose leases never end. So both may act as a group's
+//! coordinator.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,11 +1,11 @@
-//! A client of the simulated group, of either protocol: what it believes, says, and makes of answers.
+//! A simulated client of either protocol: its state, its requests, and its handling of responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use loggos_broker::group::assignor::{Held, TopicIdPartition};
+use loggos_broker::group::assignor::{PartitionSet, TopicIdPartition};
 use loggos_broker::group::event::{
-    Caller, ConsumerHeartbeat, HeartbeatReply, Join, Leaver, MemberInfo, Protocol, Reply, Waiting,
+    Caller, ConsumerHeartbeat, HeartbeatReply, Join, MemberIdentity, MemberInfo, Protocol, Reply, RequestId,
 };
 use loggos_protocol::ids::{Generation, MemberId, PartitionId, Timestamp, TopicName};
 use loggos_protocol::kafka::consumer_protocol;
@@ -13,17 +13,17 @@ use loggos_protocol::kafka::error_code::ErrorCode;
 use loggos_protocol::kafka::messages::ConsumerProtocolSubscription;
 use loggos_protocol::kafka::{Encodable, StrBytes};
 
-use crate::world::{REBALANCE, SESSION, spots};
+use crate::world::{REBALANCE, SESSION, partition_set};
 
 /// A client's view of its membership.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Belief {
+pub enum ClientState {
     Outside,
     /// In a consumer group, in this epoch.
     Member(i32),
-    Joining(Waiting),
+    Joining(RequestId),
     Joined(Generation, bool, Vec<MemberId>),
-    Syncing(Waiting, Generation),
+    Syncing(RequestId, Generation),
     Holding(Generation),
 }
 
@@ -31,12 +31,12 @@ pub struct Client {
     pub classic: bool,
     pub instance: Option<String>,
     pub id: Option<MemberId>,
-    pub belief: Belief,
-    pub owned: Held,
+    pub state: ClientState,
+    pub owned: PartitionSet,
     /// The next offset to read of what it has.
     pub positions: BTreeMap<TopicIdPartition, i64>,
-    /// Whether it says what it has with its next heartbeat: after an answer was lost, and when that changed.
-    pub tells: bool,
+    /// Whether its next heartbeat is a full one: after a lost response, and when its partitions changed.
+    pub sends_full_request: bool,
     pub by_pattern: bool,
     pub alive: bool,
 }
@@ -48,7 +48,7 @@ impl Client {
     }
 
     pub fn beat_of(&mut self, member: MemberId, epoch: i32) -> ConsumerHeartbeat {
-        let tells = std::mem::take(&mut self.tells) || epoch == 0;
+        let sends_full_request = std::mem::take(&mut self.sends_full_request) || epoch == 0;
         let names = BTreeSet::from([TopicName::new("t")]);
         ConsumerHeartbeat {
             authorized: None,
@@ -56,11 +56,11 @@ impl Client {
             epoch,
             instance: self.instance.clone(),
             rack: None,
-            rebalance_timeout: tells.then_some(REBALANCE),
-            names: (tells && !self.by_pattern).then_some(names),
-            regex: (tells && self.by_pattern).then(|| "t.*".to_owned()),
+            rebalance_timeout: sends_full_request.then_some(REBALANCE),
+            names: (sends_full_request && !self.by_pattern).then_some(names),
+            regex: (sends_full_request && self.by_pattern).then(|| "t.*".to_owned()),
             assignor: None,
-            owned: tells.then(|| self.owned.clone()),
+            owned: sends_full_request.then(|| self.owned.clone()),
             client_id: "sim".to_owned(),
             client_host: "/127.0.0.1".to_owned(),
             at: Timestamp::NONE,
@@ -68,15 +68,15 @@ impl Client {
     }
 
     pub fn reply(&mut self, reply: HeartbeatReply) {
-        let asks = matches!(self.belief, Belief::Member(_) | Belief::Joining(_));
-        if !asks || self.id.as_ref() != Some(&reply.member) {
+        let awaits_response = matches!(self.state, ClientState::Member(_) | ClientState::Joining(_));
+        if !awaits_response || self.id.as_ref() != Some(&reply.member) {
             return;
         }
-        self.belief = Belief::Member(reply.epoch);
+        self.state = ClientState::Member(reply.epoch);
         if let Some(assignment) = reply.assignment {
-            // It gives up and takes at once, and says so with the next heartbeat.
-            self.tells |= self.owned != assignment;
-            self.positions.retain(|spot, _| assignment.contains(spot));
+            // It revokes and takes partitions at once, and reports that with the next heartbeat.
+            self.sends_full_request |= self.owned != assignment;
+            self.positions.retain(|topic_partition, _| assignment.contains(topic_partition));
             self.owned = assignment;
         }
     }
@@ -89,7 +89,7 @@ impl Client {
 
     pub fn fenced(&mut self, code: ErrorCode) {
         self.lose_all();
-        self.belief = Belief::Outside;
+        self.state = ClientState::Outside;
         if code == ErrorCode::FENCED_INSTANCE_ID || code == ErrorCode::UNRELEASED_INSTANCE_ID {
             self.id = None;
         }
@@ -100,11 +100,11 @@ impl Client {
         Caller { member, instance: self.instance.clone(), generation }
     }
 
-    pub fn leaver(&self, id: &MemberId) -> Leaver {
-        Leaver { member: id.as_str().to_owned(), instance: self.instance.clone() }
+    pub fn identity(&self, id: &MemberId) -> MemberIdentity {
+        MemberIdentity { member: id.as_str().to_owned(), instance: self.instance.clone() }
     }
 
-    pub fn join(&self, fresh: MemberId) -> Join {
+    pub fn join(&self, new_member_id: MemberId) -> Join {
         let subscription =
             ConsumerProtocolSubscription::default().with_topics(vec![StrBytes::from_static_str("t")]);
         let mut metadata = BytesMut::new();
@@ -112,7 +112,7 @@ impl Client {
         subscription.encode(&mut metadata, 1).expect("written");
         Join {
             member: self.id.clone(),
-            fresh,
+            new_member_id,
             info: MemberInfo {
                 instance: self.instance.clone(),
                 since: Timestamp::NONE,
@@ -123,45 +123,46 @@ impl Client {
                 protocols: vec![Protocol { name: "range".to_owned(), metadata: metadata.freeze() }],
             },
             protocol_type: "consumer".to_owned(),
-            must_return: true,
-            may_skip_assignment: true,
+            require_known_member_id: true,
+            supports_skipping_assignment: true,
         }
     }
 
-    pub fn answered(&mut self, reply: Reply) {
+    pub fn on_response(&mut self, reply: Reply) {
         match reply {
             Reply::Joined(joined) => {
                 self.id = Some(joined.member.clone());
                 let leads = joined.leader == joined.member && !joined.skip_assignment;
                 let members = joined.members.into_iter().map(|(id, _, _)| id).collect();
-                self.belief = Belief::Joined(joined.generation, leads, members);
+                self.state = ClientState::Joined(joined.generation, leads, members);
             }
             Reply::NotJoined(ErrorCode::MEMBER_ID_REQUIRED, id) => {
                 self.id = id;
-                self.belief = Belief::Outside;
+                self.state = ClientState::Outside;
             }
-            Reply::NotJoined(code, _) | Reply::NotSynced(code) => self.refused(code),
+            Reply::NotJoined(code, _) | Reply::NotSynced(code) => self.on_error(code),
             Reply::Synced(_, _, assignment) => {
-                if let Belief::Syncing(_, generation) = self.belief {
+                if let ClientState::Syncing(_, generation) = self.state {
                     self.positions.clear();
-                    self.owned = spots(&consumer_protocol::assignment(&assignment).unwrap_or_default());
-                    self.belief = Belief::Holding(generation);
+                    self.owned =
+                        partition_set(&consumer_protocol::assignment(&assignment).unwrap_or_default());
+                    self.state = ClientState::Holding(generation);
                 }
             }
             _ => {}
         }
     }
 
-    pub fn refused(&mut self, code: ErrorCode) {
+    pub fn on_error(&mut self, code: ErrorCode) {
         self.lose_all();
-        self.belief = Belief::Outside;
+        self.state = ClientState::Outside;
         if code == ErrorCode::UNKNOWN_MEMBER_ID || code == ErrorCode::FENCED_INSTANCE_ID {
             self.id = None;
         }
     }
 }
 
-/// A leader's work: partitions in turn.
+/// The leader's assignor: round robin.
 pub fn assign(members: &[MemberId], partitions: i32) -> Vec<(MemberId, Bytes)> {
     let share = |n: usize| {
         let mine = (0..partitions).filter(|id| *id as usize % members.len() == n).map(PartitionId::new);

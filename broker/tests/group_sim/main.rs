@@ -1,8 +1,8 @@
-//! Groups of both protocols under churn, in virtual time: members that join, leave, die, come back under their static
-//! names, lose answers, linger as zombies, and commit what they had given up; classic members alone, and among KIP-848's,
-//! so that groups are upgraded and downgraded; topics that grow; brokers that are lost, with or without their last write.
-//! One seed is one run; a failing one is replayed by
-//! `LOGGOS_GROUP_SEED=<seed> cargo test -p loggos-broker --test group_sim`.
+//! Groups of both protocols under churn, in virtual time: members that join, leave, die, rejoin under their
+//! instance ids, lose responses, linger as zombies, and commit revoked partitions; classic members alone, and
+//! among KIP-848's, so that groups are upgraded and downgraded; topics that grow; brokers that are lost, with
+//! or without their last write. One seed is one run; a failing one is replayed by `LOGGOS_GROUP_SEED=<seed>
+//! cargo test -p loggos-broker --test group_sim`.
 
 mod client;
 mod torn;
@@ -28,11 +28,11 @@ fn seeds(protocols: Protocols) {
 }
 
 #[test]
-fn every_partition_has_exactly_one_holder_in_a_generation_of_classic_members() {
+fn every_partition_has_exactly_one_owner_in_a_classic_generation() {
     seeds(Protocols::Classic);
 }
 
 #[test]
-fn no_partition_is_read_by_two_and_every_group_settles_whichever_protocols_meet() {
+fn no_partition_has_two_readers_and_every_group_stabilizes_with_mixed_protocols() {
     seeds(Protocols::Mixed);
 }

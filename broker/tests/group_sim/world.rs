@@ -5,29 +5,29 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use loggos_broker::group::assignor::{Held, TopicIdPartition, Topics};
-use loggos_broker::group::event::{Action, Caller, ConsumerHeartbeat, Event, Reply, Sync, Waiting};
+use loggos_broker::group::assignor::{PartitionSet, TopicIdPartition, Topics};
+use loggos_broker::group::config::{ConsumerLimits, GroupConfig, Limits, Migration};
+use loggos_broker::group::event::{Action, Caller, ConsumerHeartbeat, Event, Reply, RequestId, Sync};
 use loggos_broker::group::machine::Machine;
 use loggos_broker::group::record::{Change, HeadRecord, MemberRecord};
-use loggos_broker::group::setting::{ConsumerLimits, Limits, Migration, Setting};
 use loggos_protocol::ids::{Generation, MemberId, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::consumer_protocol::{self, Partitions};
 use loggos_protocol::kafka::error_code::ErrorCode;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::client::{Belief, Client, assign};
+use crate::client::{Client, ClientState, assign};
 
 const STEPS: usize = 300;
 pub const SESSION: Duration = Duration::from_secs(6);
 pub const REBALANCE: Duration = Duration::from_secs(10);
-/// Longest silence between two of a live client's calls.
+/// The longest interval between a live client's requests.
 const TICK: Duration = Duration::from_millis(500);
 
 /// Which clients there are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocols {
-    /// Classic ones alone, on a topic that stays as it is, in a group that waits for more before it begins.
+    /// Only classic ones, on a fixed topic, with an initial rebalance delay.
     Classic,
     /// Of both kinds, changing from one to the other, on a topic that grows.
     Mixed,
@@ -38,29 +38,29 @@ pub struct World {
     seed: u64,
     rng: SmallRng,
     now: Instant,
-    setting: Setting,
+    config: GroupConfig,
     partitions: i32,
     machine: Machine,
     clients: Vec<Client>,
     next: u64,
     head: Option<HeadRecord>,
-    kept: BTreeMap<MemberId, MemberRecord>,
+    stored: BTreeMap<MemberId, MemberRecord>,
     epoch: i32,
     replies_lost: f64,
     broker_fails: f64,
-    /// Records that there are of each partition: offsets from 0.
+    /// The log end offset of each partition.
     ends: BTreeMap<TopicIdPartition, i64>,
     committed: BTreeMap<TopicIdPartition, i64>,
-    /// Commits that lie in a socket: their clients have given them up, and gone on.
+    /// Commits that sit in a socket, abandoned by their clients.
     late: Vec<(Caller, BTreeMap<TopicIdPartition, i64>)>,
     delivered: BTreeSet<(TopicIdPartition, i64)>,
-    /// The reader of a partition in a generation: never two, save a static member and its heir.
+    /// The reader of a partition in a generation: never two, except a static member and its successor.
     readers: BTreeMap<(TopicIdPartition, i32), (MemberId, Option<String>)>,
-    /// The assignee of each partition in each generation of the classic protocol, whether or not it heard of
-    /// it: never two, save a static member and its heir.
+    /// The assignee of each partition in each classic generation, even if the response was lost: never two,
+    /// except a static member and its successor.
     given: BTreeMap<(i32, TopicIdPartition), MemberId>,
-    /// Ids that a static name has borne: its heir holds what they held.
-    borne: BTreeMap<MemberId, String>,
+    /// The instance id of each static member id.
+    instance_ids: BTreeMap<MemberId, String>,
 }
 
 fn topic() -> TopicId {
@@ -72,13 +72,13 @@ fn topics(partitions: i32) -> Arc<Topics> {
 }
 
 /// Partitions of the one topic.
-pub fn spots(partitions: &Partitions) -> Held {
+pub fn partition_set(partitions: &Partitions) -> PartitionSet {
     partitions.values().flatten().map(|partition| (topic(), *partition)).collect()
 }
 
 /// The broker's configs and topics.
-pub fn setting(partitions: i32) -> Setting {
-    Setting {
+pub fn config(partitions: i32) -> GroupConfig {
+    GroupConfig {
         classic: Limits {
             session_min: Duration::from_secs(1),
             session_max: Duration::from_secs(60),
@@ -103,29 +103,29 @@ impl World {
                 classic: rng.random_bool(classics),
                 instance: rng.random_bool(0.2).then(|| format!("static-{n}")),
                 id: None,
-                belief: Belief::Outside,
-                owned: Held::new(),
+                state: ClientState::Outside,
+                owned: PartitionSet::new(),
                 positions: BTreeMap::new(),
-                tells: true,
+                sends_full_request: true,
                 by_pattern: rng.random_bool(0.3),
                 alive: rng.random_bool(0.8),
             })
             .collect();
-        let setting = Setting {
-            classic: Limits { initial_delay, ..setting(partitions).classic },
-            ..setting(partitions)
+        let config = GroupConfig {
+            classic: Limits { initial_delay, ..config(partitions).classic },
+            ..config(partitions)
         };
         Self {
             protocols,
             seed,
             now: Instant::now(),
-            machine: Machine::new(&setting),
-            setting,
+            machine: Machine::new(&config),
+            config,
             partitions,
             clients,
             next: 0,
             head: None,
-            kept: BTreeMap::new(),
+            stored: BTreeMap::new(),
             epoch: 0,
             replies_lost: if rng.random_bool(0.5) { 0.05 } else { 0.0 },
             broker_fails: if rng.random_bool(0.5) { 0.02 } else { 0.0 },
@@ -135,70 +135,70 @@ impl World {
             delivered: BTreeSet::new(),
             readers: BTreeMap::new(),
             given: BTreeMap::new(),
-            borne: BTreeMap::new(),
+            instance_ids: BTreeMap::new(),
             rng,
         }
     }
 
-    fn waiting(&mut self) -> Waiting {
+    fn next_request(&mut self) -> RequestId {
         self.next += 1;
-        Waiting(self.next)
+        RequestId(self.next)
     }
 
     fn step(&mut self, event: Event, by: Option<usize>) {
         let mut actions = Vec::new();
-        self.machine.step(self.now, &self.setting, event, &mut actions);
+        self.machine.step(self.now, &self.config, event, &mut actions);
         for action in actions {
             match action {
                 Action::Persist(change) => {
                     if self.rng.random_bool(self.broker_fails) {
                         // Nothing that comes after the write has happened; the write itself may have.
                         if self.rng.random_bool(0.5) {
-                            self.keep(change);
+                            self.persist(change);
                         }
-                        return self.hand_over();
+                        return self.fail_over();
                     }
-                    self.keep(change);
+                    self.persist(change);
                 }
-                Action::Reply(waiting, reply) => self.deliver(waiting, reply, by),
+                Action::Reply(request, reply) => self.deliver(request, reply, by),
             }
         }
         self.check();
     }
 
-    fn keep(&mut self, change: Change) {
+    fn persist(&mut self, change: Change) {
         assert!(change.head.generation.raw() >= self.epoch, "seed {}: epochs only grow", self.seed);
         self.epoch = change.head.generation.raw();
         for (id, record) in change.members {
             match record {
-                Some(record) => self.kept.insert(id, record),
-                None => self.kept.remove(&id),
+                Some(record) => self.stored.insert(id, record),
+                None => self.stored.remove(&id),
             };
         }
         if let Machine::Classic(state) = &self.machine
             && !change.head.rebalancing
         {
             let now: Vec<MemberRecord> = state.records().collect();
-            let kept: Vec<MemberRecord> = self.kept.values().cloned().collect();
-            assert_eq!(kept, now, "seed {}: the registry has every member as it is", self.seed);
+            let stored: Vec<MemberRecord> = self.stored.values().cloned().collect();
+            assert_eq!(stored, now, "seed {}: the registry has every member as it is", self.seed);
         }
         self.head = Some(change.head);
     }
 
-    /// The broker is lost, and whoever waits with it; the next one goes on from the registry.
-    fn hand_over(&mut self) {
+    /// The broker is lost with all its waiting requests; the next one continues from the registry.
+    fn fail_over(&mut self) {
         self.machine = match &self.head {
             Some(head) => {
-                let members = self.kept.values().cloned().collect();
-                Machine::restore(&self.setting, head.clone(), members, self.now)
+                let members = self.stored.values().cloned().collect();
+                Machine::restore(&self.config, head.clone(), members, self.now)
             }
-            None => Machine::new(&self.setting),
+            None => Machine::new(&self.config),
         };
         for client in &mut self.clients {
-            if matches!(client.belief, Belief::Joining(_) | Belief::Syncing(..)) {
-                client.belief = Belief::Outside;
+            if matches!(client.state, ClientState::Joining(_) | ClientState::Syncing(..)) {
+                client.state = ClientState::Outside;
             }
-            client.tells = true;
+            client.sends_full_request = true;
         }
         self.check();
     }
@@ -207,19 +207,23 @@ impl World {
     /// members read the same.
     fn check(&self) {
         let Machine::Consumer(state) = &self.machine else { return };
-        let mut held = Held::new();
+        let mut held = PartitionSet::new();
         for member in state.members() {
-            for spot in member.holds() {
-                assert!(held.insert(*spot), "seed {}: {spot:?} is held twice", self.seed);
+            for topic_partition in member.holds() {
+                assert!(
+                    held.insert(*topic_partition),
+                    "seed {}: {topic_partition:?} is held twice",
+                    self.seed
+                );
             }
         }
         for client in &self.clients {
-            let (Some(id), Belief::Member(epoch)) = (&client.id, &client.belief) else { continue };
+            let (Some(id), ClientState::Member(epoch)) = (&client.id, &client.state) else { continue };
             let Some(member) = state.members().find(|member| member.id == *id) else { continue };
             if member.epoch != *epoch && member.previous_epoch != *epoch {
                 continue;
             }
-            let holds: Held = member.holds().copied().collect();
+            let holds: PartitionSet = member.holds().copied().collect();
             assert!(
                 client.owned.is_subset(&holds),
                 "seed {}: {id} reads {:?} and holds {holds:?}",
@@ -229,18 +233,18 @@ impl World {
         }
     }
 
-    fn deliver(&mut self, waiting: Waiting, reply: Reply, by: Option<usize>) {
+    fn deliver(&mut self, request: RequestId, reply: Reply, by: Option<usize>) {
         if let Reply::Synced(_, _, assignment) = &reply {
-            self.note_given(waiting, assignment);
+            self.note_given(request, assignment);
         }
         if self.rng.random_bool(self.replies_lost) {
             if let Some(by) = by {
-                self.clients[by].tells = true;
+                self.clients[by].sends_full_request = true;
             }
             return;
         }
-        let owner = self.clients.iter().position(|client| match client.belief {
-            Belief::Joining(mine) | Belief::Syncing(mine, _) => mine == waiting,
+        let owner = self.clients.iter().position(|client| match client.state {
+            ClientState::Joining(mine) | ClientState::Syncing(mine, _) => mine == request,
             _ => false,
         });
         match (owner, by, reply) {
@@ -252,99 +256,99 @@ impl World {
             | (None, Some(index), Reply::ConsumerHeartbeat(Err((code, _)))) => {
                 self.clients[index].fenced(code)
             }
-            (Some(index), _, reply) => self.clients[index].answered(reply),
+            (Some(index), _, reply) => self.clients[index].on_response(reply),
             (None, Some(index), Reply::Heartbeat(code)) if code != ErrorCode::NONE => {
-                self.clients[index].refused(code);
+                self.clients[index].on_error(code);
             }
             _ => {}
         }
     }
 
     /// Remembers an assignment that left the group, whether or not it arrives.
-    fn note_given(&mut self, waiting: Waiting, assignment: &Bytes) {
-        let holder = self.clients.iter().find_map(|client| match client.belief {
-            Belief::Syncing(mine, generation) if mine == waiting => {
+    fn note_given(&mut self, request: RequestId, assignment: &Bytes) {
+        let holder = self.clients.iter().find_map(|client| match client.state {
+            ClientState::Syncing(mine, generation) if mine == request => {
                 Some((client.id.clone().expect("it has joined"), client.instance.clone(), generation))
             }
             _ => None,
         });
         let Some((id, instance, generation)) = holder else { return };
         if let Some(instance) = &instance {
-            self.borne.insert(id.clone(), instance.clone());
+            self.instance_ids.insert(id.clone(), instance.clone());
         }
-        for spot in spots(&consumer_protocol::assignment(assignment).unwrap_or_default()) {
-            let before = self.given.entry((generation.raw(), spot)).or_insert_with(|| id.clone());
-            let same_name = instance.is_some() && self.borne.get(before) == instance.as_ref();
+        for topic_partition in partition_set(&consumer_protocol::assignment(assignment).unwrap_or_default()) {
+            let before = self.given.entry((generation.raw(), topic_partition)).or_insert_with(|| id.clone());
+            let same_name = instance.is_some() && self.instance_ids.get(before) == instance.as_ref();
             assert!(
                 *before == id || same_name,
-                "seed {}: {spot:?} was given to {before} and to {id} in generation {generation}",
+                "seed {}: {topic_partition:?} was given to {before} and to {id} in generation {generation}",
                 self.seed
             );
         }
     }
 
     fn act(&mut self, index: usize) {
-        let waiting = self.waiting();
-        let fresh = MemberId::new(format!("m{}", self.next));
+        let request = self.next_request();
+        let new_member_id = MemberId::new(format!("m{}", self.next));
         let client = &mut self.clients[index];
         if !client.alive {
             return;
         }
-        let event = match (client.classic, client.belief.clone()) {
-            (false, Belief::Member(epoch)) => Event::ConsumerHeartbeat(client.beat(epoch), waiting),
-            (_, Belief::Joining(_) | Belief::Syncing(..)) => {
-                // A client that lost its reply asks again after its own time-out.
+        let event = match (client.classic, client.state.clone()) {
+            (false, ClientState::Member(epoch)) => Event::ConsumerHeartbeat(client.beat(epoch), request),
+            (_, ClientState::Joining(_) | ClientState::Syncing(..)) => {
+                // A client that lost its response retries after its own timeout.
                 if self.rng.random_bool(0.05) {
-                    self.clients[index].belief = Belief::Outside;
+                    self.clients[index].state = ClientState::Outside;
                 }
                 return;
             }
             (false, _) => {
-                client.id.get_or_insert(fresh);
+                client.id.get_or_insert(new_member_id);
                 client.lose_all();
-                client.belief = Belief::Joining(waiting);
-                Event::ConsumerHeartbeat(client.beat(0), waiting)
+                client.state = ClientState::Joining(request);
+                Event::ConsumerHeartbeat(client.beat(0), request)
             }
-            (true, Belief::Outside | Belief::Member(_)) => {
+            (true, ClientState::Outside | ClientState::Member(_)) => {
                 client.lose_all();
-                client.belief = Belief::Joining(waiting);
-                Event::Join(client.join(fresh), waiting)
+                client.state = ClientState::Joining(request);
+                Event::Join(client.join(new_member_id), request)
             }
-            (true, Belief::Joined(generation, leads, members)) => {
-                client.belief = Belief::Syncing(waiting, generation);
+            (true, ClientState::Joined(generation, leads, members)) => {
+                client.state = ClientState::Syncing(request, generation);
                 let assignments = if leads { assign(&members, self.partitions) } else { Vec::new() };
                 let caller = client.caller(generation);
-                Event::Sync(Sync { caller, protocol: (None, Some("range".to_owned())), assignments }, waiting)
+                Event::Sync(Sync { caller, protocol: (None, Some("range".to_owned())), assignments }, request)
             }
-            (true, Belief::Holding(generation)) => Event::Heartbeat(client.caller(generation), waiting),
+            (true, ClientState::Holding(generation)) => Event::Heartbeat(client.caller(generation), request),
         };
         self.step(event, Some(index));
     }
 
-    /// A client reads on where it is, or where the group has committed, and perhaps commits.
+    /// A client reads from its position or the committed offset, and may commit.
     fn read(&mut self, index: usize) {
         let client = &mut self.clients[index];
-        let epoch = match client.belief {
-            Belief::Member(epoch @ 1..) => epoch,
-            Belief::Holding(generation) => generation.raw(),
+        let epoch = match client.state {
+            ClientState::Member(epoch @ 1..) => epoch,
+            ClientState::Holding(generation) => generation.raw(),
             _ => return,
         };
         let Some(id) = client.id.clone().filter(|_| client.alive) else { return };
         let owned = client.owned.clone();
-        client.positions.retain(|spot, _| owned.contains(spot));
-        for spot in owned {
-            let end = self.ends.get(&spot).copied().unwrap_or(0);
-            let from = self.committed.get(&spot).copied().unwrap_or(0);
-            let position = client.positions.entry(spot).or_insert(from);
+        client.positions.retain(|topic_partition, _| owned.contains(topic_partition));
+        for topic_partition in owned {
+            let end = self.ends.get(&topic_partition).copied().unwrap_or(0);
+            let from = self.committed.get(&topic_partition).copied().unwrap_or(0);
+            let position = client.positions.entry(topic_partition).or_insert(from);
             let until = end.min(*position + self.rng.random_range(0..4));
             for offset in *position..until {
-                self.delivered.insert((spot, offset));
+                self.delivered.insert((topic_partition, offset));
                 let reader = (id.clone(), client.instance.clone());
-                let before = self.readers.entry((spot, epoch)).or_insert_with(|| reader.clone());
-                let heir = before.1.is_some() && before.1 == reader.1;
+                let before = self.readers.entry((topic_partition, epoch)).or_insert_with(|| reader.clone());
+                let is_successor = before.1.is_some() && before.1 == reader.1;
                 assert!(
-                    *before == reader || heir,
-                    "seed {}: {spot:?} was read by {before:?} and by {reader:?} in generation {epoch}",
+                    *before == reader || is_successor,
+                    "seed {}: {topic_partition:?} was read by {before:?} and by {reader:?} in generation {epoch}",
                     self.seed
                 );
             }
@@ -361,19 +365,20 @@ impl World {
         }
     }
 
-    /// A commit reaches the broker, which believes only a client that still waits when it takes the group back. Nobody
-    /// here wants to read again: it never goes back.
+    /// A commit reaches the broker, which rewinds only for a client that still waits. No client here wants to
+    /// replay, so offsets never go back.
     fn commit(&mut self, caller: &Caller, mut positions: BTreeMap<TopicIdPartition, i64>, waits: bool) {
         match self.machine.may_commit(self.now, caller) {
             ErrorCode::NONE => {}
             ErrorCode::STALE_MEMBER_EPOCH => positions.retain(|(topic, partition), _| {
-                let name = self.setting.topics.name(*topic).expect("the one topic").clone();
+                let name = self.config.topics.name(*topic).expect("the one topic").clone();
                 self.machine.has_held(caller, &(name, *partition))
             }),
             _ => return,
         }
-        let stands = |spot| self.committed.get(spot).copied().unwrap_or(0);
-        let goes_back = positions.iter().any(|(spot, position)| stands(spot) > *position);
+        let committed = |topic_partition| self.committed.get(topic_partition).copied().unwrap_or(0);
+        let goes_back =
+            positions.iter().any(|(topic_partition, position)| committed(topic_partition) > *position);
         if goes_back && !waits {
             return;
         }
@@ -382,13 +387,13 @@ impl World {
     }
 
     fn produce(&mut self) {
-        let spot = (topic(), PartitionId::new(self.rng.random_range(0..self.partitions)));
-        *self.ends.entry(spot).or_default() += 1;
+        let topic_partition = (topic(), PartitionId::new(self.rng.random_range(0..self.partitions)));
+        *self.ends.entry(topic_partition).or_default() += 1;
     }
 
     fn disturb(&mut self) {
         let index = self.rng.random_range(0..self.clients.len());
-        let waiting = self.waiting();
+        let request = self.next_request();
         let client = &mut self.clients[index];
         match self.rng.random_range(0..30) {
             0 => client.alive = false,
@@ -396,31 +401,31 @@ impl World {
                 client.alive = true;
                 client.id = None;
                 client.lose_all();
-                client.belief = Belief::Outside;
+                client.state = ClientState::Outside;
             }
             3 => {
                 let Some(id) = client.id.take() else { return };
-                client.belief = Belief::Outside;
+                client.state = ClientState::Outside;
                 client.lose_all();
                 if client.classic {
-                    let leaver = client.leaver(&id);
-                    return self.step(Event::Leave(vec![leaver], waiting), None);
+                    let identity = client.identity(&id);
+                    return self.step(Event::Leave(vec![identity], request), None);
                 }
                 let epoch = if client.instance.is_some() { -2 } else { -1 };
                 let beat = ConsumerHeartbeat { member: id, ..client.beat_of(MemberId::from(""), epoch) };
-                self.step(Event::ConsumerHeartbeat(beat, waiting), None);
+                self.step(Event::ConsumerHeartbeat(beat, request), None);
             }
             // An upgrade, or back, one client at a time: it leaves and comes again with the other protocol.
             4 if self.protocols == Protocols::Mixed => {
                 client.classic = !client.classic;
                 client.id = None;
                 client.lose_all();
-                client.belief = Belief::Outside;
+                client.state = ClientState::Outside;
             }
             5 if self.protocols == Protocols::Mixed && self.partitions < 12 => {
                 self.partitions += 1;
-                self.setting.topics = topics(self.partitions);
-                self.step(Event::Topics(Arc::clone(&self.setting.topics)), None);
+                self.config.topics = topics(self.partitions);
+                self.step(Event::Topics(Arc::clone(&self.config.topics)), None);
             }
             6..=8 if !self.late.is_empty() => {
                 let at = self.rng.random_range(0..self.late.len());
@@ -434,7 +439,7 @@ impl World {
     fn pass(&mut self, by: Duration) {
         self.now += by;
         if self.rng.random_bool(self.broker_fails / 4.0) {
-            self.hand_over();
+            self.fail_over();
         }
         if self.machine.next_deadline().is_some_and(|deadline| deadline <= self.now) {
             self.step(Event::Tick, None);
@@ -442,7 +447,7 @@ impl World {
     }
 }
 
-/// One run, with a good end.
+/// One run, which ends without faults.
 pub fn run(seed: u64, protocols: Protocols) {
     let mut world = World::new(seed, protocols);
     for _ in 0..STEPS {
@@ -457,14 +462,14 @@ pub fn run(seed: u64, protocols: Protocols) {
     heal(&mut world);
 }
 
-/// Nothing fails any more: within a few time-outs everybody holds a part, and the parts are the whole.
+/// The faults end: within a few timeouts, every partition has exactly one owner.
 fn heal(world: &mut World) {
     (world.replies_lost, world.broker_fails) = (0.0, 0.0);
     for client in &mut world.clients {
         client.alive = true;
-        client.tells = true;
-        if matches!(client.belief, Belief::Joining(_) | Belief::Syncing(..)) {
-            client.belief = Belief::Outside;
+        client.sends_full_request = true;
+        if matches!(client.state, ClientState::Joining(_) | ClientState::Syncing(..)) {
+            client.state = ClientState::Outside;
         }
     }
     let end = world.now + 8 * (REBALANCE + SESSION);
@@ -476,24 +481,26 @@ fn heal(world: &mut World) {
         world.pass(TICK);
     }
     let seed = world.seed;
-    assert_eq!(world.machine.phase(), "Stable", "seed {seed}: the group settles");
-    let mut held = Held::new();
+    assert_eq!(world.machine.phase(), "Stable", "seed {seed}: the group becomes stable");
+    let mut held = PartitionSet::new();
     for client in &world.clients {
         assert!(
-            matches!(client.belief, Belief::Member(1..) | Belief::Holding(_)),
+            matches!(client.state, ClientState::Member(1..) | ClientState::Holding(_)),
             "seed {seed}: a live client is left out: {:?}",
-            client.belief
+            client.state
         );
-        for spot in &client.owned {
-            assert!(held.insert(*spot), "seed {seed}: {spot:?} is read twice");
+        for topic_partition in &client.owned {
+            assert!(held.insert(*topic_partition), "seed {seed}: {topic_partition:?} is read twice");
         }
     }
-    for spot in &held {
-        let end = world.ends.get(spot).copied().unwrap_or(0);
-        let lost: Vec<i64> = (0..end).filter(|offset| !world.delivered.contains(&(*spot, *offset))).collect();
-        assert!(lost.is_empty(), "seed {seed}: of {spot:?} nobody read {lost:?}");
+    for topic_partition in &held {
+        let end = world.ends.get(topic_partition).copied().unwrap_or(0);
+        let lost: Vec<i64> =
+            (0..end).filter(|offset| !world.delivered.contains(&(*topic_partition, *offset))).collect();
+        assert!(lost.is_empty(), "seed {seed}: of {topic_partition:?} no member read {lost:?}");
     }
-    // Classic members see to a topic's growth themselves: a classic group shares what its leader knew.
+    // Classic members watch a topic's growth themselves: a classic group shares the partitions that its
+    // leader knew.
     let knows_all = matches!(world.machine, Machine::Consumer(_)) || world.protocols == Protocols::Classic;
     if knows_all {
         assert_eq!(
@@ -504,10 +511,10 @@ fn heal(world: &mut World) {
         );
     }
     let restored = Machine::restore(
-        &world.setting,
-        world.head.clone().expect("kept"),
-        world.kept.values().cloned().collect(),
+        &world.config,
+        world.head.clone().expect("persisted"),
+        world.stored.values().cloned().collect(),
         world.now,
     );
-    assert_eq!(restored.holders(), world.machine.holders(), "seed {seed}: the registry has it as it is");
+    assert_eq!(restored.owners(), world.machine.owners(), "seed {seed}: the registry has it as it is");
 }

@@ -38,8 +38,8 @@ fn process(sim: &Sim, broker: usize) -> Process {
     Process { broker, restarts: sim.brokers[broker].borrow().restarts }
 }
 
-/// Sends an operation to the coordinator, or to a broker that wrongly believes it is.
-pub async fn ask(
+/// Sends an operation to the coordinator, or to a broker that wrongly acts as one.
+pub async fn request(
     sim: &Sim,
     id: &TransactionalId,
     operation: Operation,
@@ -59,15 +59,16 @@ pub async fn ask(
             sim.has(Bug::CloseOfConnectionIgnored) && matches!(request.operation, Operation::End(..));
         request.connection = connection
             .map(|connection| connection.arrive(&sim, if is_close_missed { 5000 } else { ROUND_TRIP }));
-        let (ticket, (reply, answer)) = (Ticket(sim.serial()), oneshot::channel());
+        let (ticket, (reply, response)) = (Ticket(sim.serial()), oneshot::channel());
         sim.brokers[broker].borrow_mut().replies.insert(ticket, reply);
         step(&sim, process(&sim, broker), Some(Event::Request(ticket, request))).await;
-        Ok(answer.await.map_err(|_| ErrorCode::REQUEST_TIMED_OUT)??.producer)
+        Ok(response.await.map_err(|_| ErrorCode::REQUEST_TIMED_OUT)??.producer)
     })
     .await
 }
 
-/// The broker loses its memory. Another one scans the registry once the lost session's writes can no longer arrive.
+/// The broker loses its memory. Another one scans the registry once the lost session's writes can no longer
+/// arrive.
 pub fn crash(sim: &Sim, broker: usize) {
     sim.brokers[broker].replace_with(|old| Broker { restarts: old.restarts + 1, ..Broker::default() });
     sim.spawn(|sim| async move {
@@ -149,7 +150,7 @@ fn read(sim: &Sim, process: Process, id: &TransactionalId) -> ReadResult {
         .borrow()
         .written
         .get(id)
-        .filter(|_| sim.has(Bug::AnswerFromCache))
+        .filter(|_| sim.has(Bug::RespondFromCache))
         .cloned();
     Ok(cached.or_else(|| sim.registry.borrow().get(id).cloned()))
 }
@@ -158,7 +159,7 @@ fn write(sim: &Sim, process: Process, writes: Vec<TransactionWrite>) -> WriteRes
     let (mut registry, mut broker) = (sim.registry.borrow_mut(), sim.brokers[process.broker].borrow_mut());
     broker.written.retain(|id, _| writes.iter().all(|write| write.id != *id));
     if sim.is_faulty() {
-        return if sim.has(Bug::AnswerBeforeDurable) { WriteResult::Durable } else { WriteResult::Unknown };
+        return if sim.has(Bug::RespondBeforeDurable) { WriteResult::Durable } else { WriteResult::Unknown };
     }
     let is_stale =
         |write: &TransactionWrite| registry.get(&write.id).map(|stored| stored.version) != write.expected;
@@ -173,7 +174,7 @@ fn write(sim: &Sim, process: Process, writes: Vec<TransactionWrite>) -> WriteRes
         registry.insert(id, stored);
     }
     if sim.is_faulty() {
-        sim.saw("lost write answer");
+        sim.saw("lost write response");
         return WriteResult::Unknown;
     }
     WriteResult::Durable

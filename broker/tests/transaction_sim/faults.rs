@@ -28,12 +28,12 @@ pub async fn scenario(sim: Sim) {
     }
     sim.fault_rate.set(0);
     sim.sleep(CALM_MS).await;
-    check_settled(&sim);
+    check_stable(&sim);
     let result = idle_and_abandon(&sim).await;
     sim.check(result == Ok(Outcome::Commit), Invariant::IdleProducerIsNotFenced, &result);
     (0..BROKERS).for_each(|index| broker::crash(&sim, index));
     sim.sleep(CALM_MS).await;
-    check_settled(&sim);
+    check_stable(&sim);
 }
 
 fn inject(sim: &Sim) {
@@ -72,7 +72,8 @@ async fn copy(sim: &Sim, id: TransactionalId) -> Result<(), ErrorCode> {
     Ok(())
 }
 
-/// A producer commits through one failover. Its successor commits, idles through another, commits again, and dies in its next transaction.
+/// A producer commits through one failover. Its successor commits, idles through another, commits again, and
+/// dies in its next transaction.
 async fn idle_and_abandon(sim: &Sim) -> Result<Outcome, ErrorCode> {
     let mut instance = Instance::start(sim.clone(), JOBS[0].into()).await?;
     let attempt = instance.begin();
@@ -93,7 +94,7 @@ async fn idle_and_abandon(sim: &Sim) -> Result<Outcome, ErrorCode> {
     Ok(outcome)
 }
 
-fn check_settled(sim: &Sim) {
+fn check_stable(sim: &Sim) {
     let are_finished = sim.registry.borrow().values().all(|stored| !stored.record.state.is_unfinished());
     let are_stable = sim.partitions.iter().all(|partition| partition.borrow().is_stable());
     sim.check(are_finished && are_stable, Invariant::EverythingBecomesStable, &sim.registry);

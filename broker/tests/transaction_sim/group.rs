@@ -1,8 +1,9 @@
-//! A consumer group's coordinator around the production offset records and guards. Each job has one input partition.
+//! A consumer group's coordinator around the production offset records and guards. Each job has one input
+//! partition.
 
 use std::collections::BTreeMap;
 
-use loggos_broker::group::{CommitGuards, Presence};
+use loggos_broker::group::{ClientConnection, CommitGuards};
 use loggos_broker::transaction::machine::{Operation, Protocol, verify};
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, TopicId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
@@ -71,7 +72,7 @@ pub async fn commit(
     let presence = connection.arrive(&sim, ROUND_TRIP);
     let Sender { id, producer, protocol } = sender.clone();
     if protocol == Protocol::V2 {
-        broker::ask(&sim, &id, Operation::Add(producer, vec![participant()]), None).await?;
+        broker::request(&sim, &id, Operation::Add(producer, vec![participant()]), None).await?;
     }
     let guard = sim.group.borrow_mut().guards.take(producer.id);
     let record = read(&sim, &id).await.ok_or(ErrorCode::INVALID_PRODUCER_ID_MAPPING)?;
@@ -80,7 +81,7 @@ pub async fn commit(
         sim.group.borrow().offsets.get(&id).is_some_and(|latest| latest.last_accepted().raw() > offset);
     let may_be_late = sim.group.borrow().guards.may_be_late(producer.id, &presence, protocol == Protocol::V2);
     if goes_back || (may_be_late && !sim.has(Bug::OnlyLowerOffsetsHeld)) {
-        sim.sleep(Presence::HOLD.as_millis() as u64).await;
+        sim.sleep(ClientConnection::HOLD.as_millis() as u64).await;
         if !presence.is_open() {
             sim.saw("late offset");
             return Err(ErrorCode::REQUEST_TIMED_OUT);

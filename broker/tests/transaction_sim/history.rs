@@ -14,14 +14,14 @@ use crate::world::World;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {
-    /// A transaction is decided once, and its producer is told that outcome.
+    /// A transaction is decided once, and its producer gets that outcome.
     OneOutcome,
     /// Consumers see each input below the committed offset once, and no other.
     ExactlyOnce,
-    /// Consumers see a record only after its producer asked for the commit and that was decided.
+    /// Consumers see a record only after its producer requested the commit and that was decided.
     VisibleOnlyAfterCommit,
     MarkerHasDurableDecision,
-    NoWriteBehindItsMarker,
+    NoWriteAfterItsMarker,
     /// A late offset commit does not join a later transaction.
     NoOffsetOfAnotherTransaction,
     /// A new coordinator accepts the first EndTxn, which some clients do not retry.
@@ -67,7 +67,7 @@ pub struct History {
     pub attempts: Vec<Attempt>,
     decisions: BTreeMap<TransactionKey, Outcome>,
     fenced: BTreeSet<Producer>,
-    holders: BTreeMap<Producer, u64>,
+    owners: BTreeMap<Producer, u64>,
     acknowledged: BTreeMap<TransactionalId, i64>,
     copied: BTreeMap<TransactionalId, Vec<i64>>,
 }
@@ -105,7 +105,7 @@ impl History {
     }
 
     pub fn granted(&mut self, producer: Producer, instance: u64) {
-        let holder = *self.holders.entry(producer).or_insert(instance);
+        let holder = *self.owners.entry(producer).or_insert(instance);
         self.check(
             holder == instance && producer.epoch.raw() < i16::MAX,
             Invariant::OneProducerPerEpoch,
@@ -152,7 +152,8 @@ impl World {
         self.history.borrow_mut().check(holds, invariant, detail);
     }
 
-    /// Checks a write that a participant has accepted, given the number of its last marker. Returns the write's transaction.
+    /// Checks a write that a participant has accepted, given the number of its last marker. Returns the
+    /// write's transaction.
     pub fn check_write(
         &self,
         sender: &Sender,
@@ -165,7 +166,7 @@ impl World {
             Invariant::EnlistedBeforeWrite,
             &(sender, record),
         );
-        self.check(last_marker < Some(record.number), Invariant::NoWriteBehindItsMarker, &(sender, record));
+        self.check(last_marker < Some(record.number), Invariant::NoWriteAfterItsMarker, &(sender, record));
         TransactionKey { producer: sender.producer.id, number: record.number }
     }
 }

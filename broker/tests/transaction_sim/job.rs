@@ -1,4 +1,5 @@
-//! A client that copies its input exactly once: each transaction writes a few records and commits the offset behind them.
+//! A client that copies its input exactly once: each transaction writes a few records and commits the offset
+//! after them.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -33,7 +34,7 @@ pub struct Instance {
     sender: Sender,
     /// To the coordinators of the transaction and of the group.
     connections: [Cell<Option<Connection>>; 2],
-    /// Whether a record may still be on its way.
+    /// Whether a record may still be in flight.
     is_producing: bool,
     sequences: [i32; PARTITIONS],
     position: i64,
@@ -60,20 +61,20 @@ impl Instance {
     }
 
     /// Runs one transaction, and returns how it ended. After an error the process must exit.
-    pub async fn transact(&mut self, wanted: Outcome) -> Result<Outcome, ErrorCode> {
+    pub async fn transact(&mut self, intended: Outcome) -> Result<Outcome, ErrorCode> {
         let attempt = self.begin();
         // An abort doesn't wait for the writes.
         let (sim, limit) =
-            (self.sim.clone(), if wanted == Outcome::Abort { self.sim.pick(1..100) } else { 100_000 });
+            (self.sim.clone(), if intended == Outcome::Abort { self.sim.pick(1..100) } else { 100_000 });
         let is_written = matches!(
             select(pin!(self.write(attempt)), pin!(sim.sleep(limit))).await,
             Either::Left((Ok(()), _))
         );
         self.break_connection().await;
-        let outcome = if is_written { wanted } else { Outcome::Abort };
+        let outcome = if is_written { intended } else { Outcome::Abort };
         self.sim.history.borrow_mut().attempts[attempt].requested = Some(outcome);
         let Sender { producer, protocol, .. } = self.sender;
-        self.adopt(self.ask(Operation::End(producer, outcome, protocol)).await?);
+        self.adopt(self.request(Operation::End(producer, outcome, protocol)).await?);
         if is_written {
             self.sim.history.borrow_mut().acknowledged(attempt, outcome);
         } else if protocol == Protocol::V1 && self.is_producing {
@@ -105,7 +106,7 @@ impl Instance {
         for input in self.position..next_offset {
             let (index, record) = (sim.index(PARTITIONS), Record { attempt, input });
             if sender.protocol == Protocol::V1 {
-                self.ask(Operation::Add(sender.producer, vec![partition::participant(index)])).await?;
+                self.request(Operation::Add(sender.producer, vec![partition::participant(index)])).await?;
             }
             let sequence = self.sequences[index];
             retry(sim, sim.pick(1..4), || {
@@ -116,7 +117,7 @@ impl Instance {
         }
         self.is_producing = false;
         if sender.protocol == Protocol::V1 {
-            self.ask(Operation::Add(sender.producer, vec![group::participant()])).await?;
+            self.request(Operation::Add(sender.producer, vec![group::participant()])).await?;
         }
         let commit =
             |connection| sim.call(move |sim| group::commit(sim, sender.clone(), attempt, connection));
@@ -134,12 +135,13 @@ impl Instance {
     /// Sends one EndTxn, as a client does that never retries it.
     pub async fn commit_once(&self, attempt: usize) -> Result<Producer, ErrorCode> {
         self.sim.history.borrow_mut().attempts[attempt].requested = Some(Outcome::Commit);
-        self.ask_once(Operation::End(self.sender.producer, Outcome::Commit, self.sender.protocol)).await
+        self.request_once(Operation::End(self.sender.producer, Outcome::Commit, self.sender.protocol)).await
     }
 
     async fn init(&mut self, expected: Option<Producer>) -> Result<(), ErrorCode> {
         self.adopt(
-            self.ask(Operation::Init(Init { timeout_ms: TIMEOUT_MS, expected, may_create: true })).await?,
+            self.request(Operation::Init(Init { timeout_ms: TIMEOUT_MS, expected, may_create: true }))
+                .await?,
         );
         Ok(())
     }
@@ -151,19 +153,20 @@ impl Instance {
         }
     }
 
-    async fn ask(&self, operation: Operation) -> Result<Producer, ErrorCode> {
-        retry(&self.sim, RETRIES, || self.ask_once(operation.clone())).await
+    async fn request(&self, operation: Operation) -> Result<Producer, ErrorCode> {
+        retry(&self.sim, RETRIES, || self.request_once(operation.clone())).await
     }
 
-    async fn ask_once(&self, operation: Operation) -> Result<Producer, ErrorCode> {
+    async fn request_once(&self, operation: Operation) -> Result<Producer, ErrorCode> {
         on(&self.connections[0], |connection| {
-            broker::ask(&self.sim, &self.sender.id, operation, Some(connection))
+            broker::request(&self.sim, &self.sender.id, operation, Some(connection))
         })
         .await
     }
 }
 
-/// Sends a request on a kept connection or a new one. A request that times out or is cancelled takes its connection with it.
+/// Sends a request on a kept connection or a new one. A request that times out or is cancelled takes its
+/// connection with it.
 async fn on<T, F: Future<Output = Result<T, ErrorCode>>>(
     kept: &Cell<Option<Connection>>,
     send: impl FnOnce(Connection) -> F,

@@ -1,10 +1,10 @@
-//! Copy jobs of both transaction protocols on three brokers, in virtual time. The coordinators, the partitions' producer state, the
-//! verification guards and the pending offsets are the production code.
+//! Copy jobs of both transaction protocols on three brokers, in virtual time. The coordinators, the
+//! partitions' producer state, the verification guards and the pending offsets are the production code.
 //!
 //! | file | job |
 //! |---|---|
 //! | `world` | time, tasks, and a network that loses and delays messages |
-//! | `broker` | a coordinator's shell, and a registry that loses answers |
+//! | `broker` | a coordinator's shell, and a registry that loses responses |
 //! | `partition`, `group` | the participants |
 //! | `job`, `connection` | the clients |
 //! | `faults` | crashes, pauses, moves and zombies |
@@ -29,9 +29,9 @@ use world::World;
 /// A deliberate bug, planted in the shell around the production code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
-    AnswerBeforeDurable,
+    RespondBeforeDurable,
     WriteWithoutVersion,
-    AnswerFromCache,
+    RespondFromCache,
     OneBumpAtInit,
     LateEndTxnAccepted,
     CloseOfConnectionIgnored,
@@ -65,7 +65,7 @@ fn every_record_is_copied_exactly_once() {
     }
     for rare in [
         "conflict",
-        "lost write answer",
+        "lost write response",
         "timeout",
         "fenced",
         "new producer id",
@@ -81,9 +81,9 @@ fn every_record_is_copied_exactly_once() {
 #[test]
 fn every_planted_bug_breaks_its_invariant() {
     let expected = [
-        (Bug::AnswerBeforeDurable, Invariant::MarkerHasDurableDecision),
+        (Bug::RespondBeforeDurable, Invariant::MarkerHasDurableDecision),
         (Bug::WriteWithoutVersion, Invariant::FencedEpochStaysFenced),
-        (Bug::AnswerFromCache, Invariant::NoWriteBehindItsMarker),
+        (Bug::RespondFromCache, Invariant::NoWriteAfterItsMarker),
         (Bug::OneBumpAtInit, Invariant::OneProducerPerEpoch),
         (Bug::LateEndTxnAccepted, Invariant::VisibleOnlyAfterCommit),
         (Bug::CloseOfConnectionIgnored, Invariant::VisibleOnlyAfterCommit),
@@ -92,9 +92,9 @@ fn every_planted_bug_breaks_its_invariant() {
         (Bug::MarkerAcknowledgedBeforeReplicated, Invariant::ExactlyOnce),
         (Bug::NextTransactionBeforeAllMarkers, Invariant::ExactlyOnce),
         (Bug::NoScanAfterTakeover, Invariant::EverythingBecomesStable),
-        (Bug::NoVerification, Invariant::NoWriteBehindItsMarker),
-        (Bug::NoPartitionGuard, Invariant::NoWriteBehindItsMarker),
-        (Bug::GroupGuardNotCancelled, Invariant::NoWriteBehindItsMarker),
+        (Bug::NoVerification, Invariant::NoWriteAfterItsMarker),
+        (Bug::NoPartitionGuard, Invariant::NoWriteAfterItsMarker),
+        (Bug::GroupGuardNotCancelled, Invariant::NoWriteAfterItsMarker),
         (Bug::OffsetsCommittedBeforeDecision, Invariant::ExactlyOnce),
     ];
     let is_caught = |(bug, invariant): &(Bug, Invariant)| {

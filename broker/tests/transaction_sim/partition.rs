@@ -1,4 +1,5 @@
-//! A replicated partition around the production producer state. A new leader may lack what is above the high watermark.
+//! A replicated partition around the production producer state. A new leader may lack what is above the high
+//! watermark.
 
 use std::collections::BTreeSet;
 
@@ -150,12 +151,12 @@ pub async fn produce(
                 break;
             }
         }
-        let question = match sender.protocol {
+        let operation = match sender.protocol {
             Protocol::V1 if sim.has(Bug::NoVerification) => continue,
             Protocol::V1 => Operation::Verify(sender.producer, participant(index)),
             Protocol::V2 => Operation::Add(sender.producer, vec![participant(index)]),
         };
-        broker::ask(&sim, &sender.id, question, None).await?;
+        broker::request(&sim, &sender.id, operation, None).await?;
     }
     replicate(&sim, index).await
 }

@@ -25,7 +25,7 @@ use crate::partition::Partition;
 
 pub const BROKERS: usize = 3;
 pub const PARTITIONS: usize = 2;
-/// How long a caller waits for an answer.
+/// How long a caller waits for a response.
 const CALL_TIMEOUT: u64 = 150;
 
 pub type Sim = Rc<World>;
@@ -146,7 +146,7 @@ impl World {
         self: &Sim,
         handler: impl FnOnce(Sim) -> F,
     ) -> Result<T, ErrorCode> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let handled = Box::pin(handler(Rc::clone(self)));
         self.spawn(|sim| async move {
             sim.latency().await;
@@ -156,7 +156,7 @@ impl World {
                 let _ = reply.send(result);
             }
         });
-        match select(answer, Box::pin(self.sleep(CALL_TIMEOUT))).await {
+        match select(response, Box::pin(self.sleep(CALL_TIMEOUT))).await {
             Either::Left((Ok(result), _)) => result,
             _ => Err(ErrorCode::REQUEST_TIMED_OUT),
         }

@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `state` | the group: heartbeats, leaving, time-outs |
+//! | `state` | the group: heartbeats, leaving, timeouts |
 //! | `rebalance` | JoinGroup and SyncGroup |
 //! | `member` | one member |
 

@@ -1,5 +1,4 @@
-//! How a classic group gets from one generation to the next: joining, choosing a protocol, handing out assignments.
-//! The other half of the machine in `state`.
+//! The rebalance of a classic group: JoinGroup, the choice of a protocol, and SyncGroup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,43 +10,44 @@ use loggos_protocol::kafka::error_code::ErrorCode;
 
 use super::member::Member;
 use super::state::{Phase, State};
-use crate::group::event::{Action, Join, Joined, MemberInfo, Reply, Sync, Waiting};
+use crate::group::event::{Action, Join, Joined, MemberInfo, Reply, RequestId, Sync};
 use crate::group::record::{CONSUMER, Change};
 
-/// How long a rebalance waits for a member id that was handed out. A client comes back with it within a round trip, or has
-/// dropped it; the id stays good for a whole session.
+/// How long a rebalance waits for a pending member id. A client rejoins with it within a round trip, or has
+/// dropped it; the id stays valid for a whole session.
 const PENDING_WAIT: Duration = Duration::from_secs(3);
 
 impl State {
-    pub(crate) fn join(&mut self, now: Instant, join: Join, waiting: Waiting, actions: &mut Vec<Action>) {
+    pub(crate) fn join(&mut self, now: Instant, join: Join, request: RequestId, actions: &mut Vec<Action>) {
         let timeout = join.info.session_timeout;
         if timeout < self.limits.session_min || timeout > self.limits.session_max {
-            return refuse(waiting, ErrorCode::INVALID_SESSION_TIMEOUT, join.member, actions);
+            return reject(request, ErrorCode::INVALID_SESSION_TIMEOUT, join.member, actions);
         }
-        if !self.speaks(&join) {
-            return refuse(waiting, ErrorCode::INCONSISTENT_GROUP_PROTOCOL, join.member, actions);
+        if !self.supports_protocols(&join) {
+            return reject(request, ErrorCode::INCONSISTENT_GROUP_PROTOCOL, join.member, actions);
         }
         match join.member.clone() {
-            None => self.join_new(now, join, waiting, actions),
-            Some(id) => self.join_known(now, id, join, waiting, actions),
+            None => self.join_new(now, join, request, actions),
+            Some(id) => self.join_known(now, id, join, request, actions),
         }
     }
 
-    /// A member without an id: it takes its static name over, is asked to come again, or is let in.
-    fn join_new(&mut self, now: Instant, join: Join, waiting: Waiting, actions: &mut Vec<Action>) {
-        let bearer = join.info.instance.as_ref().and_then(|instance| self.statics.get(instance).cloned());
-        if let Some(old) = bearer {
-            return self.replace_static(now, old, join, waiting, actions);
+    /// A member without an id replaces a static member, gets `MEMBER_ID_REQUIRED`, or is added.
+    fn join_new(&mut self, now: Instant, join: Join, request: RequestId, actions: &mut Vec<Action>) {
+        let current_id =
+            join.info.instance.as_ref().and_then(|instance| self.static_members.get(instance).cloned());
+        if let Some(old) = current_id {
+            return self.replace_static(now, old, join, request, actions);
         }
         if self.members.len() + self.pending.len() >= self.limits.members {
-            return refuse(waiting, ErrorCode::GROUP_MAX_SIZE_REACHED, None, actions);
+            return reject(request, ErrorCode::GROUP_MAX_SIZE_REACHED, None, actions);
         }
-        if join.must_return && join.info.instance.is_none() {
-            self.pending.insert(join.fresh.clone(), now + join.info.session_timeout);
+        if join.require_known_member_id && join.info.instance.is_none() {
+            self.pending.insert(join.new_member_id.clone(), now + join.info.session_timeout);
             self.pending_deadline = Some(now + PENDING_WAIT);
-            return refuse(waiting, ErrorCode::MEMBER_ID_REQUIRED, Some(join.fresh), actions);
+            return reject(request, ErrorCode::MEMBER_ID_REQUIRED, Some(join.new_member_id), actions);
         }
-        self.admit(now, join.fresh.clone(), join, waiting, actions);
+        self.add_member(now, join.new_member_id.clone(), join, request, actions);
     }
 
     fn join_known(
@@ -55,36 +55,43 @@ impl State {
         now: Instant,
         id: MemberId,
         join: Join,
-        waiting: Waiting,
+        request: RequestId,
         actions: &mut Vec<Action>,
     ) {
         if self.pending.remove(&id).is_some() {
-            return self.admit(now, id, join, waiting, actions);
+            return self.add_member(now, id, join, request, actions);
         }
         let code = self.check_member(&id, join.info.instance.as_deref());
         if code != ErrorCode::NONE {
-            return refuse(waiting, code, Some(id), actions);
+            return reject(request, code, Some(id), actions);
         }
-        let unchanged = self.members.get(&id).is_some_and(|member| offers_the_same(&member.info, &join.info));
+        let unchanged = self.members.get(&id).is_some_and(|member| same_protocols(&member.info, &join.info));
         let is_leader = self.leader.as_ref() == Some(&id);
-        // A lost reply is repeated as long as the member still says the same; a leader that comes again wants a
+        // A lost response is repeated if the member's protocols are unchanged. A leader that rejoins wants a
         // new assignment.
         match self.phase {
-            Phase::CompletingRebalance if unchanged => self.repeat_join(now, &id, waiting, false, actions),
-            Phase::Stable if unchanged && !is_leader => self.repeat_join(now, &id, waiting, false, actions),
-            _ => self.rejoin(now, &id, join, waiting, actions),
+            Phase::CompletingRebalance if unchanged => self.repeat_join(now, &id, request, false, actions),
+            Phase::Stable if unchanged && !is_leader => self.repeat_join(now, &id, request, false, actions),
+            _ => self.rejoin(now, &id, join, request, actions),
         }
     }
 
-    fn admit(&mut self, now: Instant, id: MemberId, join: Join, waiting: Waiting, actions: &mut Vec<Action>) {
+    fn add_member(
+        &mut self,
+        now: Instant,
+        id: MemberId,
+        join: Join,
+        request: RequestId,
+        actions: &mut Vec<Action>,
+    ) {
         let mut member = Member::new(id.clone(), join.info, now);
-        member.joining = Some(waiting);
+        member.joining = Some(request);
         if let Some(instance) = &member.info.instance {
-            self.statics.insert(instance.clone(), id.clone());
+            self.static_members.insert(instance.clone(), id.clone());
         }
         self.dirty.insert(id.clone());
         self.members.insert(id, member);
-        // It is the others' type, or the group was empty and may have served another purpose before.
+        // It equals the other members' type, or the group was empty and may have had another.
         self.protocol_type = Some(join.protocol_type);
         self.begin_rebalance(now, actions);
         self.complete_join_if_ready(now, actions);
@@ -95,13 +102,13 @@ impl State {
         now: Instant,
         id: &MemberId,
         join: Join,
-        waiting: Waiting,
+        request: RequestId,
         actions: &mut Vec<Action>,
     ) {
         self.dirty.insert(id.clone());
         if let Some(member) = self.members.get_mut(id) {
-            if let Some(earlier) = member.joining.replace(waiting) {
-                // The member lost patience with its own request; whoever still reads that connection is told so.
+            if let Some(earlier) = member.joining.replace(request) {
+                // The member has retried, so its earlier request fails.
                 actions.push(Action::Reply(
                     earlier,
                     Reply::NotJoined(ErrorCode::REBALANCE_IN_PROGRESS, Some(id.clone())),
@@ -114,14 +121,14 @@ impl State {
         self.complete_join_if_ready(now, actions);
     }
 
-    /// A static member came back under a new id: the old one is fenced, and if nothing else changed the group
-    /// goes on as it was (KIP-345, KIP-814).
+    /// A static member has rejoined under a new id. The old id is fenced, and if nothing else changed there
+    /// is no rebalance (KIP-345, KIP-814).
     fn replace_static(
         &mut self,
         now: Instant,
         old: MemberId,
         join: Join,
-        waiting: Waiting,
+        request: RequestId,
         actions: &mut Vec<Action>,
     ) {
         let Some(mut member) = self.members.remove(&old) else { return };
@@ -134,12 +141,11 @@ impl State {
         if let Some(earlier) = member.syncing.take() {
             actions.push(Action::Reply(earlier, Reply::NotSynced(ErrorCode::FENCED_INSTANCE_ID)));
         }
-        let id = join.fresh.clone();
+        let id = join.new_member_id.clone();
         let unchanged = self.protocol.as_ref().is_some_and(|protocol| {
-            let said = join.info.protocols.iter().find(|offered| &offered.name == protocol);
-            said.is_some_and(|offered| {
-                !self.reads_other_topics(&member.metadata(protocol), &offered.metadata)
-            })
+            let offered_now = join.info.protocols.iter().find(|offered| &offered.name == protocol);
+            offered_now
+                .is_some_and(|offered| !self.topics_differ(&member.metadata(protocol), &offered.metadata))
         });
         let was_leader = self.leader.as_ref() == Some(&old);
         if was_leader {
@@ -149,32 +155,38 @@ impl State {
         member.info = join.info.clone();
         member.touch(now);
         if let Some(instance) = &member.info.instance {
-            self.statics.insert(instance.clone(), id.clone());
+            self.static_members.insert(instance.clone(), id.clone());
         }
         self.members.insert(id.clone(), member);
         self.dirty.extend([old.clone(), id.clone()]);
         if self.phase == Phase::Stable && unchanged && self.protocol == Some(self.choose_protocol()) {
             actions.push(Action::Persist(self.change()));
-            // A client too old to be told "assign nothing" must not believe that it leads.
-            return self.repeat_join(now, &id, waiting, was_leader && join.may_skip_assignment, actions);
+            // A client that can't skip the assignment must not see itself as the leader.
+            return self.repeat_join(
+                now,
+                &id,
+                request,
+                was_leader && join.supports_skipping_assignment,
+                actions,
+            );
         }
-        self.rejoin(now, &id, join, waiting, actions);
+        self.rejoin(now, &id, join, request, actions);
     }
 
-    /// Whether two subscriptions of a consumer differ in their topics. Their generation, owned partitions and user data
-    /// differ after every restart.
-    fn reads_other_topics(&self, before: &Bytes, now: &Bytes) -> bool {
+    /// Whether two subscriptions of a consumer differ in their topics. Their generation, owned partitions and
+    /// user data differ after every restart.
+    fn topics_differ(&self, before: &Bytes, now: &Bytes) -> bool {
         let topics =
-            |bytes| consumer_protocol::subscription(bytes).map(|said| BTreeSet::from_iter(said.topics));
+            |bytes| consumer_protocol::subscription(bytes).map(|parsed| BTreeSet::from_iter(parsed.topics));
         self.protocol_type() == Some(CONSUMER) && topics(before) != topics(now)
     }
 
-    /// Tells a member the generation that it is in.
+    /// Responds with the current generation.
     fn repeat_join(
         &mut self,
         now: Instant,
         id: &MemberId,
-        waiting: Waiting,
+        request: RequestId,
         skip_assignment: bool,
         actions: &mut Vec<Action>,
     ) {
@@ -182,37 +194,38 @@ impl State {
         let mut joined = self.joined(id);
         let leads_again = self.phase == Phase::CompletingRebalance || skip_assignment;
         if self.leader.as_ref() == Some(id) && !leads_again {
-            // An old client that sees itself as leader would assign anew: name its former self instead.
+            // An old client that sees itself as the leader would assign again.
             joined.leader = MemberId::from("");
             joined.members.clear();
         }
         joined.skip_assignment = skip_assignment;
-        actions.push(Action::Reply(waiting, Reply::Joined(joined)));
+        actions.push(Action::Reply(request, Reply::Joined(joined)));
     }
 
     pub(crate) fn begin_rebalance(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.phase == Phase::PreparingRebalance {
             if let Some(limit) = self.initial_limit {
-                // A newcomer prolongs the first wait, so that a group that starts together joins in one go.
+                // A new member extends the initial delay, so that members that start together share one
+                // rebalance.
                 self.phase_deadline = Some((now + self.limits.initial_delay).min(limit));
             }
             return;
         }
         for member in self.members.values_mut() {
             member.synced = false;
-            if let Some(waiting) = member.syncing.take() {
-                actions.push(Action::Reply(waiting, Reply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS)));
+            if let Some(request) = member.syncing.take() {
+                actions.push(Action::Reply(request, Reply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS)));
             }
         }
-        let patience = self.rebalance_timeout();
+        let timeout = self.rebalance_timeout();
         let first = self.phase == Phase::Empty && !self.limits.initial_delay.is_zero();
-        self.initial_limit = first.then(|| now + patience);
+        self.initial_limit = first.then(|| now + timeout);
         self.phase_deadline =
-            Some(now + if first { self.limits.initial_delay.min(patience) } else { patience });
+            Some(now + if first { self.limits.initial_delay.min(timeout) } else { timeout });
         self.phase = Phase::PreparingRebalance;
     }
 
-    /// The longest that any member may take to come again.
+    /// The longest rebalance timeout of any member.
     pub(super) fn rebalance_timeout(&self) -> Duration {
         self.members.values().map(|member| member.info.rebalance_timeout).max().unwrap_or_default()
     }
@@ -220,13 +233,13 @@ impl State {
     pub(crate) fn complete_join_if_ready(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let waits =
             self.initial_limit.is_some() || (!self.pending.is_empty() && self.pending_deadline.is_some());
-        let all_here = self.members.values().all(|member| member.joining.is_some());
-        if self.phase == Phase::PreparingRebalance && all_here && !waits {
+        let all_joined = self.members.values().all(|member| member.joining.is_some());
+        if self.phase == Phase::PreparingRebalance && all_joined && !waits {
             self.complete_join(now, actions);
         }
     }
 
-    /// The phase has timed out: late members are left behind.
+    /// The phase has timed out: removes the late members.
     pub(crate) fn end_phase(&mut self, now: Instant, actions: &mut Vec<Action>) {
         match self.phase {
             Phase::PreparingRebalance => {
@@ -240,7 +253,7 @@ impl State {
                 if self.members.values().any(|member| member.joining.is_some()) || self.members.is_empty() {
                     self.complete_join(now, actions);
                 } else {
-                    // Only static members that stay silent are left: wait for them or for their sessions to end.
+                    // Only absent static members are left: wait until they rejoin or their sessions expire.
                     self.phase_deadline = Some(now + self.rebalance_timeout());
                 }
             }
@@ -258,7 +271,7 @@ impl State {
         }
     }
 
-    /// A new generation of everybody who has come, and of static members that are still in their sessions.
+    /// Starts a generation of the members that have joined, and of static members whose sessions are alive.
     fn complete_join(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.generation = Generation::new(self.generation.raw().wrapping_add(1).max(1));
         self.phase_deadline = None;
@@ -279,16 +292,16 @@ impl State {
         self.protocol = Some(self.choose_protocol());
         self.phase = Phase::CompletingRebalance;
         self.phase_deadline = Some(now + self.rebalance_timeout());
-        // No two brokers may tell of different generations under one number: the next one starts beyond this.
+        // Persisted first, so that the next coordinator never reuses the generation's number.
         actions.push(Action::Persist(Change { head: self.head(), members: BTreeMap::new() }));
         let ids: Vec<MemberId> = self.members.keys().cloned().collect();
         for id in ids {
             let joined = self.joined(&id);
             let Some(member) = self.members.get_mut(&id) else { continue };
             member.synced = false;
-            if let Some(waiting) = member.joining.take() {
+            if let Some(request) = member.joining.take() {
                 member.touch(now);
-                actions.push(Action::Reply(waiting, Reply::Joined(joined)));
+                actions.push(Action::Reply(request, Reply::Joined(joined)));
             }
         }
     }
@@ -300,7 +313,7 @@ impl State {
         actions.push(Action::Persist(self.change()));
     }
 
-    /// Members have gone: rebalance, or complete the rebalance that waited for them.
+    /// After members were removed: starts a rebalance, or completes the one that waited for them.
     pub(crate) fn after_removal(&mut self, now: Instant, actions: &mut Vec<Action>) {
         match self.phase {
             Phase::Stable | Phase::CompletingRebalance => {
@@ -312,8 +325,8 @@ impl State {
         }
     }
 
-    /// Whether a joiner shares the group's type and at least one protocol with everybody in it.
-    fn speaks(&self, join: &Join) -> bool {
+    /// Whether a joining member shares the protocol type and at least one protocol with all other members.
+    fn supports_protocols(&self, join: &Join) -> bool {
         let offered = &join.info.protocols;
         if join.protocol_type.is_empty() || offered.is_empty() {
             return false;
@@ -346,7 +359,7 @@ impl State {
         let votes =
             |name: &String| self.members.values().filter(|member| member.vote(&shared) == Some(name)).count();
         let best = shared.iter().max_by(|a, b| votes(a).cmp(&votes(b)).then(b.cmp(a)));
-        best.cloned().expect("a joiner that shares no protocol is refused")
+        best.cloned().expect("a member that shares no protocol is rejected")
     }
 
     fn joined(&self, id: &MemberId) -> Joined {
@@ -371,15 +384,15 @@ impl State {
         }
     }
 
-    pub(crate) fn sync(&mut self, now: Instant, sync: Sync, waiting: Waiting, actions: &mut Vec<Action>) {
+    pub(crate) fn sync(&mut self, now: Instant, sync: Sync, request: RequestId, actions: &mut Vec<Action>) {
         let code = match self.check(&sync.caller) {
-            ErrorCode::NONE if !self.agrees(&sync) => ErrorCode::INCONSISTENT_GROUP_PROTOCOL,
+            ErrorCode::NONE if !self.matches_protocol(&sync) => ErrorCode::INCONSISTENT_GROUP_PROTOCOL,
             ErrorCode::NONE if self.phase == Phase::PreparingRebalance => ErrorCode::REBALANCE_IN_PROGRESS,
             ErrorCode::NONE if self.phase == Phase::Empty => ErrorCode::UNKNOWN_MEMBER_ID,
             code => code,
         };
         if code != ErrorCode::NONE {
-            actions.push(Action::Reply(waiting, Reply::NotSynced(code)));
+            actions.push(Action::Reply(request, Reply::NotSynced(code)));
             return;
         }
         let id = sync.caller.member.clone();
@@ -389,12 +402,12 @@ impl State {
                 member.synced = true;
             }
             let reply = self.synced(&id);
-            actions.push(Action::Reply(waiting, reply));
+            actions.push(Action::Reply(request, reply));
             return;
         }
         if let Some(member) = self.members.get_mut(&id) {
             member.synced = true;
-            if let Some(earlier) = member.syncing.replace(waiting) {
+            if let Some(earlier) = member.syncing.replace(request) {
                 actions.push(Action::Reply(earlier, Reply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS)));
             }
         }
@@ -403,7 +416,7 @@ impl State {
         }
     }
 
-    /// Persists the leader's assignment, then answers the waiting members.
+    /// Persists the leader's assignment, then responds to the waiting members.
     fn assign(&mut self, now: Instant, sync: Sync, actions: &mut Vec<Action>) {
         for member in self.members.values_mut() {
             member.assignment.clear();
@@ -417,18 +430,18 @@ impl State {
         self.phase = Phase::Stable;
         self.phase_deadline = None;
         actions.push(Action::Persist(self.change()));
-        let waiting: Vec<(MemberId, Waiting)> = self
+        let syncing: Vec<(MemberId, RequestId)> = self
             .members
             .values_mut()
             .filter_map(|member| {
-                let waiting = member.syncing.take()?;
+                let request = member.syncing.take()?;
                 member.touch(now);
-                Some((member.id.clone(), waiting))
+                Some((member.id.clone(), request))
             })
             .collect();
-        for (id, waiting) in waiting {
+        for (id, request) in syncing {
             let reply = self.synced(&id);
-            actions.push(Action::Reply(waiting, reply));
+            actions.push(Action::Reply(request, reply));
         }
     }
 
@@ -441,16 +454,16 @@ impl State {
         )
     }
 
-    fn agrees(&self, sync: &Sync) -> bool {
+    fn matches_protocol(&self, sync: &Sync) -> bool {
         let same = |mine: &Option<String>, theirs: &Option<String>| theirs.is_none() || mine == theirs;
         same(&self.protocol_type, &sync.protocol.0) && same(&self.protocol, &sync.protocol.1)
     }
 }
 
-fn offers_the_same(before: &MemberInfo, now: &MemberInfo) -> bool {
+fn same_protocols(before: &MemberInfo, now: &MemberInfo) -> bool {
     before.protocols == now.protocols
 }
 
-fn refuse(waiting: Waiting, code: ErrorCode, member: Option<MemberId>, actions: &mut Vec<Action>) {
-    actions.push(Action::Reply(waiting, Reply::NotJoined(code, member)));
+fn reject(request: RequestId, code: ErrorCode, member: Option<MemberId>, actions: &mut Vec<Action>) {
+    actions.push(Action::Reply(request, Reply::NotJoined(code, member)));
 }

@@ -1,9 +1,9 @@
-//! A classic consumer group as one pure machine: `step(now, Event, &mut Vec<Action>)`. Members join, the group waits for
-//! all of them, its leader hands out assignments, silence removes. Source: KIP-62, KIP-134, KIP-345, KIP-394,
-//! KIP-559, KIP-814, and what Kafka's own coordinator answers in each state.
+//! The state machine of a classic group: members join, the leader assigns, and expired members are removed.
+//! It follows KIP-62, KIP-134, KIP-345, KIP-394, KIP-559, KIP-814, and the responses of Kafka's coordinator
+//! in each state. Pure.
 //!
-//! The shell (`group`) performs actions in order; what follows an [`Action::Persist`] is done only once the record
-//! is in the registry, so that a member never holds an assignment that the group's next broker doesn't know.
+//! An action after an [`Action::Persist`] is performed only once the record is in the registry, so a member
+//! never has an assignment that the next coordinator doesn't know.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -13,11 +13,11 @@ use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
 use super::member::Member;
-use crate::group::event::{Action, Caller, Event, Leaver, MemberInfo, Reply, Waiting, unknown};
+use crate::group::config::Limits;
+use crate::group::event::{Action, Caller, Event, MemberIdentity, MemberInfo, Reply, RequestId, unknown};
 use crate::group::record::{CONSUMER, Change, HeadRecord, Kind, MemberRecord};
-use crate::group::setting::Limits;
 
-/// Where a group is in its life.
+/// A classic group's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// No members; offsets may be kept.
@@ -26,7 +26,7 @@ pub enum Phase {
     PreparingRebalance,
     /// Waiting for the leader's assignments.
     CompletingRebalance,
-    /// Everybody has an assignment.
+    /// Every member has an assignment.
     Stable,
 }
 
@@ -52,15 +52,15 @@ pub struct State {
     pub(crate) protocol: Option<String>,
     pub(crate) leader: Option<MemberId>,
     pub(crate) members: BTreeMap<MemberId, Member>,
-    /// Static names and who bears them now.
-    pub(crate) statics: BTreeMap<String, MemberId>,
-    /// Ids given out that haven't come back yet (KIP-394), and until when they are good.
+    /// Member ids by instance id.
+    pub(crate) static_members: BTreeMap<String, MemberId>,
+    /// Member ids that were assigned but haven't joined yet (KIP-394), and when they expire.
     pub(crate) pending: BTreeMap<MemberId, Instant>,
     /// Until when a rebalance waits for them.
     pub(crate) pending_deadline: Option<Instant>,
-    /// When the current phase ends by itself.
+    /// When the current phase times out.
     pub(crate) phase_deadline: Option<Instant>,
-    /// An empty group's first rebalance may wait no longer than this for stragglers.
+    /// The latest end of an empty group's initial rebalance delay.
     pub(crate) initial_limit: Option<Instant>,
     /// Members with changes that aren't in the registry yet.
     pub(crate) dirty: BTreeSet<MemberId>,
@@ -77,7 +77,7 @@ impl State {
             protocol: None,
             leader: None,
             members: BTreeMap::new(),
-            statics: BTreeMap::new(),
+            static_members: BTreeMap::new(),
             pending: BTreeMap::new(),
             pending_deadline: None,
             phase_deadline: None,
@@ -86,27 +86,27 @@ impl State {
         }
     }
 
-    /// A group as its last broker left it, every member with a whole session before it must be heard. A rebalance
-    /// that was under way goes on with a newer generation: what the members were told of the last one is void.
+    /// Restores a group from its stored records; every session starts afresh. An interrupted rebalance
+    /// continues with a newer generation, which voids the responses of the last one.
     pub fn restore(limits: Limits, head: HeadRecord, members: Vec<MemberRecord>, now: Instant) -> Self {
         let mut state = Self::new(limits);
         state.generation = head.generation;
         state.protocol_type = Some(head.protocol_type).filter(|kind| !kind.is_empty());
         state.protocol = head.protocol;
         state.leader = head.leader;
-        for kept in members {
-            if kept.reconciling.is_some() {
-                // The group was about to follow the other protocol: a change too large for one piece that was not written
-                // to its end. The member was never told that it is in.
-                state.dirty.insert(kept.id);
+        for record in members {
+            if record.reconciling.is_some() {
+                // Left by a conversion that was too large for one write and didn't complete. The member never
+                // got a response.
+                state.dirty.insert(record.id);
                 continue;
             }
-            let assignment = kept.assignment.clone();
-            let mut member = Member::new(kept.id.clone(), MemberInfo::from_record(kept), now);
+            let assignment = record.assignment.clone();
+            let mut member = Member::new(record.id.clone(), MemberInfo::from_record(record), now);
             member.assignment = assignment;
             member.synced = true;
             if let Some(instance) = &member.info.instance {
-                state.statics.insert(instance.clone(), member.id.clone());
+                state.static_members.insert(instance.clone(), member.id.clone());
             }
             state.members.insert(member.id.clone(), member);
         }
@@ -122,31 +122,31 @@ impl State {
         state
     }
 
-    /// Takes one event and says what must be done.
+    /// Handles one event, and appends the resulting actions.
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         match event {
-            Event::Join(join, waiting) => self.join(now, join, waiting, actions),
-            Event::Sync(sync, waiting) => self.sync(now, sync, waiting, actions),
-            Event::Heartbeat(caller, waiting) => {
+            Event::Join(join, request) => self.join(now, join, request, actions),
+            Event::Sync(sync, request) => self.sync(now, sync, request, actions),
+            Event::Heartbeat(caller, request) => {
                 let code = self.heartbeat(now, &caller);
-                actions.push(Action::Reply(waiting, Reply::Heartbeat(code)));
+                actions.push(Action::Reply(request, Reply::Heartbeat(code)));
             }
-            Event::Leave(leavers, waiting) => self.leave(now, leavers, waiting, actions),
+            Event::Leave(identities, request) => self.leave(now, identities, request, actions),
             Event::Tick => self.tick(now, actions),
-            // Members of this protocol see to their topics themselves.
+            // Classic members watch their topics themselves.
             Event::Topics(_) => {}
-            Event::ConsumerHeartbeat(beat, waiting) => {
-                actions.push(Action::Reply(waiting, Reply::ConsumerHeartbeat(Err(unknown(&beat.member)))));
+            Event::ConsumerHeartbeat(beat, request) => {
+                actions.push(Action::Reply(request, Reply::ConsumerHeartbeat(Err(unknown(&beat.member)))));
             }
         }
-        self.assert_whole();
+        self.assert_invariants();
     }
 
     /// When [`Event::Tick`] is due next.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let silent =
+        let idle =
             self.members.values().filter(|member| member.joining.is_none() && member.syncing.is_none());
-        let sessions = silent.map(|member| member.deadline);
+        let sessions = idle.map(|member| member.deadline);
         sessions
             .chain(self.pending.values().copied())
             .chain(self.pending_deadline)
@@ -154,7 +154,7 @@ impl State {
             .min()
     }
 
-    /// Where the group is in its life.
+    /// The group's state.
     pub fn phase(&self) -> Phase {
         self.phase
     }
@@ -164,12 +164,12 @@ impl State {
         self.generation
     }
 
-    /// The protocol type, if anybody ever joined.
+    /// The protocol type, if a member has ever joined.
     pub fn protocol_type(&self) -> Option<&str> {
         self.protocol_type.as_deref()
     }
 
-    /// The strategy in force.
+    /// The chosen assignment strategy.
     pub fn protocol(&self) -> Option<&str> {
         self.protocol.as_deref()
     }
@@ -179,8 +179,8 @@ impl State {
         self.members.values()
     }
 
-    /// Whether a commit by `caller` is the current generation's. A generation below 0 is a consumer without a
-    /// group, which may commit while nobody else is there.
+    /// Validates a commit's generation. One below 0 is a standalone consumer, which may commit while the
+    /// group is empty.
     pub fn may_commit(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
         if caller.generation.raw() < 0 && self.phase == Phase::Empty {
             return ErrorCode::NONE;
@@ -191,22 +191,22 @@ impl State {
                 self.touch(now, &caller.member);
                 ErrorCode::NONE
             }
-            refusal => refusal,
+            code => code,
         }
     }
 
-    /// Whether nobody has ever joined, and nobody is about to.
+    /// Whether no member has ever joined or is about to.
     pub fn is_untouched(&self) -> bool {
         self.generation.raw() == 0 && self.members.is_empty() && self.pending.is_empty()
     }
 
-    /// Its members as the registry keeps them.
+    /// The stored form of its members.
     pub fn records(&self) -> impl Iterator<Item = MemberRecord> {
         self.members.values().map(MemberRecord::of)
     }
 
-    /// Topics that somebody reads; `None` when members are there that don't say.
-    pub fn topics_read(&self) -> Option<BTreeSet<TopicName>> {
+    /// The subscribed topics; `None` if some member's subscription is unknown.
+    pub fn subscribed_topics(&self) -> Option<BTreeSet<TopicName>> {
         let mut topics = BTreeSet::new();
         for member in self.members.values() {
             if self.protocol_type.as_deref() != Some(CONSUMER) {
@@ -250,11 +250,11 @@ impl State {
                     Phase::Empty => ErrorCode::UNKNOWN_MEMBER_ID,
                 }
             }
-            refusal => refusal,
+            code => code,
         }
     }
 
-    /// Whether the caller is a member, under its own name, in this generation.
+    /// Validates the caller's member id, instance id and generation.
     pub(crate) fn check(&self, caller: &Caller) -> ErrorCode {
         match self.check_member(&caller.member, caller.instance.as_deref()) {
             ErrorCode::NONE if caller.generation != self.generation => ErrorCode::ILLEGAL_GENERATION,
@@ -262,11 +262,11 @@ impl State {
         }
     }
 
-    /// Whether the caller is a member, and a static name is still its own.
+    /// Validates the caller's member id and instance id.
     pub(crate) fn check_member(&self, member: &MemberId, instance: Option<&str>) -> ErrorCode {
         if let Some(instance) = instance {
-            return match self.statics.get(instance) {
-                Some(bearer) if bearer == member => ErrorCode::NONE,
+            return match self.static_members.get(instance) {
+                Some(current_id) if current_id == member => ErrorCode::NONE,
                 Some(_) => ErrorCode::FENCED_INSTANCE_ID,
                 None => ErrorCode::UNKNOWN_MEMBER_ID,
             };
@@ -280,22 +280,28 @@ impl State {
         }
     }
 
-    fn leave(&mut self, now: Instant, leavers: Vec<Leaver>, waiting: Waiting, actions: &mut Vec<Action>) {
-        let mut answers = Vec::with_capacity(leavers.len());
+    fn leave(
+        &mut self,
+        now: Instant,
+        identities: Vec<MemberIdentity>,
+        request: RequestId,
+        actions: &mut Vec<Action>,
+    ) {
+        let mut results = Vec::with_capacity(identities.len());
         let mut changed = false;
-        for leaver in leavers {
-            let code = self.leave_one(&leaver, actions);
+        for identity in identities {
+            let code = self.leave_one(&identity, actions);
             changed |= code == ErrorCode::NONE;
-            answers.push((leaver, code));
+            results.push((identity, code));
         }
-        actions.push(Action::Reply(waiting, Reply::Left(answers)));
+        actions.push(Action::Reply(request, Reply::Left(results)));
         if changed {
             self.after_removal(now, actions);
         }
     }
 
-    fn leave_one(&mut self, leaver: &Leaver, actions: &mut Vec<Action>) -> ErrorCode {
-        let id = match leaver.resolve(&self.statics) {
+    fn leave_one(&mut self, identity: &MemberIdentity, actions: &mut Vec<Action>) -> ErrorCode {
+        let id = match identity.resolve(&self.static_members) {
             Ok(id) => id,
             Err(code) => return code,
         };
@@ -308,16 +314,16 @@ impl State {
     fn tick(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.pending.retain(|_, deadline| *deadline > now);
         self.pending_deadline.take_if(|deadline| *deadline <= now);
-        let silent: Vec<MemberId> = self
+        let expired: Vec<MemberId> = self
             .members
             .values()
             .filter(|member| member.is_expired(now))
             .map(|member| member.id.clone())
             .collect();
-        for id in &silent {
+        for id in &expired {
             self.remove(id, actions);
         }
-        if !silent.is_empty() {
+        if !expired.is_empty() {
             self.after_removal(now, actions);
         }
         if self.phase_deadline.is_some_and(|deadline| deadline <= now) {
@@ -326,18 +332,18 @@ impl State {
         self.complete_join_if_ready(now, actions);
     }
 
-    /// Takes a member out and answers what it waits for.
+    /// Removes a member, and fails its waiting requests.
     pub(crate) fn remove(&mut self, id: &MemberId, actions: &mut Vec<Action>) -> bool {
         let Some(member) = self.members.remove(id) else { return false };
         self.dirty.insert(id.clone());
         if let Some(instance) = &member.info.instance {
-            self.statics.remove(instance);
+            self.static_members.remove(instance);
         }
-        if let Some(waiting) = member.joining {
-            actions.push(Action::Reply(waiting, Reply::NotJoined(ErrorCode::UNKNOWN_MEMBER_ID, None)));
+        if let Some(request) = member.joining {
+            actions.push(Action::Reply(request, Reply::NotJoined(ErrorCode::UNKNOWN_MEMBER_ID, None)));
         }
-        if let Some(waiting) = member.syncing {
-            actions.push(Action::Reply(waiting, Reply::NotSynced(ErrorCode::UNKNOWN_MEMBER_ID)));
+        if let Some(request) = member.syncing {
+            actions.push(Action::Reply(request, Reply::NotSynced(ErrorCode::UNKNOWN_MEMBER_ID)));
         }
         if self.leader.as_ref() == Some(id) {
             self.leader = None;
@@ -345,10 +351,10 @@ impl State {
         true
     }
 
-    /// Facts that hold between any two events; a violation is a bug of ours.
-    fn assert_whole(&self) {
-        for (instance, id) in &self.statics {
-            assert!(self.members.contains_key(id), "static name {instance} is borne by nobody");
+    /// What holds between any two events.
+    fn assert_invariants(&self) {
+        for (instance, id) in &self.static_members {
+            assert!(self.members.contains_key(id), "instance id {instance} has no member");
         }
         if self.phase == Phase::Empty {
             assert!(self.members.is_empty(), "an empty group has members");

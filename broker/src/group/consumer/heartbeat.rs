@@ -1,6 +1,5 @@
-//! ConsumerGroupHeartbeat (KIP-848): identifies the member, applies its changes and replies; joining,
-//! rejoining as a static member, leaving. The other half of the machine in `state`; source: KIP-848, and what
-//! Kafka's own coordinator answers in each state.
+//! ConsumerGroupHeartbeat (KIP-848): joining, rejoining as a static member, changes of subscription, and
+//! leaving. Errors are those of Kafka's coordinator in each state.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -10,120 +9,128 @@ use loggos_protocol::kafka::error_code::ErrorCode;
 
 use super::member::{ConsumerMember, Profile, Progress};
 use super::state::{ConsumerState, matching};
-use crate::group::assignor::{Assignor, Held, TopicIdPartition};
+use crate::group::assignor::{Assignor, PartitionSet, TopicIdPartition};
 use crate::group::event::{
-    AWAY, Action, ConsumerHeartbeat, HeartbeatReply, JOINING, LEAVING, Refusal, Reply, Waiting, unknown,
+    Action, ConsumerHeartbeat, HeartbeatReply, JOINING, LEAVING, LEAVING_STATIC, Rejection, Reply, RequestId,
+    unknown,
 };
 
 impl ConsumerState {
-    /// Takes a heartbeat, and answers it, now or with other newcomers.
-    pub(crate) fn beat(
+    /// Handles a heartbeat. A new member's response waits for other new members.
+    pub(crate) fn heartbeat(
         &mut self,
         now: Instant,
         beat: ConsumerHeartbeat,
-        waiting: Waiting,
+        request: RequestId,
         replies: &mut Vec<Action>,
     ) {
-        let outcome = if beat.epoch == LEAVING || beat.epoch == AWAY {
+        let outcome = if beat.epoch == LEAVING || beat.epoch == LEAVING_STATIC {
             self.leave(now, &beat)
         } else {
-            match self.hear(now, &beat) {
-                Ok((id, true)) => return self.gather(now, id, waiting, replies),
-                Ok((id, false)) => Ok(self.answer(now, &id, beat.owned.as_ref(), beat.is_full())),
-                Err(refusal) => Err(refusal),
+            match self.apply_heartbeat(now, &beat) {
+                Ok((id, true)) => return self.delay_response(now, id, request, replies),
+                Ok((id, false)) => Ok(self.respond(now, &id, beat.owned.as_ref(), beat.is_full())),
+                Err(error) => Err(error),
             }
         };
-        replies.push(Action::Reply(waiting, Reply::ConsumerHeartbeat(outcome)));
+        replies.push(Action::Reply(request, Reply::ConsumerHeartbeat(outcome)));
     }
 
-    /// Has a newcomer wait for others.
-    fn gather(&mut self, now: Instant, id: MemberId, waiting: Waiting, replies: &mut Vec<Action>) {
-        // Nothing is to be known of it before it is told anything.
+    /// Delays a new member's response.
+    fn delay_response(&mut self, now: Instant, id: MemberId, request: RequestId, replies: &mut Vec<Action>) {
+        // It is persisted only together with its response.
         self.dirty.remove(&id);
-        if let Some(earlier) = self.newcomers.add(now, id, waiting) {
-            let refusal = (ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, "The member has asked again.".to_owned());
-            replies.push(Action::Reply(earlier, Reply::ConsumerHeartbeat(Err(refusal))));
+        if let Some(earlier) = self.new_members.add(now, id, request) {
+            let error = (ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, "The member has asked again.".to_owned());
+            replies.push(Action::Reply(earlier, Reply::ConsumerHeartbeat(Err(error))));
         }
     }
 
-    /// Answers the newcomers when their time has come.
-    pub(crate) fn welcome(&mut self, now: Instant, replies: &mut Vec<Action>) {
-        let Some(newcomers) = self.newcomers.take_due(now) else { return };
-        let there = newcomers.keys().filter(|id| self.members.contains_key(*id));
-        self.dirty.extend(there.cloned());
-        self.advance();
-        for (id, waiting) in newcomers {
-            let is_there = self.members.contains_key(&id);
-            let outcome = if is_there {
-                Ok(self.answer(now, &id, Some(&Held::new()), true))
+    /// Responds to the new members, if that is due.
+    pub(crate) fn admit_new_members(&mut self, now: Instant, replies: &mut Vec<Action>) {
+        let Some(new_members) = self.new_members.take_due(now) else { return };
+        let present = new_members.keys().filter(|id| self.members.contains_key(*id));
+        self.dirty.extend(present.cloned());
+        self.bump_epoch();
+        for (id, request) in new_members {
+            let is_active = self.members.contains_key(&id);
+            let outcome = if is_active {
+                Ok(self.respond(now, &id, Some(&PartitionSet::new()), true))
             } else {
                 // It has left meanwhile.
                 Err(unknown(&id))
             };
-            replies.push(Action::Reply(waiting, Reply::ConsumerHeartbeat(outcome)));
+            replies.push(Action::Reply(request, Reply::ConsumerHeartbeat(outcome)));
         }
     }
 
-    /// Notes what a member says: who it is, and whether it is a newcomer that is to be given something.
-    fn hear(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<(MemberId, bool), Refusal> {
+    /// Applies a heartbeat. Returns the member's id, and whether it is a new member that awaits an
+    /// assignment.
+    fn apply_heartbeat(
+        &mut self,
+        now: Instant,
+        beat: &ConsumerHeartbeat,
+    ) -> Result<(MemberId, bool), Rejection> {
         let assignor = match &beat.assignor {
-            Some(name) => Some(Assignor::named(name).ok_or_else(|| {
+            Some(name) => Some(Assignor::from_name(name).ok_or_else(|| {
                 (ErrorCode::UNSUPPORTED_ASSIGNOR, format!("There is no assignor '{name}': uniform, range."))
             })?),
             None => None,
         };
         if let Some(pattern) = beat.regex.as_deref().filter(|pattern| !pattern.is_empty()) {
-            self.learn(pattern)?;
+            self.compile_pattern(pattern)?;
         }
-        let was_there = self.members.contains_key(&beat.member);
+        let was_member = self.members.contains_key(&beat.member);
         let id = self.identify(now, beat)?;
-        let reads_else = self.update_profile(&id, beat, assignor) | self.update_authorized(&id, beat);
-        // A static member that comes back with what it had goes on at once.
-        let holds_nothing = self.members.get(&id).is_some_and(|member| member.assigned.is_empty());
-        let is_new = self.newcomers.contains(&id) || (!was_there && reads_else && holds_nothing);
-        if reads_else && !is_new {
-            self.advance();
+        let is_resubscribed = self.update_profile(&id, beat, assignor) | self.update_authorized(&id, beat);
+        // A static member that rejoins with its assignment continues at once.
+        let owns_nothing = self.members.get(&id).is_some_and(|member| member.assigned.is_empty());
+        let is_new = self.new_members.contains(&id) || (!was_member && is_resubscribed && owns_nothing);
+        if is_resubscribed && !is_new {
+            self.bump_epoch();
         }
         Ok((id, is_new))
     }
 
-    /// Moves a member on, and says what it is to know; everything if it `wants_all`.
-    pub(crate) fn answer(
+    /// Reconciles a member and builds its response. With `is_full`, that has the assignment even if it is
+    /// unchanged.
+    pub(crate) fn respond(
         &mut self,
         now: Instant,
         id: &MemberId,
-        owned: Option<&Held>,
-        wants_all: bool,
+        owned: Option<&PartitionSet>,
+        is_full: bool,
     ) -> HeartbeatReply {
         let before = self.members.get(id).map(|member| member.assigned.clone()).unwrap_or_default();
         self.reconcile(now, id, owned);
-        let member = self.members.get_mut(id).expect("who is answered is a member");
+        let member = self.members.get_mut(id).expect("the recipient is a member");
         member.touch(now);
-        let told = wants_all || member.assigned != before;
+        let sends_assignment = is_full || member.assigned != before;
         HeartbeatReply {
             member: id.clone(),
             epoch: member.epoch,
             interval: self.limits.interval,
-            assignment: told.then(|| member.assigned.clone()),
+            assignment: sends_assignment.then(|| member.assigned.clone()),
         }
     }
 
-    /// The member that a heartbeat is of, made if it joins; an impostor is refused.
-    fn identify(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<MemberId, Refusal> {
+    /// Validates the sender of a heartbeat, and adds it if it joins.
+    fn identify(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<MemberId, Rejection> {
         let joins = beat.epoch == JOINING;
         if let Some(instance) = &beat.instance {
-            match self.statics.get(instance).cloned() {
+            match self.static_members.get(instance).cloned() {
                 None if joins => {}
                 None => return Err(unknown(&beat.member)),
-                Some(bearer) if joins && bearer != beat.member => {
-                    let is_there = |old: &ConsumerMember| old.epoch != AWAY && old.classic.is_none();
-                    if self.members.get(&bearer).is_some_and(is_there) {
-                        let message = format!("Member {bearer} is still there under that instance id.");
+                Some(current_id) if joins && current_id != beat.member => {
+                    let is_active =
+                        |old: &ConsumerMember| old.epoch != LEAVING_STATIC && old.classic.is_none();
+                    if self.members.get(&current_id).is_some_and(is_active) {
+                        let message = format!("Member {current_id} is still there under that instance id.");
                         return Err((ErrorCode::UNRELEASED_INSTANCE_ID, message));
                     }
-                    self.replace(now, &bearer, &beat.member);
+                    self.replace(now, &current_id, &beat.member);
                 }
-                Some(bearer) if bearer != beat.member => {
+                Some(current_id) if current_id != beat.member => {
                     let message = format!("Instance id {instance} is another member's now.");
                     return Err((ErrorCode::FENCED_INSTANCE_ID, message));
                 }
@@ -139,27 +146,27 @@ impl ConsumerState {
                 return Err((ErrorCode::GROUP_MAX_SIZE_REACHED, message));
             }
             let member = ConsumerMember::new(beat.member.clone(), self.profile(beat), now);
-            self.put(member, Held::new());
+            self.insert_member(member, PartitionSet::new());
             self.dirty.insert(beat.member.clone());
             return Ok(beat.member.clone());
         };
         if joins {
             // A member that rejoins under its old id has released all its partitions.
-            if member.epoch != JOINING && member.epoch != AWAY {
-                let held: Vec<TopicIdPartition> = member.holds().copied().collect();
-                (member.assigned, member.revoking) = (Held::new(), Held::new());
+            if member.epoch != JOINING && member.epoch != LEAVING_STATIC {
+                let owned: Vec<TopicIdPartition> = member.holds().copied().collect();
+                (member.assigned, member.revoking) = (PartitionSet::new(), PartitionSet::new());
                 (member.epoch, member.progress) = (JOINING, Progress::Stable);
                 member.revoke_deadline = None;
                 self.dirty.insert(beat.member.clone());
-                for spot in held {
-                    self.owners.remove(&spot);
+                for topic_partition in owned {
+                    self.owners.remove(&topic_partition);
                 }
             }
             return Ok(beat.member.clone());
         }
-        let owned_is_a_part = beat.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
-        let is_lost_answer = beat.epoch == member.previous_epoch && owned_is_a_part;
-        if beat.epoch == member.epoch || (beat.epoch < member.epoch && is_lost_answer) {
+        let owns_subset = beat.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
+        let is_lost_response = beat.epoch == member.previous_epoch && owns_subset;
+        if beat.epoch == member.epoch || (beat.epoch < member.epoch && is_lost_response) {
             return Ok(beat.member.clone());
         }
         let message =
@@ -183,20 +190,20 @@ impl ConsumerState {
         }
     }
 
-    /// A static member comes back under another id, with all that it had.
+    /// Moves a static member's assignment to its new member id.
     pub(crate) fn replace(&mut self, now: Instant, old: &MemberId, new: &MemberId) {
         let Some(mut member) = self.members.get(old).cloned() else { return };
         let target = self.target.get(old).cloned().unwrap_or_default();
-        self.take_out(old);
+        self.remove_member(old);
         member.id = new.clone();
         member.epoch = JOINING;
         member.stop_revoking();
         member.touch(now);
-        self.put(member, target);
+        self.insert_member(member, target);
         self.dirty.insert(new.clone());
     }
 
-    /// Notes what a member says; whether it reads something else than before.
+    /// Applies a heartbeat's fields. Returns whether the subscription changed.
     fn update_profile(
         &mut self,
         id: &MemberId,
@@ -229,14 +236,14 @@ impl ConsumerState {
             return false;
         }
         self.dirty.insert(id.clone());
-        let reads_else = profile.names != before.names
+        let is_resubscribed = profile.names != before.names
             || profile.regex != before.regex
             || profile.assignor != before.assignor;
         let new = !self.target.contains_key(id);
-        reads_else || new
+        is_resubscribed || new
     }
 
-    /// Notes which topics of its pattern a member may describe; whether it reads something else than before.
+    /// Records which topics of its pattern a member may describe. Returns whether the subscription changed.
     fn update_authorized(&mut self, id: &MemberId, beat: &ConsumerHeartbeat) -> bool {
         let Some(member) = self.members.get_mut(id) else { return false };
         let matched = member.profile.regex.as_ref().and_then(|pattern| self.patterns.get(pattern));
@@ -247,35 +254,35 @@ impl ConsumerState {
         before != member.authorized && before.as_ref().or(matched) != member.authorized.as_ref().or(matched)
     }
 
-    fn leave(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<HeartbeatReply, Refusal> {
+    fn leave(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<HeartbeatReply, Rejection> {
         let id = match &beat.instance {
-            Some(instance) => match self.statics.get(instance) {
+            Some(instance) => match self.static_members.get(instance) {
                 None => return Err(unknown(&beat.member)),
-                Some(bearer) if *bearer != beat.member => {
+                Some(current_id) if *current_id != beat.member => {
                     let message = format!("Instance id {instance} is another member's now.");
                     return Err((ErrorCode::FENCED_INSTANCE_ID, message));
                 }
-                Some(bearer) => bearer.clone(),
+                Some(current_id) => current_id.clone(),
             },
             None => beat.member.clone(),
         };
         let Some(member) = self.members.get_mut(&id) else { return Err(unknown(&beat.member)) };
-        if beat.epoch == AWAY && beat.instance.is_some() {
-            member.epoch = AWAY;
-            for spot in member.stop_revoking() {
-                self.owners.remove(&spot);
+        if beat.epoch == LEAVING_STATIC && beat.instance.is_some() {
+            member.epoch = LEAVING_STATIC;
+            for topic_partition in member.stop_revoking() {
+                self.owners.remove(&topic_partition);
             }
             member.touch(now);
             self.dirty.insert(id.clone());
         } else {
-            self.take_out(&id);
-            self.advance();
+            self.remove_member(&id);
+            self.bump_epoch();
         }
         Ok(HeartbeatReply { member: id, epoch: beat.epoch, interval: self.limits.interval, assignment: None })
     }
 
-    /// Compiles a pattern that hasn't been met before.
-    fn learn(&mut self, pattern: &str) -> Result<(), Refusal> {
+    /// Compiles and caches a pattern.
+    fn compile_pattern(&mut self, pattern: &str) -> Result<(), Rejection> {
         if !self.patterns.contains_key(pattern) {
             let found = matching(pattern, &self.topics)
                 .map_err(|error| (ErrorCode::INVALID_REGULAR_EXPRESSION, error.to_string()))?;

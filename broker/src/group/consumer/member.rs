@@ -1,58 +1,57 @@
-//! One member of a consumer group (KIP-848): what it reads, what it holds, what it is still giving up. It moves from
-//! what it holds to what it is to hold in steps: first it gives up, and says so, then it takes what others have given
-//! up. Pure; called by `state`.
+//! One member of a consumer group (KIP-848) and its reconciliation: it first revokes partitions and
+//! acknowledges that, then takes those that other members have released. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::{MemberId, Timestamp, TopicId, TopicName};
 
-use crate::group::assignor::{Assignor, Held, TopicIdPartition};
+use crate::group::assignor::{Assignor, PartitionSet, TopicIdPartition};
 use crate::group::event::{JOINING, MemberInfo, Protocol};
 
-/// How far a member has come.
+/// A member's reconciliation state, as Kafka's `MemberState`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Progress {
-    /// It holds what it is to hold.
+    /// It owns its target assignment.
     #[default]
     Stable,
-    /// It has been told to give partitions up and hasn't said that it did.
+    /// It has not acknowledged the revocation of some partitions.
     Revoking,
-    /// It waits for partitions that others haven't given up.
-    Waiting,
+    /// It waits for partitions that other members haven't released.
+    Unreleased,
 }
 
 /// The extra state of a member that speaks the classic protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClassicSide {
-    /// Strategies and subscriptions, as it offered them.
+    /// The strategies and subscriptions from its JoinGroup.
     pub protocols: Vec<Protocol>,
-    /// Until when it must ask for its assignment.
+    /// When its SyncGroup is due.
     pub sync_deadline: Option<Instant>,
 }
 
-/// A member's client details, time-outs and subscription.
+/// A member's client details, timeouts and subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Profile {
-    /// Its static name, if it has one.
+    /// Its instance id, if it is static.
     pub instance: Option<String>,
     /// Its rack.
     pub rack: Option<String>,
-    /// When it came.
+    /// When it joined.
     pub since: Timestamp,
     /// Its `client.id`.
     pub client_id: String,
-    /// The address it came from.
+    /// Its address.
     pub client_host: String,
-    /// How long it may be silent.
+    /// Its session timeout.
     pub session_timeout: Duration,
-    /// How long it may take to give partitions up.
+    /// How long it may take to revoke partitions.
     pub rebalance_timeout: Duration,
-    /// Topics by name.
+    /// The subscribed topic names.
     pub names: BTreeSet<TopicName>,
-    /// Topics by pattern.
+    /// The subscribed pattern.
     pub regex: Option<String>,
-    /// The assignor that it would like.
+    /// Its preferred assignor.
     pub assignor: Option<Assignor>,
 }
 
@@ -92,33 +91,34 @@ impl Profile {
 pub struct ConsumerMember {
     /// Its id.
     pub id: MemberId,
-    /// Its registration.
+    /// Its details and subscription.
     pub profile: Profile,
-    /// The epoch that it is in.
+    /// Its member epoch.
     pub epoch: i32,
-    /// The one before, for a member whose answer was lost.
+    /// The previous epoch, which is accepted if a response was lost.
     pub previous_epoch: i32,
-    /// How far it has come.
+    /// Its reconciliation state.
     pub progress: Progress,
-    /// The partitions that it holds and may keep.
-    pub assigned: Held,
+    /// The partitions that it owns and may keep.
+    pub assigned: PartitionSet,
     /// The partitions that it must revoke.
-    pub revoking: Held,
-    /// Partitions that it has held without a break since an earlier epoch, with that epoch. The registry doesn't keep this:
-    /// after a take-over everything counts as held since `epoch`.
-    held_since: BTreeMap<TopicIdPartition, i32>,
-    /// When it is given up unless heard from.
+    pub revoking: PartitionSet,
+    /// Partitions that it has owned continuously since an earlier epoch, with that epoch. Not persisted:
+    /// after a takeover, all count as owned since `epoch`.
+    owned_since: BTreeMap<TopicIdPartition, i32>,
+    /// When its session expires.
     pub deadline: Instant,
-    /// When it is given up unless it has given up `revoking`.
+    /// When it is removed unless it has revoked `revoking`.
     pub revoke_deadline: Option<Instant>,
     /// Set for a member that speaks the classic protocol.
     pub classic: Option<ClassicSide>,
-    /// The topics of its pattern that it might describe at its last heartbeat, if ACLs apply. Not in the registry.
+    /// The topics of its pattern that it might describe at its last heartbeat, if ACLs apply. Not in the
+    /// registry.
     pub(super) authorized: Option<BTreeSet<TopicId>>,
 }
 
 impl ConsumerMember {
-    /// A member that holds nothing.
+    /// A member without partitions.
     pub fn new(id: MemberId, profile: Profile, now: Instant) -> Self {
         let deadline = now + profile.session_timeout;
         Self {
@@ -127,9 +127,9 @@ impl ConsumerMember {
             epoch: JOINING,
             previous_epoch: JOINING,
             progress: Progress::Stable,
-            assigned: Held::new(),
-            revoking: Held::new(),
-            held_since: BTreeMap::new(),
+            assigned: PartitionSet::new(),
+            revoking: PartitionSet::new(),
+            owned_since: BTreeMap::new(),
             deadline,
             revoke_deadline: None,
             classic: None,
@@ -137,46 +137,46 @@ impl ConsumerMember {
         }
     }
 
-    /// It was heard from.
+    /// Renews its session.
     pub fn touch(&mut self, now: Instant) {
         self.deadline = now + self.profile.session_timeout;
     }
 
-    /// All that nobody else may take.
+    /// The partitions that no other member may take.
     pub fn holds(&self) -> impl Iterator<Item = &TopicIdPartition> {
         self.assigned.iter().chain(&self.revoking)
     }
 
-    /// Whether it has held a partition ever since an earlier epoch of its own (KIP-1251).
-    pub fn has_held(&self, spot: &TopicIdPartition, epoch: i32) -> bool {
-        self.held_since.get(spot).is_some_and(|since| (*since..self.epoch).contains(&epoch))
+    /// Whether it has owned a partition ever since an earlier epoch of its own (KIP-1251).
+    pub fn has_held(&self, topic_partition: &TopicIdPartition, epoch: i32) -> bool {
+        self.owned_since.get(topic_partition).is_some_and(|since| (*since..self.epoch).contains(&epoch))
     }
 
-    /// Its process has ended, and with it the reading of what it was giving up; gives those partitions.
-    pub fn stop_revoking(&mut self) -> Held {
+    /// Releases and returns the partitions under revocation, because the member's process has ended.
+    pub fn stop_revoking(&mut self) -> PartitionSet {
         self.progress = Progress::Stable;
         self.revoke_deadline = None;
         std::mem::take(&mut self.revoking)
     }
 
-    /// Whether it has waited too long, for whatever reason.
+    /// Whether any of its deadlines has passed.
     pub fn is_expired(&self, now: Instant) -> bool {
         self.first_deadline() <= now
     }
 
-    /// When it is to be looked at.
+    /// The earliest of its deadlines.
     pub fn first_deadline(&self) -> Instant {
         let sync = self.classic.as_ref().and_then(|classic| classic.sync_deadline);
         [Some(self.deadline), self.revoke_deadline, sync].into_iter().flatten().min().unwrap_or(self.deadline)
     }
 
-    /// Takes the next step towards `target`, which stands for `epoch`. `owned` is what the member says that it has, if
-    /// it says so; `owners` says what nobody else may take. Whether anything changed.
+    /// Takes the next step towards `target`, the assignment of `epoch`, and returns whether anything changed.
+    /// `owned` is what the member reports, if it does; `owners` has each partition's current owner.
     pub fn reconcile(
         &mut self,
         now: Instant,
-        (epoch, target): (i32, &Held),
-        owned: Option<&Held>,
+        (epoch, target): (i32, &PartitionSet),
+        owned: Option<&PartitionSet>,
         owners: &BTreeMap<TopicIdPartition, MemberId>,
     ) -> bool {
         match self.progress {
@@ -187,22 +187,27 @@ impl ConsumerMember {
             _ => {}
         }
         let before = (self.epoch, self.progress, self.assigned.clone(), self.revoking.clone());
-        let revoke: Held = self.assigned.difference(target).copied().collect();
-        self.assigned.retain(|spot| target.contains(spot));
+        let revoke: PartitionSet = self.assigned.difference(target).copied().collect();
+        self.assigned.retain(|topic_partition| target.contains(topic_partition));
         self.revoking.clear();
         if !revoke.is_empty() && owned.is_none_or(|owned| !owned.is_disjoint(&revoke)) {
             self.revoking = revoke;
-            self.held_since.retain(|spot, _| self.assigned.contains(spot) || self.revoking.contains(spot));
+            self.owned_since.retain(|topic_partition, _| {
+                self.assigned.contains(topic_partition) || self.revoking.contains(topic_partition)
+            });
             self.progress = Progress::Revoking;
             self.revoke_deadline.get_or_insert(now + self.profile.rebalance_timeout);
         } else {
-            let others = |spot: &TopicIdPartition| owners.get(spot).is_some_and(|owner| *owner != self.id);
-            let (busy, free): (Held, Held) = target.iter().copied().partition(others);
-            let since =
-                |spot: &TopicIdPartition| (*spot, self.held_since.get(spot).copied().unwrap_or(self.epoch));
-            self.held_since = self.assigned.iter().filter(|_| self.epoch > JOINING).map(since).collect();
+            let others = |topic_partition: &TopicIdPartition| {
+                owners.get(topic_partition).is_some_and(|owner| *owner != self.id)
+            };
+            let (busy, free): (PartitionSet, PartitionSet) = target.iter().copied().partition(others);
+            let since = |topic_partition: &TopicIdPartition| {
+                (*topic_partition, self.owned_since.get(topic_partition).copied().unwrap_or(self.epoch))
+            };
+            self.owned_since = self.assigned.iter().filter(|_| self.epoch > JOINING).map(since).collect();
             self.assigned = free;
-            self.progress = if busy.is_empty() { Progress::Stable } else { Progress::Waiting };
+            self.progress = if busy.is_empty() { Progress::Stable } else { Progress::Unreleased };
             if self.epoch != epoch {
                 self.previous_epoch = self.epoch;
                 self.epoch = epoch;

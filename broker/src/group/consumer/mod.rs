@@ -4,12 +4,12 @@
 //! |---|---|
 //! | `state` | the group: epochs, target assignment, owners |
 //! | `heartbeat` | ConsumerGroupHeartbeat |
-//! | `newcomers` | members that join at the same time and are answered together |
+//! | `new_members` | members that join at the same time and share one assignment |
 //! | `member` | one member and its reconciliation |
-//! | `record` | conversion to and from the registry's values |
+//! | `record` | conversion to and from the registry's records |
 
 mod heartbeat;
 pub mod member;
-mod newcomers;
+mod new_members;
 pub(super) mod record;
 pub mod state;

@@ -1,5 +1,4 @@
-//! Converts a consumer group (KIP-848) and its members to and from the registry's records. Values only;
-//! called by `machine`.
+//! Converts a consumer group (KIP-848) and its members to and from the registry's records.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,10 +8,12 @@ use loggos_protocol::ids::{Generation, TopicId, TopicName};
 
 use super::member::{ClassicSide, ConsumerMember, Profile, Progress};
 use super::state::ConsumerState;
-use crate::group::assignor::{Assignor, Held};
+use crate::group::assignor::{Assignor, PartitionSet};
+use crate::group::config::GroupConfig;
 use crate::group::event::MemberInfo;
-use crate::group::record::{CONSUMER, Change, ConsumerPart, HeadRecord, Kept, Kind, MemberRecord};
-use crate::group::setting::Setting;
+use crate::group::record::{
+    CONSUMER, Change, ConsumerPart, HeadRecord, Kind, MemberRecord, StoredPartitions,
+};
 
 /// The group's own record.
 pub(crate) fn head(state: &ConsumerState) -> HeadRecord {
@@ -34,10 +35,10 @@ pub(crate) fn change(state: &mut ConsumerState) -> Change {
     Change { head: head(state), members }
 }
 
-/// A member as it is kept.
+/// The stored form of a member.
 pub(crate) fn record(state: &ConsumerState, member: &ConsumerMember) -> MemberRecord {
-    let said = &member.profile;
-    let pattern = if said.regex.is_some() { "white_list" } else { "static" };
+    let profile = &member.profile;
+    let pattern = if profile.regex.is_some() { "white_list" } else { "static" };
     let classic = member.classic.as_ref();
     let protocols = classic.map(|classic| classic.protocols.clone()).unwrap_or_default();
     MemberRecord {
@@ -45,42 +46,48 @@ pub(crate) fn record(state: &ConsumerState, member: &ConsumerMember) -> MemberRe
             epoch: member.epoch,
             previous_epoch: member.previous_epoch,
             classic: classic.is_some(),
-            rack: said.rack.clone(),
-            regex: said.regex.clone(),
-            assignor: said.assignor.map(|assignor| assignor.name().to_owned()),
-            assigned: kept(&member.assigned),
-            revoking: kept(&member.revoking),
-            target: state.target.get(&member.id).map(kept).unwrap_or_default(),
+            rack: profile.rack.clone(),
+            regex: profile.regex.clone(),
+            assignor: profile.assignor.map(|assignor| assignor.name().to_owned()),
+            assigned: to_stored(&member.assigned),
+            revoking: to_stored(&member.revoking),
+            target: state.target.get(&member.id).map(to_stored).unwrap_or_default(),
         }),
-        ..said.info(protocols).into_record(member.id.clone(), &said.names, pattern)
+        ..profile.info(protocols).into_record(member.id.clone(), &profile.names, pattern)
     }
 }
 
-/// A group as its last broker left it, every member with a whole session before it must be heard.
+/// Restores a group from its stored records; every session starts afresh.
 pub(crate) fn restore(
-    setting: &Setting,
+    config: &GroupConfig,
     head: &HeadRecord,
     members: Vec<MemberRecord>,
     now: Instant,
 ) -> ConsumerState {
     let epoch = head.generation.raw();
-    let mut state = ConsumerState::new(setting.consumer.clone(), epoch, Arc::clone(&setting.topics));
+    let mut state = ConsumerState::new(config.consumer.clone(), epoch, Arc::clone(&config.topics));
     let mut taken: BTreeSet<_> = BTreeSet::new();
-    for kept in members {
-        let Some(part) = kept.reconciling.clone() else { continue };
-        let names = kept.consumer.subscription.keys().map(|name| TopicName::new(name.as_str())).collect();
-        let (id, info) = (kept.id.clone(), MemberInfo::from_record(kept));
-        let assignor = part.assignor.as_deref().and_then(Assignor::named);
+    for stored in members {
+        let Some(part) = stored.reconciling.clone() else { continue };
+        let names = stored.consumer.subscription.keys().map(|name| TopicName::new(name.as_str())).collect();
+        let (id, info) = (stored.id.clone(), MemberInfo::from_record(stored));
+        let assignor = part.assignor.as_deref().and_then(Assignor::from_name);
         let profile = Profile { regex: part.regex, assignor, ..Profile::new(&info, part.rack, names) };
         let mut member = ConsumerMember::new(id, profile, now);
         (member.epoch, member.previous_epoch) = (part.epoch, part.previous_epoch);
-        // A change that was written in pieces and not to its end may name two holders: the second waits.
-        member.assigned = held(&part.assigned).into_iter().filter(|spot| taken.insert(*spot)).collect();
-        member.revoking = held(&part.revoking).into_iter().filter(|spot| taken.insert(*spot)).collect();
-        let target = held(&part.target);
+        // A change that took several writes and didn't complete may name two owners: the second waits.
+        member.assigned = from_stored(&part.assigned)
+            .into_iter()
+            .filter(|topic_partition| taken.insert(*topic_partition))
+            .collect();
+        member.revoking = from_stored(&part.revoking)
+            .into_iter()
+            .filter(|topic_partition| taken.insert(*topic_partition))
+            .collect();
+        let target = from_stored(&part.target);
         member.progress = match (member.revoking.is_empty(), member.assigned == target) {
             (false, _) => Progress::Revoking,
-            (true, false) if member.epoch == epoch => Progress::Waiting,
+            (true, false) if member.epoch == epoch => Progress::Unreleased,
             (true, _) => Progress::Stable,
         };
         if member.progress == Progress::Revoking {
@@ -89,22 +96,22 @@ pub(crate) fn restore(
         if part.classic {
             member.classic = Some(ClassicSide { protocols: info.protocols, sync_deadline: None });
         }
-        state.put(member, target);
+        state.insert_member(member, target);
     }
-    // A topic may have grown while nobody ran the group, and nobody will tell of it again.
-    state.catch_up();
+    // A topic may have grown while the group had no coordinator, and no event will report that.
+    state.refresh_target();
     state
 }
 
-fn kept(held: &Held) -> Kept {
-    let mut found = Kept::new();
-    for (topic, partition) in held {
+fn to_stored(partitions: &PartitionSet) -> StoredPartitions {
+    let mut found = StoredPartitions::new();
+    for (topic, partition) in partitions {
         found.entry(topic.to_string()).or_default().push(*partition);
     }
     found
 }
 
-fn held(kept: &Kept) -> Held {
-    let known = kept.iter().filter_map(|(topic, partitions)| Some((TopicId::parse(topic)?, partitions)));
+fn from_stored(stored: &StoredPartitions) -> PartitionSet {
+    let known = stored.iter().filter_map(|(topic, partitions)| Some((TopicId::parse(topic)?, partitions)));
     known.flat_map(|(id, partitions)| partitions.iter().map(move |partition| (id, *partition))).collect()
 }

@@ -1,9 +1,8 @@
-//! A consumer group whose partitions the broker assigns (KIP-848), as one pure machine: members say what they read
-//! and what they have, and are told what to give up and what to take; nobody waits for anybody who is silent. Source:
-//! KIP-848, and what Kafka's own coordinator answers in each state.
+//! The state machine of a group whose partitions the broker assigns (KIP-848). Members report their
+//! subscription and owned partitions, and reconcile independently, without a group-wide barrier. Errors are
+//! those of Kafka's coordinator in each state. Pure.
 //!
-//! Heartbeats are handled in `heartbeat`, new members are answered in `newcomers`. Members of the classic protocol
-//! may be in it too, for as long as a group is being upgraded: see `conversion`. Called by `machine`.
+//! During a migration it also has classic members: see `conversion`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,10 +13,10 @@ use loggos_protocol::kafka::error_code::ErrorCode;
 use regex::RegexBuilder;
 
 use super::member::{ConsumerMember, Progress};
-use super::newcomers::Newcomers;
-use crate::group::assignor::{Assignor, Held, Subscriber, TopicIdPartition, Topics};
+use super::new_members::NewMembers;
+use crate::group::assignor::{Assignor, PartitionSet, Subscriber, TopicIdPartition, Topics};
+use crate::group::config::ConsumerLimits;
 use crate::group::event::Caller;
-use crate::group::setting::ConsumerLimits;
 
 /// Memory that a pattern may take, in bytes.
 const REGEX_BYTES: usize = 1 << 20;
@@ -28,17 +27,16 @@ pub struct ConsumerState {
     pub(crate) limits: ConsumerLimits,
     pub(crate) epoch: i32,
     pub(crate) members: BTreeMap<MemberId, ConsumerMember>,
-    /// Static names and who bears them now.
-    pub(crate) statics: BTreeMap<String, MemberId>,
+    /// Member ids by instance id.
+    pub(crate) static_members: BTreeMap<String, MemberId>,
     /// The target assignment of this epoch.
-    pub(crate) target: BTreeMap<MemberId, Held>,
+    pub(crate) target: BTreeMap<MemberId, PartitionSet>,
     /// Each partition's owner, until it confirms the revocation.
     pub(crate) owners: BTreeMap<TopicIdPartition, MemberId>,
     pub(crate) topics: Arc<Topics>,
-    /// Patterns, and the topics that they mean now.
+    /// Patterns, and the topics that they match now.
     pub(crate) patterns: BTreeMap<String, BTreeSet<TopicId>>,
-    /// Members that have joined and aren't answered yet.
-    pub(crate) newcomers: Newcomers,
+    pub(crate) new_members: NewMembers,
     /// Members with changes that aren't in the registry yet.
     pub(crate) dirty: BTreeSet<MemberId>,
     /// Whether the group's own record has such changes.
@@ -52,23 +50,23 @@ impl ConsumerState {
             limits,
             epoch,
             members: BTreeMap::new(),
-            statics: BTreeMap::new(),
+            static_members: BTreeMap::new(),
             target: BTreeMap::new(),
             owners: BTreeMap::new(),
             topics,
             patterns: BTreeMap::new(),
-            newcomers: Newcomers::default(),
+            new_members: NewMembers::default(),
             dirty: BTreeSet::new(),
             is_dirty: false,
         }
     }
 
-    /// Puts a member in as it was kept.
-    pub(crate) fn put(&mut self, member: ConsumerMember, target: Held) {
+    /// Inserts a member with its target assignment.
+    pub(crate) fn insert_member(&mut self, member: ConsumerMember, target: PartitionSet) {
         if let Some(instance) = &member.profile.instance {
-            self.statics.insert(instance.clone(), member.id.clone());
+            self.static_members.insert(instance.clone(), member.id.clone());
         }
-        self.owners.extend(member.holds().map(|spot| (*spot, member.id.clone())));
+        self.owners.extend(member.holds().map(|topic_partition| (*topic_partition, member.id.clone())));
         if let Some(pattern) = &member.profile.regex
             && let Ok(found) = matching(pattern, &self.topics)
         {
@@ -89,7 +87,7 @@ impl ConsumerState {
     }
 
     /// A member's target assignment in this epoch.
-    pub fn target(&self, member: &MemberId) -> Option<&Held> {
+    pub fn target(&self, member: &MemberId) -> Option<&PartitionSet> {
         self.target.get(member)
     }
 
@@ -100,43 +98,43 @@ impl ConsumerState {
 
     /// The state's name as Kafka's tools show it.
     pub fn phase(&self) -> &'static str {
-        let is_settled =
+        let is_reconciled =
             |member: &ConsumerMember| member.epoch == self.epoch && member.progress == Progress::Stable;
-        match (self.members.is_empty(), self.members.values().all(is_settled)) {
+        match (self.members.is_empty(), self.members.values().all(is_reconciled)) {
             (true, _) => "Empty",
             (false, true) => "Stable",
             (false, false) => "Reconciling",
         }
     }
 
-    /// The assignor that most members would like.
+    /// The assignor that most members prefer.
     pub fn assignor(&self) -> Assignor {
         let mut votes: BTreeMap<Assignor, usize> = BTreeMap::new();
         for member in self.members.values() {
-            if let Some(wanted) = member.profile.assignor {
-                *votes.entry(wanted).or_default() += 1;
+            if let Some(preferred) = member.profile.assignor {
+                *votes.entry(preferred).or_default() += 1;
             }
         }
         let most = votes.iter().max_by_key(|(assignor, count)| (**count, std::cmp::Reverse(**assignor)));
         most.map(|(assignor, _)| *assignor).unwrap_or_default()
     }
 
-    /// When somebody is to be looked at next.
+    /// The earliest deadline of any member.
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.members.values().map(ConsumerMember::first_deadline).chain(self.newcomers.due()).min()
+        self.members.values().map(ConsumerMember::first_deadline).chain(self.new_members.due()).min()
     }
 
-    /// Takes a member out; what it had is free.
-    pub(crate) fn take_out(&mut self, id: &MemberId) -> bool {
+    /// Removes a member and releases its partitions.
+    pub(crate) fn remove_member(&mut self, id: &MemberId) -> bool {
         let Some(member) = self.members.remove(id) else { return false };
         if let Some(instance) = &member.profile.instance
-            && self.statics.get(instance) == Some(id)
+            && self.static_members.get(instance) == Some(id)
         {
-            self.statics.remove(instance);
+            self.static_members.remove(instance);
         }
-        for spot in member.holds() {
-            if self.owners.get(spot) == Some(id) {
-                self.owners.remove(spot);
+        for topic_partition in member.holds() {
+            if self.owners.get(topic_partition) == Some(id) {
+                self.owners.remove(topic_partition);
             }
         }
         self.target.remove(id);
@@ -144,20 +142,20 @@ impl ConsumerState {
         true
     }
 
-    /// A new epoch with a new target.
-    pub(crate) fn advance(&mut self) {
+    /// Bumps the group epoch and computes a new target assignment.
+    pub(crate) fn bump_epoch(&mut self) {
         self.epoch = self.epoch.wrapping_add(1).max(1);
         self.is_dirty = true;
-        let target = self.compute();
-        for (id, held) in &target {
-            if self.target.get(id) != Some(held) {
+        let target = self.compute_target();
+        for (id, assignment) in &target {
+            if self.target.get(id) != Some(assignment) {
                 self.dirty.insert(id.clone());
             }
         }
         self.target = target;
     }
 
-    fn compute(&self) -> BTreeMap<MemberId, Held> {
+    fn compute_target(&self) -> BTreeMap<MemberId, PartitionSet> {
         let subscribers: Vec<Subscriber> = self
             .members
             .values()
@@ -165,13 +163,13 @@ impl ConsumerState {
                 id: member.id.clone(),
                 instance: member.profile.instance.clone(),
                 topics: self.topics_of(member),
-                held: self.target.get(&member.id).cloned().unwrap_or_default(),
+                previous: self.target.get(&member.id).cloned().unwrap_or_default(),
             })
             .collect();
         self.assignor().assign(&subscribers, &self.topics)
     }
 
-    /// The topics that a member reads, as far as they are there.
+    /// The existing topics that a member subscribes to.
     pub fn topics_of(&self, member: &ConsumerMember) -> BTreeSet<TopicId> {
         let mut found: BTreeSet<TopicId> =
             member.profile.names.iter().filter_map(|name| self.topics.id(name)).collect();
@@ -197,60 +195,63 @@ impl ConsumerState {
             .into_iter()
             .filter_map(|pattern| matching(&pattern, &self.topics).ok().map(|found| (pattern, found)))
             .collect();
-        self.catch_up();
+        self.refresh_target();
     }
 
     /// Recomputes the target assignment if it no longer matches the topics.
-    pub(crate) fn catch_up(&mut self) {
-        if self.compute() != self.target {
-            self.advance();
+    pub(crate) fn refresh_target(&mut self) {
+        if self.compute_target() != self.target {
+            self.bump_epoch();
         }
     }
 
-    /// Moves a member on.
-    pub(crate) fn reconcile(&mut self, now: Instant, id: &MemberId, owned: Option<&Held>) {
-        let nothing = Held::new();
-        let target = self.target.get(id).unwrap_or(&nothing);
+    /// Moves a member towards its target assignment.
+    pub(crate) fn reconcile(&mut self, now: Instant, id: &MemberId, owned: Option<&PartitionSet>) {
+        let empty = PartitionSet::new();
+        let target = self.target.get(id).unwrap_or(&empty);
         let Some(member) = self.members.get_mut(id) else { return };
-        let held: Vec<TopicIdPartition> = member.holds().copied().collect();
+        let owned_before: Vec<TopicIdPartition> = member.holds().copied().collect();
         if !member.reconcile(now, (self.epoch, target), owned, &self.owners) {
             return;
         }
-        for spot in held {
-            self.owners.remove(&spot);
+        for topic_partition in owned_before {
+            self.owners.remove(&topic_partition);
         }
-        for spot in member.holds() {
-            let before = self.owners.insert(*spot, id.clone());
-            assert!(before.is_none_or(|before| before == *id), "{spot:?} was taken from its owner");
+        for topic_partition in member.holds() {
+            let before = self.owners.insert(*topic_partition, id.clone());
+            assert!(
+                before.is_none_or(|before| before == *id),
+                "{topic_partition:?} was taken from its owner"
+            );
         }
         self.dirty.insert(id.clone());
     }
 
     /// Removes the members whose session or revocation has timed out.
     pub(crate) fn tick(&mut self, now: Instant) {
-        let late: Vec<MemberId> = self
+        let expired: Vec<MemberId> = self
             .members
             .values()
             .filter(|member| member.is_expired(now))
             .map(|member| member.id.clone())
             .collect();
-        for id in &late {
-            self.take_out(id);
+        for id in &expired {
+            self.remove_member(id);
         }
-        if !late.is_empty() {
-            self.advance();
+        if !expired.is_empty() {
+            self.bump_epoch();
         }
     }
 
-    /// Whether a commit by `caller` is current. An epoch below 0 is a consumer without a group, which may commit while
-    /// nobody else is there.
+    /// Validates a commit's member epoch. One below 0 is a standalone consumer, which may commit while the
+    /// group is empty.
     pub fn may_commit(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
         if caller.generation.raw() < 0 && self.members.is_empty() {
             return ErrorCode::NONE;
         }
         let Some(member) = self.members.get_mut(&caller.member) else { return ErrorCode::UNKNOWN_MEMBER_ID };
-        let bears = |instance: &String| self.statics.get(instance) == Some(&caller.member);
-        if caller.instance.as_ref().is_some_and(|instance| !bears(instance)) {
+        let is_current = |instance: &String| self.static_members.get(instance) == Some(&caller.member);
+        if caller.instance.as_ref().is_some_and(|instance| !is_current(instance)) {
             return ErrorCode::FENCED_INSTANCE_ID;
         }
         if caller.generation.raw() == member.epoch {
@@ -260,7 +261,7 @@ impl ConsumerState {
         if member.classic.is_some() { ErrorCode::ILLEGAL_GENERATION } else { ErrorCode::STALE_MEMBER_EPOCH }
     }
 
-    /// Whether a fetch of offsets is by a current member.
+    /// Validates the member of an OffsetFetch.
     pub fn may_fetch(&self, member: &MemberId, epoch: i32) -> ErrorCode {
         match self.members.get(member) {
             None => ErrorCode::UNKNOWN_MEMBER_ID,
@@ -292,7 +293,8 @@ pub(crate) fn whole_name_regex(pattern: &str) -> Result<regex::Regex, InvalidPat
         .map_err(|source| InvalidPattern { pattern: pattern.to_owned(), source })
 }
 
-/// Escapes what stands between `\Q` and `\E`: RE2 has these, Java's `Pattern.quote` writes them, our engine lacks them.
+/// Escapes the text between `\Q` and `\E`: RE2 has these, Java's `Pattern.quote` writes them, and `regex`
+/// lacks them.
 fn unquoted(mut pattern: &str) -> String {
     let mut plain = String::new();
     while let Some((before, escaped)) = pattern.split_once('\\') {

@@ -1,5 +1,5 @@
 //! This broker's cache of a group's committed offsets: those in the registry, and the commits in flight.
-//! Shared by the group's requests and by the committer, which doesn't wait for the group's own lock.
+//! Requests share it with the committer, which doesn't take the group's lock.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,83 +9,88 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use loggos_protocol::facts::Commit;
 use loggos_protocol::ids::TopicName;
 use loggos_protocol::registry::group::{OffsetRecord, TransactionKey};
-use loggos_registry::{GroupFence, Place};
+use loggos_registry::GroupFence;
 use parking_lot::Mutex;
 
+use crate::group::TopicNamePartition;
+
 /// Committed offsets by partition.
-pub type Offsets = BTreeMap<Place, OffsetRecord>;
+pub type Offsets = BTreeMap<TopicNamePartition, OffsetRecord>;
 
 /// A group's offsets.
 #[derive(Debug)]
 pub(crate) struct Committed {
-    /// The version that commits must find.
+    /// The version of the group's node that commits are conditional on.
     pub fence: GroupFence,
-    /// Locked while this broker changes the group's node, because `fence` is then behind the registry for a moment.
+    /// Locked while this broker changes the group's node, because `fence` then lags the registry for a
+    /// moment.
     pub changing: Arc<tokio::sync::Mutex<()>>,
-    kept: Mutex<Kept>,
+    cache: Mutex<Cache>,
     /// Counts the offsets of all groups of this broker.
-    held: Arc<AtomicUsize>,
-    /// Offsets that are on their way.
-    under_way: AtomicUsize,
-    /// Whether what stands in the registry may differ from this: it is to be read again.
-    unsure: AtomicBool,
+    offset_count: Arc<AtomicUsize>,
+    /// The number of offsets in flight.
+    in_flight: AtomicUsize,
+    /// Whether the registry may differ from this cache, so that the group must be reloaded.
+    invalid: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Cache {
     offsets: Offsets,
-    /// Since when offsets have stood. A record's own time is renewed when the same offset is written again.
-    progress: BTreeMap<Place, Commit>,
+    /// When each offset last moved. A record's own time is also renewed when the same offset is written
+    /// again.
+    progress: BTreeMap<TopicNamePartition, Commit>,
     topics: BTreeSet<TopicName>,
     /// The latest accepted changes that aren't written yet; `None` for a deletion.
-    coming: BTreeMap<Place, Option<OffsetRecord>>,
+    accepted: BTreeMap<TopicNamePartition, Option<OffsetRecord>>,
 }
 
-impl Kept {
-    fn latest(&self, place: &Place) -> Option<&OffsetRecord> {
-        self.coming.get(place).map_or_else(|| self.offsets.get(place), Option::as_ref)
+impl Cache {
+    fn latest(&self, partition: &TopicNamePartition) -> Option<&OffsetRecord> {
+        self.accepted.get(partition).map_or_else(|| self.offsets.get(partition), Option::as_ref)
     }
 }
 
 /// A guard that counts one offset as in flight until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Expecting(Arc<Committed>);
+pub(crate) struct InFlightGuard(Arc<Committed>);
 
-impl Kept {
-    fn commit(&self, place: &Place, record: &OffsetRecord) -> Commit {
-        self.progress.get(place).copied().unwrap_or(Commit::new(record.offset, record.timestamp))
+impl Cache {
+    fn commit(&self, partition: &TopicNamePartition, record: &OffsetRecord) -> Commit {
+        self.progress.get(partition).copied().unwrap_or(Commit::new(record.offset, record.timestamp))
     }
 
     /// Returns whether it is the partition's first record.
-    fn store(&mut self, place: &Place, new: OffsetRecord) -> bool {
+    fn store(&mut self, partition: &TopicNamePartition, new: OffsetRecord) -> bool {
         let (offset, timestamp) = (new.offset, new.timestamp);
-        let Some(old) = self.offsets.insert(place.clone(), new) else { return true };
-        let progress = self.progress.entry(place.clone()).or_insert(Commit::new(old.offset, old.timestamp));
+        let Some(old) = self.offsets.insert(partition.clone(), new) else { return true };
+        let progress =
+            self.progress.entry(partition.clone()).or_insert(Commit::new(old.offset, old.timestamp));
         progress.update(offset, timestamp);
         false
     }
 }
 
-impl Expecting {
+impl InFlightGuard {
     pub(crate) fn new(committed: &Arc<Committed>) -> Self {
-        committed.under_way.fetch_add(1, Ordering::AcqRel);
+        committed.in_flight.fetch_add(1, Ordering::AcqRel);
         Self(Arc::clone(committed))
     }
 }
 
-impl Clone for Expecting {
+impl Clone for InFlightGuard {
     fn clone(&self) -> Self {
         Self::new(&self.0)
     }
 }
 
-impl Drop for Expecting {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        self.0.under_way.fetch_sub(1, Ordering::AcqRel);
+        self.0.in_flight.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
-impl std::ops::Deref for Expecting {
+impl std::ops::Deref for InFlightGuard {
     type Target = Committed;
 
     fn deref(&self) -> &Committed {
@@ -98,138 +103,144 @@ impl Committed {
         fence: GroupFence,
         offsets: Offsets,
         topics: BTreeSet<TopicName>,
-        held: Arc<AtomicUsize>,
+        offset_count: Arc<AtomicUsize>,
     ) -> Self {
-        held.fetch_add(offsets.len(), Ordering::Relaxed);
+        offset_count.fetch_add(offsets.len(), Ordering::Relaxed);
         Self {
             fence,
             changing: Arc::default(),
-            held,
-            kept: Mutex::new(Kept { offsets, topics, ..Kept::default() }),
-            under_way: AtomicUsize::new(0),
-            unsure: AtomicBool::new(false),
+            offset_count,
+            cache: Mutex::new(Cache { offsets, topics, ..Cache::default() }),
+            in_flight: AtomicUsize::new(0),
+            invalid: AtomicBool::new(false),
         }
     }
 
-    /// All that stands in the registry.
+    /// All durable records.
     pub(crate) fn offsets(&self) -> Offsets {
-        self.kept.lock().offsets.clone()
+        self.cache.lock().offsets.clone()
     }
 
-    /// The committed offsets that are `wanted`, with their progress.
-    pub(crate) fn commits(&self, wanted: impl Fn(&Place, &OffsetRecord) -> bool) -> Vec<(Place, Commit)> {
-        let kept = self.kept.lock();
-        let offsets =
-            kept.offsets.iter().filter(|(place, record)| record.is_committed() && wanted(place, record));
-        offsets.map(|(place, record)| (place.clone(), kept.commit(place, record))).collect()
+    /// The committed offsets that pass `filter`, with their progress.
+    pub(crate) fn commits(
+        &self,
+        filter: impl Fn(&TopicNamePartition, &OffsetRecord) -> bool,
+    ) -> Vec<(TopicNamePartition, Commit)> {
+        let cache = self.cache.lock();
+        let offsets = cache
+            .offsets
+            .iter()
+            .filter(|(partition, record)| record.is_committed() && filter(partition, record));
+        offsets.map(|(partition, record)| (partition.clone(), cache.commit(partition, record))).collect()
     }
 
-    /// How many offsets stand there.
+    /// The number of durable records.
     pub(crate) fn len(&self) -> usize {
-        self.kept.lock().offsets.len()
+        self.cache.lock().offsets.len()
     }
 
-    /// One of them.
-    pub(crate) fn get(&self, place: &Place) -> Option<OffsetRecord> {
-        self.kept.lock().offsets.get(place).cloned()
+    /// A partition's durable record.
+    pub(crate) fn get(&self, partition: &TopicNamePartition) -> Option<OffsetRecord> {
+        self.cache.lock().offsets.get(partition).cloned()
     }
 
     /// Whether a partition has a node.
-    pub(crate) fn contains(&self, place: &Place) -> bool {
-        self.kept.lock().offsets.contains_key(place)
+    pub(crate) fn contains(&self, partition: &TopicNamePartition) -> bool {
+        self.cache.lock().offsets.contains_key(partition)
     }
 
     /// Whether a topic has a node for its offsets.
     pub(crate) fn has_topic(&self, topic: &TopicName) -> bool {
-        self.kept.lock().topics.contains(topic)
+        self.cache.lock().topics.contains(topic)
     }
 
     /// Records that a commit or a deletion was accepted.
-    pub(crate) fn expect(&self, place: &Place, value: Option<&OffsetRecord>) {
-        self.kept.lock().coming.insert(place.clone(), value.cloned());
+    pub(crate) fn accept(&self, partition: &TopicNamePartition, value: Option<&OffsetRecord>) {
+        self.cache.lock().accepted.insert(partition.clone(), value.cloned());
     }
 
     /// A partition's record once all accepted changes are written.
-    pub(crate) fn latest(&self, place: &Place) -> Option<OffsetRecord> {
-        self.kept.lock().latest(place).cloned()
+    pub(crate) fn latest(&self, partition: &TopicNamePartition) -> Option<OffsetRecord> {
+        self.cache.lock().latest(partition).cloned()
     }
 
     /// The partitions in which a transaction has a pending offset, written or accepted.
-    pub(crate) fn pending_of(&self, key: TransactionKey) -> BTreeSet<Place> {
-        let kept = self.kept.lock();
-        let coming = kept.coming.iter().filter_map(|(place, record)| Some((place, record.as_ref()?)));
-        let found = kept
+    pub(crate) fn pending_of(&self, key: TransactionKey) -> BTreeSet<TopicNamePartition> {
+        let cache = self.cache.lock();
+        let accepted =
+            cache.accepted.iter().filter_map(|(partition, record)| Some((partition, record.as_ref()?)));
+        let found = cache
             .offsets
             .iter()
-            .chain(coming)
+            .chain(accepted)
             .filter(|(_, record)| record.pending().iter().any(|one| one.key == key));
-        found.map(|(place, _)| place.clone()).collect()
+        found.map(|(partition, _)| partition.clone()).collect()
     }
 
     /// Whether the registry has a pending offset of this transaction for a partition.
-    pub(crate) fn is_pending(&self, place: &Place, key: TransactionKey) -> bool {
-        self.kept
+    pub(crate) fn is_pending(&self, partition: &TopicNamePartition, key: TransactionKey) -> bool {
+        self.cache
             .lock()
             .offsets
-            .get(place)
+            .get(partition)
             .is_some_and(|record| record.pending().iter().any(|one| one.key == key))
     }
 
     /// Whether any of these is lower than the offset accepted last.
-    pub(crate) fn would_go_back(&self, offsets: &Offsets) -> bool {
-        let kept = self.kept.lock();
-        offsets.iter().any(|(place, record)| {
-            kept.latest(place).is_some_and(|latest| latest.last_accepted() > record.offset)
+    pub(crate) fn would_rewind(&self, offsets: &Offsets) -> bool {
+        let cache = self.cache.lock();
+        offsets.iter().any(|(partition, record)| {
+            cache.latest(partition).is_some_and(|latest| latest.last_accepted() > record.offset)
         })
     }
 
-    /// A commit was written, or a deletion: whether it was the topic's last offset.
-    pub(crate) fn written(&self, place: &Place, value: Option<OffsetRecord>) -> bool {
-        let mut kept = self.kept.lock();
-        if let Entry::Occupied(coming) = kept.coming.entry(place.clone())
-            && *coming.get() == value
+    /// Records a durable commit or deletion. Returns whether it deleted the topic's last offset.
+    pub(crate) fn written(&self, partition: &TopicNamePartition, value: Option<OffsetRecord>) -> bool {
+        let mut cache = self.cache.lock();
+        if let Entry::Occupied(accepted) = cache.accepted.entry(partition.clone())
+            && *accepted.get() == value
         {
-            coming.remove();
+            accepted.remove();
         }
         match value {
             Some(value) => {
-                kept.topics.insert(place.0.clone());
-                if kept.store(place, value) {
-                    self.held.fetch_add(1, Ordering::Relaxed);
+                cache.topics.insert(partition.0.clone());
+                if cache.store(partition, value) {
+                    self.offset_count.fetch_add(1, Ordering::Relaxed);
                 }
                 false
             }
             None => {
-                kept.progress.remove(place);
-                if kept.offsets.remove(place).is_some() {
-                    self.held.fetch_sub(1, Ordering::Relaxed);
+                cache.progress.remove(partition);
+                if cache.offsets.remove(partition).is_some() {
+                    self.offset_count.fetch_sub(1, Ordering::Relaxed);
                 }
-                !kept.offsets.keys().any(|(topic, _)| *topic == place.0)
+                !cache.offsets.keys().any(|(topic, _)| *topic == partition.0)
             }
         }
     }
 
-    /// A topic's node has gone.
+    /// Records that a topic's node was deleted.
     pub(crate) fn dropped(&self, topic: &TopicName) {
-        self.kept.lock().topics.remove(topic);
+        self.cache.lock().topics.remove(topic);
     }
 
-    pub(crate) fn doubt(&self) {
-        self.unsure.store(true, Ordering::Release);
+    pub(crate) fn invalidate(&self) {
+        self.invalid.store(true, Ordering::Release);
     }
 
-    pub(crate) fn is_unsure(&self) -> bool {
-        self.unsure.load(Ordering::Acquire)
+    pub(crate) fn is_invalid(&self) -> bool {
+        self.invalid.load(Ordering::Acquire)
     }
 
-    /// Whether nothing is on its way.
-    pub(crate) fn is_quiet(&self) -> bool {
-        self.under_way.load(Ordering::Acquire) == 0
+    /// Whether no offset is in flight.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight.load(Ordering::Acquire) == 0
     }
 }
 
 impl Drop for Committed {
     fn drop(&mut self) {
-        self.held.fetch_sub(self.kept.lock().offsets.len(), Ordering::Relaxed);
+        self.offset_count.fetch_sub(self.cache.lock().offsets.len(), Ordering::Relaxed);
     }
 }

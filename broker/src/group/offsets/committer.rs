@@ -1,7 +1,6 @@
-//! Writes commits to the registry, a round at a time: while one is under way, the next one gathers. Each round is one
-//! change for all groups in it, fenced by the node of each; a group that fails leaves the others' commits alone.
-//!
-//! Called by `table`, which has checked that the committer may commit.
+//! Writes commits to the registry in rounds: while one is in flight, the next accumulates. A round is one
+//! `multi` for all its groups, fenced by each group's node; a group that fails doesn't affect the others.
+//! Callers have validated the commits.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,22 +14,21 @@ use loggos_registry::{CommitPart, GroupStore, RegistryError, RoundFailure};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
-use super::committed::{Committed, Expecting};
+use super::committed::{Committed, InFlightGuard};
 use super::round::{Commits, Part, Ticket};
-use loggos_registry::Place;
+use crate::group::TopicNamePartition;
 
 loggos_metrics::declare! {
     GROUP_COMMIT_ROUNDS_TOTAL: Counter(Count) = "loggos_group_commit_rounds_total",
-        "Writes that kept committed offsets";
+        "Registry writes of committed offsets";
     GROUP_OFFSETS_WRITTEN_TOTAL: Counter(Count) = "loggos_group_offsets_written_total",
         "Committed offsets that were written";
 }
 
-/// The committer.
 pub(crate) struct Committer {
     store: GroupStore,
-    commits: Mutex<Commits<Expecting>>,
-    answers: Mutex<HashMap<Ticket, oneshot::Sender<Result<(), ErrorCode>>>>,
+    commits: Mutex<Commits<InFlightGuard>>,
+    responders: Mutex<HashMap<Ticket, oneshot::Sender<Result<(), ErrorCode>>>>,
     next: AtomicU64,
     wake: Notify,
     /// The number of parts that were written or have failed.
@@ -38,41 +36,41 @@ pub(crate) struct Committer {
 }
 
 /// One offset in flight.
-type InFlight = Part<Expecting>;
+type InFlight = Part<InFlightGuard>;
 
 impl Committer {
     pub(crate) fn new(store: GroupStore) -> Self {
         Self {
             store,
             commits: Mutex::default(),
-            answers: Mutex::default(),
+            responders: Mutex::default(),
             next: AtomicU64::new(0),
             wake: Notify::new(),
             finished: watch::Sender::new(0),
         }
     }
 
-    /// Queues changes of a group's offsets; the receiver hears when they are durable.
+    /// Queues changes of a group's offsets. The receiver completes when they are durable.
     pub(crate) fn submit(
         &self,
         group: &GroupId,
         committed: &Arc<Committed>,
-        changes: Vec<(Place, Option<OffsetRecord>)>,
+        changes: Vec<(TopicNamePartition, Option<OffsetRecord>)>,
     ) -> Result<oneshot::Receiver<Result<(), ErrorCode>>, ErrorCode> {
-        let (tell, answer) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         if changes.is_empty() {
-            // An empty commit is answered at once.
-            let _ = tell.send(Ok(()));
-            return Ok(answer);
+            let _ = sender.send(Ok(()));
+            return Ok(receiver);
         }
         let ticket = Ticket(self.next.fetch_add(1, Ordering::Relaxed));
         let mut commits = self.commits.lock();
-        let changes = changes.into_iter().inspect(|(place, value)| committed.expect(place, value.as_ref()));
-        commits.submit(ticket, (group, &Expecting::new(committed)), changes)?;
-        self.answers.lock().insert(ticket, tell);
+        let changes =
+            changes.into_iter().inspect(|(partition, value)| committed.accept(partition, value.as_ref()));
+        commits.submit(ticket, (group, &InFlightGuard::new(committed)), changes)?;
+        self.responders.lock().insert(ticket, sender);
         drop(commits);
         self.wake.notify_one();
-        Ok(answer)
+        Ok(receiver)
     }
 
     /// Waits until everything submitted so far is written or has failed.
@@ -88,7 +86,7 @@ impl Committer {
         let _ = self.finished.subscribe().wait_for(|_| condition()).await;
     }
 
-    /// Writes rounds until the task is ended.
+    /// Writes rounds until the task is cancelled.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             self.wake.notified().await;
@@ -110,16 +108,17 @@ impl Committer {
     async fn write(&self, round: Vec<InFlight>) {
         let (mut work, mut frozen) = (vec![round], BTreeMap::new());
         while let Some(mut parts) = work.pop() {
-            self.drop_unfit(&mut parts);
+            self.drop_invalid(&mut parts);
             if parts.is_empty() {
                 continue;
             }
             let written = wire_parts(&parts);
             match self.store.commit_round(&written).await {
-                Ok(()) => self.kept(parts).await,
+                Ok(()) => self.on_written(parts).await,
                 Err(RoundFailure::Fenced(group)) => {
                     let version = written.iter().find(|part| part.group == group).map(|part| part.version);
-                    // Our own rebalance may have moved the version. Wait for its response, and hold the next back until the retry is done.
+                    // Our own rebalance may have moved the version. Wait for its response, and hold the next
+                    // back until the retry is done.
                     if !frozen.contains_key(&group)
                         && let Some(part) = parts.iter().find(|part| part.group == group)
                     {
@@ -127,12 +126,12 @@ impl Committer {
                     }
                     let is_ours =
                         |part: &InFlight| part.group != group || part.committed.fence.version() != version;
-                    let (again, lost): (Vec<_>, Vec<_>) = parts.into_iter().partition(is_ours);
-                    if !lost.is_empty() {
+                    let (retried, fenced): (Vec<_>, Vec<_>) = parts.into_iter().partition(is_ours);
+                    if !fenced.is_empty() {
                         tracing::info!(%group, "an offset commit was fenced by another claim of the group; its members are told to retry");
                     }
-                    self.fail(lost, ErrorCode::NOT_COORDINATOR);
-                    work.push(again);
+                    self.fail(fenced, ErrorCode::NOT_COORDINATOR);
+                    work.push(retried);
                 }
                 Err(RoundFailure::Part(at, error)) if parts.len() > 1 => {
                     tracing::warn!(group = %parts[at].group, %error, "an offset commit failed in a batch; retrying it alone");
@@ -152,68 +151,68 @@ impl Committer {
         }
     }
 
-    /// Turns away what belongs to groups that aren't ours any more.
-    fn drop_unfit(&self, parts: &mut Vec<InFlight>) {
-        let is_fit =
-            |part: &InFlight| !part.committed.is_unsure() && part.committed.fence.version().is_some();
-        self.fail(parts.extract_if(.., |part| !is_fit(part)).collect(), ErrorCode::NOT_COORDINATOR);
+    /// Fails the parts of groups that this broker no longer coordinates.
+    fn drop_invalid(&self, parts: &mut Vec<InFlight>) {
+        let is_valid =
+            |part: &InFlight| !part.committed.is_invalid() && part.committed.fence.version().is_some();
+        self.fail(parts.extract_if(.., |part| !is_valid(part)).collect(), ErrorCode::NOT_COORDINATOR);
         // An absent offset needs no deletion.
-        let is_void = |part: &InFlight| part.value.is_none() && !part.committed.contains(&part.place);
-        for part in parts.extract_if(.., |part| is_void(part)) {
-            part.committed.written(&part.place, None);
-            self.answer(&part.tickets, Ok(()));
+        let is_noop = |part: &InFlight| part.value.is_none() && !part.committed.contains(&part.partition);
+        for part in parts.extract_if(.., |part| is_noop(part)) {
+            part.committed.written(&part.partition, None);
+            self.respond(&part.tickets, Ok(()));
         }
     }
 
-    async fn kept(&self, parts: Vec<InFlight>) {
-        for Part { group, place, value, committed, tickets } in parts {
-            if committed.written(&place, value) {
-                match self.store.drop_offsets_topic(&group, &place.0).await {
-                    Ok(()) => committed.dropped(&place.0),
+    async fn on_written(&self, parts: Vec<InFlight>) {
+        for Part { group, partition, value, committed, tickets } in parts {
+            if committed.written(&partition, value) {
+                match self.store.drop_offsets_topic(&group, &partition.0).await {
+                    Ok(()) => committed.dropped(&partition.0),
                     Err(RegistryError::NotEmpty) => {}
                     Err(error) => {
-                        tracing::debug!(%error, "a node without offsets stays");
-                        committed.doubt();
+                        tracing::debug!(%error, "can't delete a topic's empty offsets node");
+                        committed.invalidate();
                     }
                 }
             }
-            self.answer(&tickets, Ok(()));
+            self.respond(&tickets, Ok(()));
         }
     }
 
     fn fail(&self, parts: Vec<InFlight>, code: ErrorCode) {
         for part in parts {
-            part.committed.doubt();
-            self.answer(&part.tickets, Err(code));
+            part.committed.invalidate();
+            self.respond(&part.tickets, Err(code));
         }
     }
 
-    fn answer(&self, tickets: &[Ticket], outcome: Result<(), ErrorCode>) {
-        let answered = self.commits.lock().settle(tickets, outcome);
-        let mut answers = self.answers.lock();
-        for ticket in answered {
-            if let Some(tell) = answers.remove(&ticket) {
+    fn respond(&self, tickets: &[Ticket], outcome: Result<(), ErrorCode>) {
+        let completed = self.commits.lock().complete(tickets, outcome);
+        let mut responders = self.responders.lock();
+        for ticket in completed {
+            if let Some(sender) = responders.remove(&ticket) {
                 // The receiver may be gone.
-                let _ = tell.send(outcome);
+                let _ = sender.send(outcome);
             }
         }
     }
 }
 
-/// Parts as the registry takes them, each knowing whether its nodes are there.
+/// The parts in the registry's form, each with whether its nodes exist.
 fn wire_parts(parts: &[InFlight]) -> Vec<CommitPart> {
     let mut made = BTreeSet::new();
     // One version for each group, though it may move meanwhile.
     let mut versions: BTreeMap<&GroupId, i32> = BTreeMap::new();
     let wire = parts.iter().map(|part| {
-        let (group, topic, committed) = (&part.group, &part.place.0, &part.committed);
+        let (group, topic, committed) = (&part.group, &part.partition.0, &part.committed);
         let version = *versions.entry(group).or_insert_with(|| committed.fence.version().unwrap_or_default());
         CommitPart {
             group: group.clone(),
             version,
-            place: part.place.clone(),
+            place: part.partition.clone(),
             data: part.value.as_ref().map(Record::to_bytes),
-            exists: committed.contains(&part.place),
+            exists: committed.contains(&part.partition),
             first_of_topic: !committed.has_topic(topic) && made.insert((group.clone(), topic.clone())),
         }
     });

@@ -1,8 +1,9 @@
 //! The defences against late transactional offset commits. Pure.
 //!
-//! A commit takes a verification guard (KIP-890), verifies its transaction, and is stored only if no marker of its producer has
-//! arrived meanwhile. In protocol version 1 that is not enough, because an earlier transaction's request verifies as well. So each
-//! producer's connection is remembered too (docs/decisions/0031).
+//! A commit takes a verification guard (KIP-890), verifies its transaction, and is stored only if no marker
+//! of its producer has arrived meanwhile. In protocol version 1 that is not enough, because an earlier
+//! transaction's request verifies as well. So each producer's connection is remembered too
+//! (docs/decisions/0031).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -10,7 +11,7 @@ use std::sync::{Arc, Weak};
 use loggos_protocol::ids::ProducerId;
 use loggos_protocol::registry::transaction::Outcome;
 
-use super::presence::Presence;
+use super::connection::ClientConnection;
 
 /// Held by a commit while its transaction is being verified.
 #[derive(Clone, Debug)]
@@ -21,7 +22,7 @@ pub struct CommitGuard(Arc<ProducerId>);
 pub struct CommitGuards {
     guards: BTreeMap<ProducerId, Weak<ProducerId>>,
     /// The connection of each producer's latest commit, unless it has aborted since.
-    connections: BTreeMap<ProducerId, Presence>,
+    connections: BTreeMap<ProducerId, ClientConnection>,
 }
 
 impl CommitGuards {
@@ -46,19 +47,20 @@ impl CommitGuards {
         self.guards.get(&*guard.0).is_some_and(|valid| valid.ptr_eq(&Arc::downgrade(&guard.0)))
     }
 
-    /// Whether a commit may be one that its client has abandoned. Such a client has either retried on another connection or aborted.
-    /// With `epoch_per_transaction`, a commit of an aborted transaction is fenced anyway.
+    /// Whether a commit may be one that its client has abandoned. Such a client has either retried on another
+    /// connection or aborted. With `epoch_per_transaction`, a commit of an aborted transaction is fenced
+    /// anyway.
     pub fn may_be_late(
         &self,
         producer: ProducerId,
-        connection: &Presence,
+        connection: &ClientConnection,
         epoch_per_transaction: bool,
     ) -> bool {
         self.connections.get(&producer).map_or(!epoch_per_transaction, |latest| latest != connection)
     }
 
     /// Records the connection of an accepted commit.
-    pub fn accepted(&mut self, producer: ProducerId, connection: Presence) {
+    pub fn accepted(&mut self, producer: ProducerId, connection: ClientConnection) {
         if self.connections.insert(producer, connection).is_none() {
             self.connections.retain(|_, known| known.is_open());
         }

@@ -7,12 +7,12 @@
 //! | `transactional`, `guards` | pending offsets of transactions |
 //! | `round` | commits of many groups, gathered for one write |
 //! | `committer` | the task that writes a round at a time |
-//! | `presence` | whether a client still waits for its answer |
+//! | `connection` | whether a client still waits for its response |
 
 pub(super) mod committed;
 pub(super) mod committer;
+pub(super) mod connection;
 pub(super) mod guards;
-pub(super) mod presence;
 pub(super) mod requests;
 mod round;
 pub(super) mod transactional;

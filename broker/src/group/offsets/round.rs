@@ -1,14 +1,15 @@
-//! Commits on their way to the registry, coalesced: the latest offset of each partition, whoever committed it, in
-//! bounded rounds. A commit is answered once, when all of its offsets, or later ones in their place, are durable,
-//! or one of them failed. Each offset keeps the cache that accepted it: a commit from before the group was claimed
-//! again must not pass for a newer one. Pure; called by `committer`, which supplies the cache's type.
+//! Coalesces commits into bounded rounds, with the latest offset of each partition. A commit completes once:
+//! when all its offsets, or later ones that replaced them, are durable, or when one of them fails. Each
+//! offset keeps the cache that accepted it, so that a commit from before the group was claimed again can't
+//! pass for a newer one. Pure.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
-use loggos_registry::Place;
+
+use crate::group::TopicNamePartition;
 
 /// Offsets in one round at most.
 pub const ROUND_PARTS: usize = 512;
@@ -16,10 +17,10 @@ pub const ROUND_PARTS: usize = 512;
 pub const ROUND_BYTES: usize = 64 << 10;
 /// The size of an offset's path and numbers, without its metadata.
 const PART_BYTES: usize = 200;
-/// Offsets that wait for a round at most; beyond it commits are refused, to be tried again.
+/// The most offsets that wait for a round; further commits get a retriable error.
 pub const WAITING_PARTS: usize = 64 << 10;
 
-/// A commit that waits for its answer.
+/// Identifies a commit that waits for its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
@@ -29,60 +30,61 @@ pub struct Part<S> {
     /// The group.
     pub group: GroupId,
     /// The partition.
-    pub place: Place,
+    pub partition: TopicNamePartition,
     /// The offset; `None` to delete it.
     pub value: Option<OffsetRecord>,
     /// The cache of committed offsets that accepted it.
     pub committed: S,
-    /// The commits that it answers.
+    /// The commits that wait for it.
     pub tickets: Vec<Ticket>,
 }
 
 /// Commits that wait.
 #[derive(Debug)]
 pub struct Commits<S> {
-    /// The first committed first.
+    /// Oldest first.
     waiting: VecDeque<Part<S>>,
     /// The position of each waiting part among all that were ever queued.
-    positions: BTreeMap<(GroupId, Place), u64>,
+    positions: BTreeMap<(GroupId, TopicNamePartition), u64>,
     /// How many offsets of a commit aren't durable yet.
-    unanswered: BTreeMap<Ticket, usize>,
+    remaining: BTreeMap<Ticket, usize>,
     /// The number of parts that rounds have taken.
     taken: u64,
 }
 
 impl<S> Default for Commits<S> {
     fn default() -> Self {
-        Self { waiting: VecDeque::new(), positions: BTreeMap::new(), unanswered: BTreeMap::new(), taken: 0 }
+        Self { waiting: VecDeque::new(), positions: BTreeMap::new(), remaining: BTreeMap::new(), taken: 0 }
     }
 }
 
 impl<S: Clone> Commits<S> {
-    /// Takes a commit of at least one offset.
+    /// Queues a commit of at least one offset.
     ///
     /// # Errors
-    /// When too much waits already: nothing was taken.
+    ///
+    /// If the queue is full. Nothing is queued then.
     pub fn submit(
         &mut self,
         ticket: Ticket,
         (group, committed): (&GroupId, &S),
-        changes: impl ExactSizeIterator<Item = (Place, Option<OffsetRecord>)>,
+        changes: impl ExactSizeIterator<Item = (TopicNamePartition, Option<OffsetRecord>)>,
     ) -> Result<(), ErrorCode> {
-        assert!(changes.len() > 0, "a commit of nothing is answered by whoever takes it");
+        assert!(changes.len() > 0, "the caller completes an empty commit");
         if self.waiting.len() + changes.len() > WAITING_PARTS.max(changes.len()) {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
-        self.unanswered.insert(ticket, changes.len());
-        for (place, value) in changes {
+        self.remaining.insert(ticket, changes.len());
+        for (partition, value) in changes {
             let (end, committed) = (self.queued(), committed.clone());
-            let position = *self.positions.entry((group.clone(), place.clone())).or_insert(end);
+            let position = *self.positions.entry((group.clone(), partition.clone())).or_insert(end);
             if let Some(part) = self.waiting.get_mut((position - self.taken) as usize) {
                 (part.value, part.committed) = (value, committed);
                 part.tickets.push(ticket);
             } else {
                 self.waiting.push_back(Part {
                     group: group.clone(),
-                    place,
+                    partition,
                     value,
                     committed,
                     tickets: vec![ticket],
@@ -92,7 +94,8 @@ impl<S: Clone> Commits<S> {
         Ok(())
     }
 
-    /// The number of parts ever queued. Once rounds have taken so many, they have covered all commits submitted until now.
+    /// The number of parts ever queued. Once rounds have taken so many, they have covered all commits
+    /// submitted until now.
     pub fn queued(&self) -> u64 {
         self.taken + self.waiting.len() as u64
     }
@@ -114,24 +117,24 @@ impl<S: Clone> Commits<S> {
             self.waiting.shrink_to(ROUND_PARTS);
         } else {
             for part in &round {
-                self.positions.remove(&(part.group.clone(), part.place.clone()));
+                self.positions.remove(&(part.group.clone(), part.partition.clone()));
             }
         }
         round
     }
 
-    /// Says what became of a part; gives the commits that are answered with it.
-    pub fn settle(&mut self, tickets: &[Ticket], outcome: Result<(), ErrorCode>) -> Vec<Ticket> {
-        let mut answered = Vec::new();
+    /// Records a part's outcome, and returns the commits that it completes.
+    pub fn complete(&mut self, tickets: &[Ticket], outcome: Result<(), ErrorCode>) -> Vec<Ticket> {
+        let mut completed = Vec::new();
         for ticket in tickets {
-            let Some(left) = self.unanswered.get_mut(ticket) else { continue };
+            let Some(left) = self.remaining.get_mut(ticket) else { continue };
             *left -= 1;
             if *left == 0 || outcome.is_err() {
-                self.unanswered.remove(ticket);
-                answered.push(*ticket);
+                self.remaining.remove(ticket);
+                completed.push(*ticket);
             }
         }
-        answered
+        completed
     }
 }
 
@@ -145,44 +148,44 @@ mod tests {
     use super::*;
 
     fn at(offset: i64) -> Option<OffsetRecord> {
-        let place = (Offset::new(offset), LeaderEpoch::NONE);
-        Some(OffsetRecord::new(TopicId::NONE, place, String::new(), Timestamp::NONE))
+        let position = (Offset::new(offset), LeaderEpoch::NONE);
+        Some(OffsetRecord::new(TopicId::NONE, position, String::new(), Timestamp::NONE))
     }
 
-    fn place(partition: i32) -> Place {
-        (TopicName::new("t"), PartitionId::new(partition))
+    fn partition(index: i32) -> TopicNamePartition {
+        (TopicName::new("t"), PartitionId::new(index))
     }
 
     #[test]
-    fn a_later_offset_takes_the_place_of_an_earlier_one_and_answers_both() {
+    fn a_later_offset_replaces_an_earlier_one_and_completes_both() {
         let mut commits = Commits::default();
         let group = GroupId::new("g");
         for (ticket, offset) in [(1, 10), (2, 20)] {
-            let changes = [(place(0), at(offset))].into_iter();
-            commits.submit(Ticket(ticket), (&group, &()), changes).expect("room");
+            let changes = [(partition(0), at(offset))].into_iter();
+            commits.submit(Ticket(ticket), (&group, &()), changes).expect("queued");
         }
         let round = commits.take_round();
         assert_eq!((round.len(), commits.queued()), (1, 1));
         assert_eq!(round[0].value, at(20));
-        assert_eq!(commits.settle(&round[0].tickets, Ok(())), vec![Ticket(1), Ticket(2)]);
+        assert_eq!(commits.complete(&round[0].tickets, Ok(())), vec![Ticket(1), Ticket(2)]);
         assert!(commits.take_round().is_empty());
     }
 
     #[test]
-    fn what_was_let_in_before_a_new_claim_does_not_pass_for_something_newer() {
+    fn a_commit_accepted_before_a_new_claim_keeps_its_claim() {
         let mut commits = Commits::default();
         let group = GroupId::new("g");
-        // Between the two another broker ran the group, and let more be committed of partition 0.
-        for (ticket, claim, partition) in [(1, "old", 0), (2, "old", 1), (3, "new", 1), (4, "new", 2)] {
-            let changes = [(place(partition), at(10))].into_iter();
-            commits.submit(Ticket(ticket), (&group, &claim), changes).expect("room");
+        // Between the two, another broker coordinated the group and accepted a later commit of partition 0.
+        for (ticket, claim, index) in [(1, "old", 0), (2, "old", 1), (3, "new", 1), (4, "new", 2)] {
+            let changes = [(partition(index), at(10))].into_iter();
+            commits.submit(Ticket(ticket), (&group, &claim), changes).expect("queued");
         }
         let claims: Vec<&str> = commits.take_round().into_iter().map(|part| part.committed).collect();
         assert_eq!(claims, ["old", "new", "new"]);
     }
 
     #[test]
-    fn what_waits_is_bounded_and_a_single_commit_of_any_size_is_taken() {
+    fn the_queue_is_bounded_but_takes_a_single_commit_of_any_size() {
         let mut commits = Commits::default();
         let group = GroupId::new("g");
         let many = i32::try_from(WAITING_PARTS).expect("small") + 5;
@@ -190,33 +193,33 @@ mod tests {
             .submit(
                 Ticket(1),
                 (&group, &()),
-                (0..many).map(|n| (place(n), at(1))).collect::<Vec<_>>().into_iter(),
+                (0..many).map(|n| (partition(n), at(1))).collect::<Vec<_>>().into_iter(),
             )
             .expect("taken");
-        let more = commits.submit(Ticket(2), (&group, &()), [(place(-1), at(1))].into_iter());
+        let more = commits.submit(Ticket(2), (&group, &()), [(partition(-1), at(1))].into_iter());
         assert_eq!(more, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
     }
 
     proptest! {
         #[test]
-        fn every_commit_is_answered_once_and_the_last_offset_stands(
+        fn every_commit_completes_once_and_the_last_offset_wins(
             steps in prop::collection::vec((0..3u8, 0..4i32, 1..700i32, any::<bool>()), 1..60)
         ) {
             let mut commits = Commits::default();
             let (mut next, mut open) = (0u64, BTreeSet::new());
-            let mut last: BTreeMap<(GroupId, Place), i64> = BTreeMap::new();
-            let mut stored: BTreeMap<(GroupId, Place), i64> = BTreeMap::new();
+            let mut last: BTreeMap<(GroupId, TopicNamePartition), i64> = BTreeMap::new();
+            let mut stored: BTreeMap<(GroupId, TopicNamePartition), i64> = BTreeMap::new();
             let play = |commits: &mut Commits<()>, open: &mut BTreeSet<Ticket>, stored: &mut BTreeMap<_, _>, fails| {
                 let round = commits.take_round();
                 assert!(round.len() <= ROUND_PARTS);
                 let mut seen = BTreeSet::new();
                 for part in &round {
-                    assert!(seen.insert((part.group.clone(), part.place.clone())), "one offset for each partition");
+                    assert!(seen.insert((part.group.clone(), part.partition.clone())), "one offset for each partition");
                     let offset = part.value.as_ref().expect("a commit").offset.raw();
-                    stored.insert((part.group.clone(), part.place.clone()), offset);
+                    stored.insert((part.group.clone(), part.partition.clone()), offset);
                     let outcome = if fails { Err(ErrorCode::NOT_COORDINATOR) } else { Ok(()) };
-                    for ticket in commits.settle(&part.tickets, outcome) {
-                        assert!(open.remove(&ticket), "{ticket:?} is answered twice");
+                    for ticket in commits.complete(&part.tickets, outcome) {
+                        assert!(open.remove(&ticket), "{ticket:?} completes twice");
                     }
                 }
                 round.len()
@@ -229,15 +232,15 @@ mod tests {
                 next += 1;
                 let group = GroupId::new(format!("g{group}"));
                 let offset = i64::try_from(next).expect("small");
-                let changes: Vec<_> = (0..count).map(|n| (place(n), at(offset))).collect();
-                for (place, _) in &changes {
-                    last.insert((group.clone(), place.clone()), offset);
+                let changes: Vec<_> = (0..count).map(|n| (partition(n), at(offset))).collect();
+                for (partition, _) in &changes {
+                    last.insert((group.clone(), partition.clone()), offset);
                 }
-                commits.submit(Ticket(next), (&group, &()), changes.into_iter()).expect("room");
+                commits.submit(Ticket(next), (&group, &()), changes.into_iter()).expect("queued");
                 open.insert(Ticket(next));
             }
             while play(&mut commits, &mut open, &mut stored, false) > 0 {}
-            prop_assert!(open.is_empty(), "{open:?} were never answered");
+            prop_assert!(open.is_empty(), "{open:?} never completed");
             prop_assert_eq!(stored, last);
         }
     }

@@ -1,5 +1,5 @@
-//! Pending offsets: those of a transaction that has not ended. They are stored in the partition's offset node, beside the committed
-//! offset, and written by the same committer. Called by the `transaction` module.
+//! Pending offsets: those of a transaction that has not ended. They are stored in the partition's offset
+//! node, beside the committed offset, and written by the same committer.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,13 +8,13 @@ use loggos_protocol::ids::{GroupId, ProducerId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::{OffsetRecord, PendingOffset, TransactionKey};
 use loggos_protocol::registry::transaction::Outcome;
-use loggos_registry::Place;
 
 use super::committed::Offsets;
+use super::connection::ClientConnection;
 use super::guards::CommitGuard;
-use super::presence::Presence;
+use crate::group::TopicNamePartition;
 use crate::group::event::Caller;
-use crate::group::ownership::table::{Entered, Groups};
+use crate::group::ownership::table::{Groups, LockedGroup};
 
 /// The most bytes of pending offsets for one partition: those of a few hundred transactions.
 const PENDING_BYTES_MAX: usize = 128 << 10;
@@ -26,7 +26,7 @@ pub(crate) struct PendingCommit {
     pub transactional_id: TransactionalId,
     pub key: TransactionKey,
     pub offsets: Offsets,
-    pub presence: Presence,
+    pub connection: ClientConnection,
     /// Whether the producer follows protocol version 2.
     pub epoch_per_transaction: bool,
 }
@@ -39,102 +39,111 @@ impl Groups {
         caller: &Caller,
         producer: ProducerId,
     ) -> Result<CommitGuard, ErrorCode> {
-        let mut group = self.enter(id).await?;
+        let mut group = self.lock_group(id).await?;
         if !group.nodes.exist() && caller.generation.raw() >= 0 && group.machine.is_empty() {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
         // With a node, another broker can take a marker only by fencing us.
-        self.make_sure_it_exists(&mut group).await?;
+        self.ensure_node(&mut group).await?;
         Ok(group.guards.take(producer))
     }
 
     /// Stores offsets as pending, and returns when they are durable.
     pub(crate) async fn commit_pending(&self, id: &GroupId, commit: PendingCommit) -> Result<(), ErrorCode> {
-        let PendingCommit { guard, caller, transactional_id, key, offsets, presence, epoch_per_transaction } =
-            commit;
-        let mut group = self.enter(id).await?;
-        if group.guards.may_be_late(key.producer, &presence, epoch_per_transaction)
-            || group.committed.would_go_back(&offsets)
+        let PendingCommit {
+            guard,
+            caller,
+            transactional_id,
+            key,
+            offsets,
+            connection,
+            epoch_per_transaction,
+        } = commit;
+        let mut group = self.lock_group(id).await?;
+        if group.guards.may_be_late(key.producer, &connection, epoch_per_transaction)
+            || group.committed.would_rewind(&offsets)
         {
             drop(group);
-            if !presence.is_lasting().await {
+            if !connection.stays_open().await {
                 tracing::info!(group = %id, %transactional_id, "dropped a late transactional offset commit of a disconnected client");
                 return Err(ErrorCode::REQUEST_TIMED_OUT);
             }
-            group = self.enter(id).await?;
+            group = self.lock_group(id).await?;
         }
         if !group.guards.is_valid(&guard) {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
         check_member(&mut group, &caller, &offsets)?;
-        self.has_room(&group.committed, &offsets)?;
+        self.check_capacity(&group.committed, &offsets)?;
         let mut changes = Vec::with_capacity(offsets.len());
-        for (place, offset) in offsets {
-            let latest = group.committed.latest(&place);
+        for (partition, offset) in offsets {
+            let latest = group.committed.latest(&partition);
             if latest.as_ref().is_some_and(|record| record.pending_bytes() > PENDING_BYTES_MAX) {
                 return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             }
             let pending = PendingOffset { transactional_id: transactional_id.clone(), key, offset };
-            changes.push((place, Some(OffsetRecord::with_pending(latest, pending))));
+            changes.push((partition, Some(OffsetRecord::with_pending(latest, pending))));
         }
-        let answer = self.committer.submit(id, &group.committed, changes)?;
-        group.guards.accepted(key.producer, presence);
+        let written = self.committer.submit(id, &group.committed, changes)?;
+        group.guards.accepted(key.producer, connection);
         drop(group);
-        answer.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
+        written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
     }
 
-    /// Commits or discards a transaction's pending offsets, and returns when that is durable. Repeating it changes nothing.
+    /// Commits or discards a transaction's pending offsets, and returns when that is durable. Repeating it
+    /// changes nothing.
     pub(crate) async fn end_transaction(
         &self,
         id: &GroupId,
         key: TransactionKey,
         outcome: Outcome,
     ) -> Result<(), ErrorCode> {
-        let mut group = match self.enter(id).await {
+        let mut group = match self.lock_group(id).await {
             // A member-run group has no pending offsets.
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => return Ok(()),
             entered => entered?,
         };
         group.guards.cancel(key.producer, outcome);
         let committed = Arc::clone(&group.committed);
-        let places = committed.pending_of(key);
-        if places.is_empty() {
+        let partitions = committed.pending_of(key);
+        if partitions.is_empty() {
             drop(group);
-            return self.be_sure(id, &committed).await;
+            return self.verify_claim(id, &committed).await;
         }
-        let changes = places.into_iter().map(|place| {
-            let ended = committed.latest(&place).and_then(|record| record.end_transaction(key, outcome));
-            (place, ended)
+        let changes = partitions.into_iter().map(|partition| {
+            let ended = committed.latest(&partition).and_then(|record| record.end_transaction(key, outcome));
+            (partition, ended)
         });
-        let answer = self.committer.submit(id, &committed, changes.collect())?;
+        let written = self.committer.submit(id, &committed, changes.collect())?;
         drop(group);
-        answer.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
+        written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
     }
 
     /// Waits until these offsets are no longer pending, or `max_wait` has passed.
     pub(crate) async fn await_ended(
         &self,
         id: &GroupId,
-        pending: &[(Place, TransactionKey)],
+        pending: &[(TopicNamePartition, TransactionKey)],
         max_wait: Duration,
     ) -> Result<(), ErrorCode> {
-        let committed = Arc::clone(&self.enter(id).await?.committed);
-        let have_ended = || pending.iter().all(|(place, key)| !committed.is_pending(place, *key));
+        let committed = Arc::clone(&self.lock_group(id).await?.committed);
+        let have_ended = || pending.iter().all(|(partition, key)| !committed.is_pending(partition, *key));
         // The caller finds out what is still pending.
         let _ = tokio::time::timeout(max_wait, self.committer.wait_for(have_ended)).await;
         Ok(())
     }
 }
 
-/// Unlike a plain commit, a transactional one is accepted during a rebalance, and from a producer that names no member.
-fn check_member(group: &mut Entered, caller: &Caller, offsets: &Offsets) -> Result<(), ErrorCode> {
+/// Unlike a plain commit, a transactional one is accepted during a rebalance, and from a producer that names
+/// no member.
+fn check_member(group: &mut LockedGroup, caller: &Caller, offsets: &Offsets) -> Result<(), ErrorCode> {
     if caller.generation.raw() < 0 && caller.member.as_str().is_empty() && caller.instance.is_none() {
         return Ok(());
     }
     match group.machine.may_commit(Instant::now(), caller) {
         ErrorCode::REBALANCE_IN_PROGRESS => Ok(()),
         ErrorCode::STALE_MEMBER_EPOCH
-            if offsets.keys().all(|place| group.machine.has_held(caller, place)) =>
+            if offsets.keys().all(|partition| group.machine.has_held(caller, partition)) =>
         {
             Ok(())
         }

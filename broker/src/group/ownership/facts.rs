@@ -1,4 +1,5 @@
-//! The facts about the groups that this broker has claimed. They come from memory, without a read of the registry.
+//! The facts about the groups that this broker has claimed. They come from memory, without a read of the
+//! registry.
 
 use std::time::Instant;
 
@@ -10,16 +11,16 @@ use super::table::Groups;
 use crate::group::offsets::requests::is_current;
 
 impl Groups {
-    /// A group's offsets and recent past; `None` if it isn't claimed here.
+    /// A group's offsets and recent activity; `None` if it isn't claimed here.
     pub(crate) async fn facts(&self, id: &GroupId) -> Option<GroupFacts> {
-        let cell = self.cells.lock().get(id).cloned()?;
-        let guard = cell.lock().await;
-        let group = guard.as_ref().filter(|group| self.runs(id) && !group.committed.is_unsure())?;
+        let slot = self.slots.lock().get(id).cloned()?;
+        let guard = slot.lock().await;
+        let group = guard.as_ref().filter(|group| self.coordinates(id) && !group.committed.is_invalid())?;
         let mut facts = group.activity.facts(&group.machine, Instant::now(), clock::now());
         facts.empty_since = group.head.empty_since;
         let view = self.metadata.view();
         for ((topic, partition), commit) in
-            group.committed.commits(|place, record| is_current(&view, place, record))
+            group.committed.commits(|partition, record| is_current(&view, partition, record))
         {
             facts.commits.entry(topic).or_default().insert(partition, commit);
         }
@@ -28,8 +29,8 @@ impl Groups {
 
     /// Keeps the reason that a member gave for leaving (KIP-800).
     pub(crate) async fn explain_departure(&self, id: &GroupId, member: &str, reason: &str) {
-        let Some(cell) = self.cells.lock().get(id).cloned() else { return };
-        if let Some(group) = cell.lock().await.as_mut() {
+        let Some(slot) = self.slots.lock().get(id).cloned() else { return };
+        if let Some(group) = slot.lock().await.as_mut() {
             group.activity.explain(member, reason);
         }
     }

@@ -1,42 +1,42 @@
-//! Whether this broker may speak for its groups. One that the ensemble doesn't hear any more may have been replaced
-//! already; so may one that stood still for a while, whatever its connection says: a coordination server that is cut off
-//! from the others, with a broker at its side, goes on answering that broker for seconds.
+//! Whether this broker may still act as a group coordinator. It may have been replaced if the ensemble no
+//! longer hears it, or after a pause. Its connection proves nothing: a coordination server that is
+//! partitioned from the others keeps responding to a broker on its side for seconds.
 //!
-//! Writes are safe without this, as they name the version of the group's node; this keeps answers right that write
-//! nothing. Called by `table`.
+//! Writes are safe without this check, because they are conditional on the version of the group's node. It
+//! protects the responses that write nothing.
 
 use std::time::{Duration, Instant};
 
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::GroupStore;
 
-/// How long a broker waits for the ensemble's word.
+/// How long a request waits for the lease to be renewed.
 const MAX_WAIT: Duration = Duration::from_secs(2);
-/// Between two looks at whether it has come.
-const PAUSE: Duration = Duration::from_millis(5);
+/// The interval at which the lease is checked meanwhile.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Says whether nobody can have taken this broker's place yet.
-pub type LeaseInForce = Box<dyn Fn() -> bool + Send + Sync>;
+/// Returns whether the broker's lease is valid, so that it can't have been replaced.
+pub type HasLease = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The state of this broker's session and lease.
 pub(crate) struct Liveness {
     store: GroupStore,
-    holds: LeaseInForce,
+    has_lease: HasLease,
 }
 
 impl Liveness {
-    pub(crate) fn new(store: GroupStore, holds: LeaseInForce) -> Self {
-        Self { store, holds }
+    pub(crate) fn new(store: GroupStore, has_lease: HasLease) -> Self {
+        Self { store, has_lease }
     }
 
-    /// Whether this broker may answer for its groups.
+    /// Succeeds once the lease is valid.
     pub(crate) async fn ensure(&self) -> Result<(), ErrorCode> {
         let deadline = Instant::now() + MAX_WAIT;
-        while !(self.holds)() {
+        while !(self.has_lease)() {
             if !self.store.session().is_connected() || Instant::now() > deadline {
                 return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

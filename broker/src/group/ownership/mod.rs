@@ -1,15 +1,15 @@
-//! The groups that this broker runs.
+//! The groups that this broker coordinates.
 //!
 //! | file | job |
 //! |---|---|
-//! | `runner` | rendezvous hashing of groups over the live brokers |
+//! | `routing` | rendezvous hashing of groups over the live brokers |
 //! | `table` | claims groups, steps their machines, persists and replies |
-//! | `liveness` | whether this broker may still speak for its groups |
-//! | `facts` | what the console is told about them |
-//! | `upkeep` | timers, take-overs, expiry |
+//! | `liveness` | whether this broker may still act as their coordinator |
+//! | `facts` | what the console shows about them |
+//! | `maintenance` | timers, takeovers, expiry |
 
 mod facts;
 mod liveness;
-pub mod runner;
+mod maintenance;
+pub mod routing;
 pub mod table;
-mod upkeep;

@@ -1,9 +1,8 @@
-//! The groups that this broker runs: which those are follows from the live brokers alone, so that nothing says it but
-//! the view. A group is claimed in the registry and read from it, moved by its machine, and kept there before anybody
-//! hears of what changed.
+//! The groups that this broker coordinates. A group is claimed in the registry and loaded from it, and each
+//! change is persisted there before any client sees it.
 //!
-//! Each group has a lock of its own, held while its machine moves and while that is written; no group waits for
-//! another's. Called by the group handlers of the api.
+//! Each group has its own lock, held while its machine steps and the change is written, so no group waits for
+//! another.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,41 +14,42 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::record::Record;
 use loggos_registry::clock;
-use loggos_registry::{Claim, GroupChange, GroupNodes, GroupStore, Place, RegistryError};
+use loggos_registry::{Claim, GroupChange, GroupNodes, GroupStore, RegistryError};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 
-use super::liveness::{LeaseInForce, Liveness};
-use super::runner::runner;
+use super::liveness::{HasLease, Liveness};
+use super::routing::coordinator_of;
 use crate::config::BrokerConfig;
+use crate::group::TopicNamePartition;
 use crate::group::activity::Activity;
 use crate::group::assignor::Topics;
-use crate::group::event::{Action, Event, Reply, Waiting};
+use crate::group::config::{GroupConfig, config_of};
+use crate::group::event::{Action, Event, Reply, RequestId};
 use crate::group::machine::Machine;
 use crate::group::member_run;
 use crate::group::offsets::committed::{Committed, Offsets};
 use crate::group::offsets::committer::Committer;
 use crate::group::offsets::guards::CommitGuards;
 use crate::group::record::{Change, HeadRecord, Kind, MemberRecord};
-use crate::group::setting::{Setting, setting_of};
 use crate::metadata::Metadata;
 
-/// No request waits longer for its group than this: the longest rebalance that a client may ask for.
+/// The longest wait for a response: the longest rebalance timeout that a client may request.
 const MAX_WAIT: Duration = Duration::from_secs(30 * 60);
 
-/// Gives the configs in force.
-pub type ConfigsInForce = Box<dyn Fn() -> Arc<BrokerConfig> + Send + Sync>;
+/// Returns the current configs.
+pub type CurrentConfigs = Box<dyn Fn() -> Arc<BrokerConfig> + Send + Sync>;
 
-/// One group in this broker's care.
+/// A group that this broker has claimed.
 pub(crate) struct Group {
     pub(crate) machine: Machine,
-    pub(crate) answers: HashMap<Waiting, oneshot::Sender<Reply>>,
+    pub(crate) responders: HashMap<RequestId, oneshot::Sender<Reply>>,
     pub(crate) nodes: GroupNodes,
     pub(crate) committed: Arc<Committed>,
     pub(crate) guards: CommitGuards,
-    /// The group's record, which says since when it is empty.
+    /// The group's stored record, with the time when it became empty.
     pub(crate) head: HeadRecord,
-    /// When the log says next whom it waits for, while it does.
+    /// When the members that delay a rebalance are logged next.
     pub(crate) report_at: Option<Instant>,
     pub(crate) activity: Activity,
     /// The session in which it was claimed.
@@ -57,9 +57,9 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// Whether there is anything to know of it.
-    pub(crate) fn is_void(&self) -> bool {
-        !self.nodes.exist() && self.answers.is_empty() && self.machine.is_untouched()
+    /// Whether it has no state at all.
+    pub(crate) fn is_unused(&self) -> bool {
+        !self.nodes.exist() && self.responders.is_empty() && self.machine.is_untouched()
     }
 }
 
@@ -67,41 +67,42 @@ impl Drop for Group {
     /// Fails accepted commits that aren't written yet: the next broker to claim the group, even this one,
     /// continues from the registry.
     fn drop(&mut self) {
-        self.committed.doubt();
+        self.committed.invalidate();
     }
 }
 
-/// A place for a group: empty until it is claimed, and again when it isn't ours any more. There is one for a group as
-/// long as anybody holds it, so that a group is never claimed twice at a time by one broker.
-pub(crate) type Cell = Arc<tokio::sync::Mutex<Option<Group>>>;
+/// A group's slot: empty until the group is claimed, and again once it is unloaded. It stays in the table
+/// while any task holds it, so a broker never claims a group twice at a time.
+pub(crate) type Slot = Arc<tokio::sync::Mutex<Option<Group>>>;
 
-/// A group that a request works with.
-pub(crate) struct Entered {
+/// A loaded group, with its lock held.
+pub(crate) struct LockedGroup {
     guard: OwnedMutexGuard<Option<Group>>,
 }
 
-impl std::ops::Deref for Entered {
+impl std::ops::Deref for LockedGroup {
     type Target = Group;
 
     fn deref(&self) -> &Group {
-        self.guard.as_ref().expect("who enters finds a group")
+        self.guard.as_ref().expect("a locked group is loaded")
     }
 }
 
-impl std::ops::DerefMut for Entered {
+impl std::ops::DerefMut for LockedGroup {
     fn deref_mut(&mut self) -> &mut Group {
-        self.guard.as_mut().expect("who enters finds a group")
+        self.guard.as_mut().expect("a locked group is loaded")
     }
 }
 
-impl Entered {
-    /// Lets the group go: what stands in the registry may be something else.
-    pub(crate) fn forget(mut self) {
+impl LockedGroup {
+    /// Unloads the group, because the registry may differ from it.
+    pub(crate) fn unload(mut self) {
         *self.guard = None;
     }
 }
 
-/// A change that is being written. If that fails, or its request is cancelled, the group is reloaded from the registry.
+/// A change that is being written. If that fails, or its request is cancelled, the group is reloaded from the
+/// registry.
 struct Unconfirmed<'a>(Option<&'a Committed>);
 
 impl Unconfirmed<'_> {
@@ -112,34 +113,34 @@ impl Unconfirmed<'_> {
 
 impl Drop for Unconfirmed<'_> {
     fn drop(&mut self) {
-        self.0.inspect(|committed| committed.doubt());
+        self.0.inspect(|committed| committed.invalidate());
     }
 }
 
-/// A group as it is.
-pub struct Described {
-    /// Whether anybody has ever used it.
+/// A snapshot of a group.
+pub struct GroupSnapshot {
+    /// Whether it has ever been used.
     pub exists: bool,
     /// Its machine.
     pub machine: Machine,
 }
 
-/// The groups.
+/// This broker's group coordinator.
 pub struct Groups {
     me: BrokerId,
     pub(crate) store: GroupStore,
     pub(crate) metadata: Metadata,
-    pub(crate) configs: ConfigsInForce,
-    pub(crate) cells: Mutex<HashMap<GroupId, Cell>>,
-    /// Topics as machines know them, and the view that they are of.
+    pub(crate) configs: CurrentConfigs,
+    pub(crate) slots: Mutex<HashMap<GroupId, Slot>>,
+    /// The topics for the machines, with the version of the view that they are from.
     topics: Mutex<(u64, Arc<Topics>)>,
     pub(crate) committer: Arc<Committer>,
     pub(crate) liveness: Liveness,
     sessions: watch::Receiver<u64>,
-    /// When groups are to be looked at sooner than at the next turn.
-    pub(crate) look_at: watch::Sender<Instant>,
-    /// Offsets in the registry for this broker's groups.
-    pub(crate) held: Arc<AtomicUsize>,
+    /// Wakes the timer task before its next tick.
+    pub(crate) wake_at: watch::Sender<Instant>,
+    /// The number of stored offsets of this broker's groups.
+    pub(crate) offset_count: Arc<AtomicUsize>,
     next: AtomicU64,
 }
 
@@ -149,37 +150,37 @@ pub(crate) fn code_of(error: &RegistryError) -> ErrorCode {
 }
 
 impl Groups {
-    /// No groups yet.
+    /// A coordinator that has loaded no group yet.
     pub fn new(
         me: BrokerId,
         store: GroupStore,
         metadata: Metadata,
-        configs: ConfigsInForce,
-        holds: LeaseInForce,
+        configs: CurrentConfigs,
+        has_lease: HasLease,
     ) -> Self {
         Self {
             me,
             committer: Arc::new(Committer::new(store.clone())),
-            liveness: Liveness::new(store.clone(), holds),
+            liveness: Liveness::new(store.clone(), has_lease),
             sessions: store.session().generation(),
             store,
             metadata,
             configs,
-            cells: Mutex::default(),
+            slots: Mutex::default(),
             topics: Mutex::default(),
-            look_at: watch::Sender::new(Instant::now()),
-            held: Arc::default(),
+            wake_at: watch::Sender::new(Instant::now()),
+            offset_count: Arc::default(),
             next: AtomicU64::new(0),
         }
     }
 
-    /// Whether this broker runs the group.
-    pub(crate) fn runs(&self, id: &GroupId) -> bool {
-        runner(self.metadata.view().brokers.keys().copied(), id.as_str()) == Some(self.me)
+    /// Whether this broker coordinates the group.
+    pub(crate) fn coordinates(&self, id: &GroupId) -> bool {
+        coordinator_of(self.metadata.view().brokers.keys().copied(), id.as_str()) == Some(self.me)
     }
 
     /// The current configs and topics, for the machines.
-    pub(crate) fn setting(&self) -> Setting {
+    pub(crate) fn config(&self) -> GroupConfig {
         let view = self.metadata.view();
         let topics = {
             let mut known = self.topics.lock();
@@ -189,7 +190,7 @@ impl Groups {
                     (topic.name.clone(), topic.id, count)
                 });
                 let topics = Topics::new(each);
-                // Most views differ in something else.
+                // Most views leave the topics unchanged.
                 if topics != *known.1 {
                     known.1 = Arc::new(topics);
                 }
@@ -197,23 +198,24 @@ impl Groups {
             }
             Arc::clone(&known.1)
         };
-        setting_of(&(self.configs)(), topics)
+        config_of(&(self.configs)(), topics)
     }
 
     fn session(&self) -> u64 {
         *self.sessions.borrow()
     }
 
-    /// The group, if this broker runs it and is sure that it does.
-    pub(crate) async fn enter(&self, id: &GroupId) -> Result<Entered, ErrorCode> {
+    /// Locks the group, loading it if necessary. Fails unless this broker is its coordinator and has a valid
+    /// lease.
+    pub(crate) async fn lock_group(&self, id: &GroupId) -> Result<LockedGroup, ErrorCode> {
         self.liveness.ensure().await?;
-        if !self.runs(id) {
+        if !self.coordinates(id) {
             return Err(ErrorCode::NOT_COORDINATOR);
         }
-        let cell = Arc::clone(self.cells.lock().entry(id.clone()).or_default());
-        let mut guard = cell.lock_owned().await;
+        let slot = Arc::clone(self.slots.lock().entry(id.clone()).or_default());
+        let mut guard = slot.lock_owned().await;
         let session = self.session();
-        if guard.as_ref().is_some_and(|group| group.committed.is_unsure() || group.session != session) {
+        if guard.as_ref().is_some_and(|group| group.committed.is_invalid() || group.session != session) {
             *guard = None;
         }
         if guard.is_none() {
@@ -226,23 +228,24 @@ impl Groups {
                 return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
             }
         }
-        // It may have become another's while we waited.
-        if !self.runs(id) {
+        // The group may have moved while we waited.
+        if !self.coordinates(id) {
             *guard = None;
             return Err(ErrorCode::NOT_COORDINATOR);
         }
-        Ok(Entered { guard })
+        Ok(LockedGroup { guard })
     }
 
-    /// Takes the group over, with all that the registry has of it.
+    /// Fences the previous coordinator and loads the group.
     async fn claim(&self, id: &GroupId, session: u64) -> Result<Group, ErrorCode> {
-        let setting = self.setting();
+        let config = self.config();
         let claim = self.store.claim_group(id).await.map_err(|error| code_of(&error))?;
         let (nodes, head, offsets, topics) = match claim {
             Claim::New(nodes) => (nodes, Vec::new(), Offsets::new(), BTreeSet::new()),
             Claim::Ours { nodes, head, offsets, topics } => {
                 let read = offsets.into_iter();
-                let read = read.filter_map(|(place, bytes)| Some((place, OffsetRecord::read(&bytes)?)));
+                let read =
+                    read.filter_map(|(partition, bytes)| Some((partition, OffsetRecord::read(&bytes)?)));
                 (nodes, head, read.collect(), topics)
             }
             Claim::Theirs => {
@@ -250,25 +253,26 @@ impl Groups {
                 return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
             }
         };
-        let committed = Arc::new(Committed::new(nodes.fence(), offsets, topics, Arc::clone(&self.held)));
+        let committed =
+            Arc::new(Committed::new(nodes.fence(), offsets, topics, Arc::clone(&self.offset_count)));
         let malformed = |error| {
             tracing::error!(group = %id, %error, "a group's record in the registry is corrupt; delete its node to reset the group");
             ErrorCode::UNKNOWN_SERVER_ERROR
         };
         let (machine, head) = if head.is_empty() {
-            let machine = Machine::new(&setting);
+            let machine = Machine::new(&config);
             let head = machine.head();
             (machine, head)
         } else {
             let head = HeadRecord::from_bytes(&head).map_err(malformed)?;
             let members = nodes.members().values().map(|bytes| MemberRecord::from_bytes(bytes));
             let members = members.collect::<Result<Vec<_>, _>>().map_err(malformed)?;
-            (Machine::restore(&setting, head.clone(), members, Instant::now()), head)
+            (Machine::restore(&config, head.clone(), members, Instant::now()), head)
         };
         tracing::debug!(group = %id, generation = %head.generation, "group claimed");
         Ok(Group {
             machine,
-            answers: HashMap::new(),
+            responders: HashMap::new(),
             nodes,
             committed,
             guards: CommitGuards::default(),
@@ -279,19 +283,24 @@ impl Groups {
         })
     }
 
-    /// Takes an event that is answered, now or when the group is ready.
+    /// Passes a request to its group, and waits for the response.
     ///
     /// # Errors
-    /// `NOT_COORDINATOR`, `COORDINATOR_NOT_AVAILABLE`, `INVALID_GROUP_ID`, and `INCONSISTENT_GROUP_PROTOCOL` for a
-    /// group that its members run.
-    pub async fn ask(&self, id: &GroupId, event: impl FnOnce(Waiting) -> Event) -> Result<Reply, ErrorCode> {
+    ///
+    /// `NOT_COORDINATOR`, `COORDINATOR_NOT_AVAILABLE`, `INVALID_GROUP_ID`, and `INCONSISTENT_GROUP_PROTOCOL`
+    /// for a member-run group.
+    pub async fn request(
+        &self,
+        id: &GroupId,
+        event: impl FnOnce(RequestId) -> Event,
+    ) -> Result<Reply, ErrorCode> {
         if id.as_str().is_empty() {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
-        let group = self.enter(id).await?;
-        let waiting = Waiting(self.next.fetch_add(1, Ordering::Relaxed));
-        let answer = self.step(id, group, event, waiting).await;
-        match tokio::time::timeout(MAX_WAIT, answer).await {
+        let group = self.lock_group(id).await?;
+        let request = RequestId(self.next.fetch_add(1, Ordering::Relaxed));
+        let receiver = self.step(id, group, event, request).await;
+        match tokio::time::timeout(MAX_WAIT, receiver).await {
             Ok(Ok(reply)) => Ok(reply),
             _ => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         }
@@ -300,48 +309,48 @@ impl Groups {
     async fn step(
         &self,
         id: &GroupId,
-        mut group: Entered,
-        event: impl FnOnce(Waiting) -> Event,
-        waiting: Waiting,
+        mut group: LockedGroup,
+        event: impl FnOnce(RequestId) -> Event,
+        request: RequestId,
     ) -> oneshot::Receiver<Reply> {
-        let (tell, answer) = oneshot::channel();
-        group.answers.insert(waiting, tell);
-        self.perform(id, group, event(waiting)).await;
-        answer
+        let (sender, receiver) = oneshot::channel();
+        group.responders.insert(request, sender);
+        self.perform(id, group, event(request)).await;
+        receiver
     }
 
-    /// Moves a group and does what its machine says, in order. Where the registry can't keep a change, all that wait
-    /// are turned away, and the group is read anew: nobody holds what the next broker wouldn't know.
-    pub(crate) async fn perform(&self, id: &GroupId, mut group: Entered, event: Event) {
+    /// Steps a group's machine and performs its actions in order. If a write fails, all waiting requests fail
+    /// and the group is reloaded, so no member has an assignment that the next coordinator doesn't know.
+    pub(crate) async fn perform(&self, id: &GroupId, mut group: LockedGroup, event: Event) {
         let mut actions = Vec::new();
-        let setting = self.setting();
+        let config = self.config();
         let (Group { machine, activity, .. }, now) = (&mut *group, Instant::now());
         activity.before(machine, &event, now, clock::now());
-        machine.step(now, &setting, event, &mut actions);
-        if let Some(soon) = group.machine.welcomes_at() {
-            self.look_at.send_replace(soon);
+        machine.step(now, &config, event, &mut actions);
+        if let Some(soon) = group.machine.new_members_due() {
+            self.wake_at.send_replace(soon);
         }
         for action in actions {
             match action {
                 Action::Persist(change) => {
-                    if let Err(error) = self.keep(&mut group, change).await {
+                    if let Err(error) = self.persist(&mut group, change).await {
                         tracing::warn!(group = %id, %error, "can't persist a group's state; reloading it from the registry");
-                        group.forget();
+                        group.unload();
                         return;
                     }
                 }
-                Action::Reply(waiting, reply) => {
-                    if let Some(tell) = group.answers.remove(&waiting) {
+                Action::Reply(request, reply) => {
+                    if let Some(sender) = group.responders.remove(&request) {
                         // The receiver may be gone.
-                        let _ = tell.send(reply);
+                        let _ = sender.send(reply);
                     }
                 }
             }
         }
     }
 
-    /// Writes a change: the group's head, its members, and who holds what.
-    pub(crate) async fn keep(&self, group: &mut Group, mut change: Change) -> Result<(), RegistryError> {
+    /// Writes a change: the group's head, its members and the partitions' owners.
+    pub(crate) async fn persist(&self, group: &mut Group, mut change: Change) -> Result<(), RegistryError> {
         let is_empty = group.machine.is_empty();
         change.head.empty_since = is_empty.then(|| group.head.empty_since.unwrap_or_else(clock::now));
         let owners = if change.head.rebalancing { BTreeMap::new() } else { new_owners(group, &change) };
@@ -361,55 +370,57 @@ impl Groups {
         Ok(())
     }
 
-    /// A group as it is.
+    /// A snapshot of a group.
     ///
     /// # Errors
-    /// As [`Groups::ask`].
-    pub async fn describe(&self, id: &GroupId) -> Result<Described, ErrorCode> {
-        let group = match self.enter(id).await {
+    ///
+    /// As [`Groups::request`].
+    pub async fn describe(&self, id: &GroupId) -> Result<GroupSnapshot, ErrorCode> {
+        let group = match self.lock_group(id).await {
             Ok(group) => group,
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
-                let seen = self.store.see_group(id).await.map_err(|error| code_of(&error))?;
-                return Ok(Described {
+                let stored = self.store.see_group(id).await.map_err(|error| code_of(&error))?;
+                return Ok(GroupSnapshot {
                     exists: true,
-                    machine: member_run::shown(&self.setting(), &seen, Instant::now()),
+                    machine: member_run::as_classic(&self.config(), &stored, Instant::now()),
                 });
             }
             Err(code) => return Err(code),
         };
-        Ok(Described {
+        Ok(GroupSnapshot {
             exists: group.nodes.exist() || !group.machine.is_untouched(),
             machine: group.machine.clone(),
         })
     }
 
-    /// The groups that this broker runs.
+    /// The groups that this broker coordinates.
     ///
     /// # Errors
+    ///
     /// The registry's.
     pub async fn ids(&self) -> Result<Vec<GroupId>, ErrorCode> {
         self.liveness.ensure().await?;
-        let mut all: BTreeSet<GroupId> = self.cells.lock().keys().cloned().collect();
+        let mut all: BTreeSet<GroupId> = self.slots.lock().keys().cloned().collect();
         all.extend(self.store.group_ids().await.map_err(|error| code_of(&error))?);
-        Ok(all.into_iter().filter(|id| self.runs(id)).collect())
+        Ok(all.into_iter().filter(|id| self.coordinates(id)).collect())
     }
 }
 
-/// The changes of partition ownership. In a consumer group only members that change are looked at: there may
+/// The changes of partition ownership. In a consumer group only the changed members are examined: there may
 /// be thousands, each with a change of its own.
-fn new_owners(group: &Group, change: &Change) -> BTreeMap<Place, Option<MemberId>> {
-    let mut owners: BTreeMap<Place, Option<MemberId>> = BTreeMap::new();
-    let is_old = change.head.kind == Kind::Consumer && group.head.kind == Kind::Consumer;
-    match group.nodes.held_by(change.members.keys()).filter(|_| is_old) {
-        Some(held) => {
-            owners.extend(held.map(|place| (place.clone(), None)));
-            let now = group.machine.holders_among(change.members.keys());
-            owners.extend(now.into_iter().map(|(place, id)| (place, Some(id))));
+fn new_owners(group: &Group, change: &Change) -> BTreeMap<TopicNamePartition, Option<MemberId>> {
+    let mut owners: BTreeMap<TopicNamePartition, Option<MemberId>> = BTreeMap::new();
+    let stays_consumer = change.head.kind == Kind::Consumer && group.head.kind == Kind::Consumer;
+    match group.nodes.held_by(change.members.keys()).filter(|_| stays_consumer) {
+        Some(before) => {
+            owners.extend(before.map(|partition| (partition.clone(), None)));
+            let now = group.machine.owners_among(change.members.keys());
+            owners.extend(now.into_iter().map(|(partition, id)| (partition, Some(id))));
         }
-        // Everything that somebody holds now, and no longer what nobody does.
+        // Clear all stored owners, then set the current ones.
         None => {
-            owners.extend(group.nodes.owned().map(|place| (place.clone(), None)));
-            owners.extend(group.machine.holders().into_iter().map(|(place, id)| (place, Some(id))));
+            owners.extend(group.nodes.owned().map(|partition| (partition.clone(), None)));
+            owners.extend(group.machine.owners().into_iter().map(|(partition, id)| (partition, Some(id))));
         }
     }
     owners

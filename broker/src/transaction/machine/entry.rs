@@ -1,7 +1,8 @@
 //! One transactional id in a coordinator's memory: the cached record and the requests that wait for it.
 //!
-//! The cache may be stale, because another broker may have coordinated the id meanwhile. So a request is answered only after a
-//! compare-and-set or a read that began after it arrived. All waiting requests share one such access.
+//! The cache may be stale, because another broker may have coordinated the id meanwhile. So a request gets
+//! its response only after a compare-and-set or a read that began after it arrived. All waiting requests
+//! share one such access.
 
 use std::time::{Duration, Instant};
 
@@ -19,8 +20,8 @@ use super::transition::{Denied, Transition};
 
 /// Requests that may wait for one id.
 const WAITERS_MAX: usize = 4096;
-/// The pause after a failed access to the registry.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The backoff after a failed access to the registry.
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// How long the state `Complete` waits for the next transaction's write, before it gets a write of its own.
 const COMPLETE_AFTER: Duration = Duration::from_secs(1);
 /// How long an unused record stays cached.
@@ -44,7 +45,7 @@ struct Waiter {
     deadline: Instant,
     /// Whether an access to the registry has begun since it arrived.
     is_covered: bool,
-    /// Its answer, if the write in flight succeeds.
+    /// Its response, if the write in flight succeeds.
     reply: Option<Reply>,
 }
 
@@ -151,7 +152,7 @@ impl Entry {
         }
     }
 
-    /// Answers what can be answered, and begins the next access to the registry if one is needed.
+    /// Sends the responses that are ready, and begins the next access to the registry if one is needed.
     pub(super) fn advance(&mut self, now: Now, out: &mut Outbox) {
         self.pending.take_if(|pending| matches!(pending, Pending::Retry(at) if *at <= now.instant));
         if self.pending.is_some() {
@@ -210,7 +211,8 @@ impl Entry {
         is_finished && self.pending.is_none() && self.waiters.is_empty() && self.complete_at.is_none()
     }
 
-    /// Applies the timeout and the waiting requests to `draft`. Returns whether any of them lacks a producer id.
+    /// Applies the timeout and the waiting requests to `draft`. Returns whether any of them lacks a producer
+    /// id.
     fn evaluate(&mut self, now: Now, draft: &mut Option<TransactionRecord>, timed_out: bool) -> bool {
         let mut transition = Transition { now: now.wall, spare: &mut self.spare };
         self.waiters.iter_mut().for_each(|waiter| waiter.reply = None);
@@ -227,7 +229,7 @@ impl Entry {
                 now.instant,
             ) {
                 Admission::Accept => transition.apply(draft, &waiter.request.operation),
-                Admission::Refuse => Err(ErrorCode::CONCURRENT_TRANSACTIONS.into()),
+                Admission::Reject => Err(ErrorCode::CONCURRENT_TRANSACTIONS.into()),
                 Admission::HoldUntil(until) => {
                     waiter.deadline = until;
                     continue;
@@ -260,7 +262,7 @@ impl Entry {
         }
     }
 
-    /// Caches a durable record and starts the work that it asks for.
+    /// Caches a durable record, and starts its timeout or the delivery of its markers.
     fn adopt(&mut self, now: Now, stored: Option<StoredTransaction>, out: &mut Outbox) {
         let (known, before) = (self.ongoing.take(), std::mem::replace(&mut self.stored, stored));
         (self.complete_at, self.stuck_at) = (None, None);
@@ -319,15 +321,16 @@ impl Entry {
             if is_current_producer
                 && let Some((ongoing, connection)) = self.ongoing.as_mut().zip(waiter.request.connection)
             {
-                ongoing.answered(connection);
+                ongoing.note_response(connection);
             }
             out.actions.extend(waiter.reply.map(|reply| Action::Reply(waiter.ticket, reply)));
         }
     }
 
-    /// After a failure the node is read again even if no request comes: a decision may be durable and need its markers.
+    /// After a failure the node is read again even if no request comes: a decision may be durable and need
+    /// its markers.
     fn back_off(&mut self, now: Instant, out: &mut Outbox) {
-        (self.must_read, self.pending) = (true, Some(Pending::Retry(now + RETRY_PAUSE)));
+        (self.must_read, self.pending) = (true, Some(Pending::Retry(now + RETRY_BACKOFF)));
         self.fail(ErrorCode::COORDINATOR_NOT_AVAILABLE, out);
     }
 

@@ -1,4 +1,4 @@
-//! What goes into the transaction coordinator and what comes out.
+//! The events and actions of the transaction coordinator.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::transaction::{Marker, Outcome, Participant, Producer, TransactionRecord};
 use loggos_registry::{StoredTransaction, TransactionWrite};
 
-use crate::group::Presence;
+use crate::group::ClientConnection;
 
 /// The time, on both clocks.
 #[derive(Clone, Copy, Debug)]
@@ -36,16 +36,16 @@ pub enum Protocol {
 pub struct Init {
     /// The timeout of its transactions.
     pub timeout_ms: i32,
-    /// What a running producer believes itself to be (KIP-360); `None` for a new one.
+    /// A running producer's current id and epoch (KIP-360); `None` for a new one.
     pub expected: Option<Producer>,
-    /// Whether there is room for another transactional id.
+    /// Whether there is capacity for another transactional id.
     pub may_create: bool,
 }
 
-/// What is asked about a transactional id.
+/// An operation on a transactional id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Abort any ongoing transaction and give out a new epoch.
+    /// Abort any ongoing transaction and bump the epoch.
     Init(Init),
     /// Add participants, beginning a transaction if necessary.
     Add(Producer, Vec<Participant>),
@@ -57,15 +57,15 @@ pub enum Operation {
     Describe,
 }
 
-/// An operation with its circumstances.
+/// An operation with its context.
 #[derive(Clone, Debug)]
 pub struct Request {
     /// The transactional id.
     pub id: TransactionalId,
-    /// What is asked.
+    /// The operation.
     pub operation: Operation,
     /// The connection, if the request comes straight from the producer.
-    pub connection: Option<Presence>,
+    pub connection: Option<ClientConnection>,
     /// How long it may wait for the last transaction's markers before it gets `CONCURRENT_TRANSACTIONS`.
     pub max_wait: Duration,
 }
@@ -79,7 +79,7 @@ pub struct Granted {
     pub record: Option<Box<TransactionRecord>>,
 }
 
-/// The answer to a request.
+/// The response to a request.
 pub type Reply = Result<Granted, ErrorCode>;
 
 /// The result of reading an id: `None` if it is unknown.
@@ -92,7 +92,7 @@ pub enum WriteResult {
     Durable,
     /// Nothing was written, because a node of the round had changed.
     Conflict,
-    /// The write failed, or its answer was lost.
+    /// The write failed, or its response was lost.
     Unknown,
 }
 
@@ -118,27 +118,28 @@ pub struct Delivery {
     pub participant: Participant,
 }
 
-/// An input. Every action except `Reply` and `Report` must be answered by its event.
+/// An input. Every action except `Reply` and `Report` must be followed by the event with its result.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A request has arrived.
     Request(Ticket, Request),
     /// A scan of the registry has found an unfinished transaction.
     Found(TransactionalId),
-    /// Answers [`Action::Read`].
+    /// The result of [`Action::Read`].
     Read(Vec<(TransactionalId, ReadResult)>),
-    /// Answers [`Action::Write`].
+    /// The result of [`Action::Write`].
     Written(Vec<TransactionalId>, WriteResult),
-    /// Answers [`Action::AllocateProducerId`]; `None` if that failed.
+    /// The result of [`Action::AllocateProducerId`]; `None` if that failed.
     Allocated(TransactionalId, Option<ProducerId>),
-    /// Answers [`Action::SendMarkers`]: whether each participant has its marker, in order. A missing flag is `false`.
+    /// The result of [`Action::SendMarkers`]: whether each participant has its marker, in order. A missing
+    /// flag is `false`.
     Delivered(Destination, Vec<bool>),
 }
 
 /// An output.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Answer a request.
+    /// Respond to a request.
     Reply(Ticket, Reply),
     /// Read these ids, linearizably.
     Read(Vec<TransactionalId>),

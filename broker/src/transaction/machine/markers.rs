@@ -1,5 +1,6 @@
-//! Queues of markers, one per destination. One request per destination is in flight, and the next carries all that gathered
-//! meanwhile. A marker that was not acknowledged is routed again after a pause, for ever.
+//! Queues of markers, one per destination. One request per destination is in flight, and the next carries all
+//! that accumulated meanwhile. A marker that was not acknowledged is routed again after a backoff,
+//! indefinitely.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -10,8 +11,8 @@ use super::event::{Action, Delivery, Destination};
 
 /// The most markers in a request.
 const REQUEST_MARKERS: usize = 4096;
-/// The pause before failed markers are routed again.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// The backoff before failed markers are routed again.
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Finds the destination for a participant's marker; `None` while it has no leader.
 pub type Route<'a> = &'a dyn Fn(&Participant) -> Option<Destination>;
@@ -62,7 +63,7 @@ impl MarkerQueues {
             actions.push(Action::SendMarkers(*destination, queue.in_flight.clone()));
         }
         if !self.failed.is_empty() {
-            self.retry_at.get_or_insert(now + RETRY_PAUSE);
+            self.retry_at.get_or_insert(now + RETRY_BACKOFF);
         }
     }
 

@@ -1,9 +1,10 @@
-//! What a coordinator knows about an ongoing transaction beyond its record: its deadline, and who may end it.
+//! What a coordinator knows about an ongoing transaction beyond its record: its deadline, and which
+//! connections may end it.
 //!
-//! In protocol version 1, nothing in an EndTxn request names its transaction. A request that its client gave up on, for example in
-//! the socket of a paused broker, could end the *next* transaction halfway. So it is accepted at once only from a connection that got
-//! a response during this transaction. On any other it is held, to see whether its client has closed the connection behind it
-//! (docs/decisions/0031).
+//! In protocol version 1, nothing in an EndTxn request names its transaction. A request that its client
+//! abandoned, for example in the socket of a paused broker, could end the *next* transaction halfway. So it
+//! is accepted at once only from a connection that got a response during this transaction. On any other it is
+//! held, to see whether its client has closed the connection after it (docs/decisions/0031).
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use std::time::{Duration, Instant};
 use loggos_protocol::registry::transaction::{Producer, TransactionRecord, TransactionState};
 
 use super::event::{Now, Operation, Protocol, Request};
-use crate::group::Presence;
+use crate::group::ClientConnection;
 
 /// Connections that are remembered per transaction; some clients use a pool.
 const CONNECTIONS_MAX: usize = 32;
@@ -25,15 +26,15 @@ pub(super) struct OngoingTransaction {
     seen: Instant,
     /// Whether it is known to be the first of its epoch, so that no request can be meant for an earlier one.
     is_first: bool,
-    answered: VecDeque<Presence>,
+    connections: VecDeque<ClientConnection>,
 }
 
 /// What to do with a request.
 pub(super) enum Admission {
     Accept,
     HoldUntil(Instant),
-    /// The client is told to retry, which it never does on an abandoned connection.
-    Refuse,
+    /// The client must retry, which it never does on an abandoned connection.
+    Reject,
 }
 
 impl OngoingTransaction {
@@ -53,7 +54,7 @@ impl OngoingTransaction {
             expires,
             seen: now.instant,
             is_first,
-            answered: VecDeque::new(),
+            connections: VecDeque::new(),
         }
     }
 
@@ -61,15 +62,15 @@ impl OngoingTransaction {
         (self.producer, self.number) == (record.producer, record.number)
     }
 
-    pub(super) fn answered(&mut self, connection: Presence) {
-        if connection.is_open() && !self.answered.contains(&connection) {
-            self.answered.truncate(CONNECTIONS_MAX - 1);
-            self.answered.push_front(connection);
+    pub(super) fn note_response(&mut self, connection: ClientConnection) {
+        if connection.is_open() && !self.connections.contains(&connection) {
+            self.connections.truncate(CONNECTIONS_MAX - 1);
+            self.connections.push_front(connection);
         }
     }
 
-    /// Judges a request that arrived at `arrived`, and that may end the transaction in `draft`. `known` is `None` while that
-    /// transaction's beginning is not durable.
+    /// Judges a request that arrived at `arrived`, and that may end the transaction in `draft`. `known` is
+    /// `None` while that transaction's beginning is not durable.
     pub(super) fn admit(
         known: Option<&Self>,
         draft: Option<&TransactionRecord>,
@@ -86,17 +87,19 @@ impl OngoingTransaction {
         {
             return Admission::Accept;
         }
-        let Some(known) = known else { return Admission::Refuse };
-        if known.is_first || known.answered.contains(connection) {
+        let Some(known) = known else { return Admission::Reject };
+        if known.is_first || known.connections.contains(connection) {
             return Admission::Accept;
         }
-        // A client that still waits by then was waiting when this transaction had begun, so it means this one.
-        let until = arrived.max(known.seen) + Presence::HOLD;
+        // A client that still waits by then was waiting when this transaction had begun, so it means this
+        // one.
+        let until = arrived.max(known.seen) + ClientConnection::HOLD;
         if connection.is_open() && now < until {
             return Admission::HoldUntil(until);
         }
         // A proxy may keep an abandoned connection open. It is suspect while the producer has another.
-        let is_only_connection = connection.is_open() && !known.answered.iter().any(Presence::is_open);
-        if is_only_connection { Admission::Accept } else { Admission::Refuse }
+        let is_only_connection =
+            connection.is_open() && !known.connections.iter().any(ClientConnection::is_open);
+        if is_only_connection { Admission::Accept } else { Admission::Reject }
     }
 }

@@ -1,5 +1,5 @@
-//! Batches the reads and writes of many transactional ids: while one round is in flight, the next one gathers. An id has at most
-//! one access at a time, which bounds the queues.
+//! Batches the reads and writes of many transactional ids: while one round is in flight, the next
+//! accumulates. An id has at most one access at a time, which bounds the queues.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,8 @@ use super::event::Action;
 
 /// The most ids in a round.
 const ROUND_IDS: usize = 512;
-/// A round of writes is closed once it has this many bytes. With the largest record, it stays below ZooKeeper's 1 MiB.
+/// A round of writes is closed once it has this many bytes. With the largest record, it stays below
+/// ZooKeeper's 1 MiB.
 const ROUND_BYTES: usize = 256 << 10;
 /// The bytes of a write without its id and participants.
 const WRITE_BYTES: usize = 320;

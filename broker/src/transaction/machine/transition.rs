@@ -1,4 +1,4 @@
-//! The rules of the protocol: how an operation changes a record, and what it is answered.
+//! The rules of the protocol: how an operation changes a record, and its response.
 //!
 //! ```text
 //!            Add            End, Init, timeout           all markers acknowledged
@@ -20,7 +20,7 @@ const PARTICIPANTS_BYTES_MAX: usize = 480 << 10;
 /// Why an operation was not granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Denied {
-    /// This error is the answer.
+    /// It fails with this error.
     Error(ErrorCode),
     /// It must wait until the last transaction is complete.
     AwaitsMarkers,
@@ -159,7 +159,8 @@ impl Transition<'_> {
         Ok(())
     }
 
-    /// Moves on to the next epoch, which only `previous` may ask for again. Returns what markers must carry to fence the old one.
+    /// Bumps the epoch; only `previous` may repeat that request. Returns what markers must carry to fence the
+    /// old epoch.
     fn bump(
         &mut self,
         record: &mut TransactionRecord,
@@ -191,11 +192,12 @@ fn decide(record: &mut TransactionRecord, producer: Producer, outcome: Outcome) 
         (outcome == Outcome::Commit).then(|| record.commits_since.unwrap_or(record.number));
 }
 
-/// Answers an EndTxn from a producer that missed its epoch bump: a retry, or the end of a transaction that timed out.
+/// Handles an EndTxn from a producer that missed its epoch bump: a retry, or the end of a transaction that
+/// timed out.
 fn end_after_bump(record: &TransactionRecord, outcome: Outcome, protocol: Protocol) -> Result<(), ErrorCode> {
     match (protocol, record.state.outcome()) {
         (Protocol::V2, Some(decided)) if decided == outcome => Ok(()),
-        // After a timeout the producer is told that it is fenced, from which Kafka Streams recovers.
+        // After a timeout the producer gets `PRODUCER_FENCED`, from which Kafka Streams recovers.
         (Protocol::V2, Some(_)) if !record.timed_out => Err(ErrorCode::INVALID_TXN_STATE),
         // Flink repeats a commit through a new client, which speaks version 1 until it is initialized.
         (Protocol::V1, Some(Outcome::Commit)) if outcome == Outcome::Commit => Ok(()),

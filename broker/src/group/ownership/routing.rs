@@ -1,12 +1,11 @@
-//! Which broker runs a group: derived from the live brokers and the group's id alone, so that nothing is
-//! stored and every broker answers the same. Rendezvous hashing (Thaler and Ravishankar 1998): when a broker
-//! goes, only its groups move, evenly to the others; when it comes back, only its own return. Pure. Called by
-//! `table` and by FindCoordinator.
+//! Which broker coordinates a group. It follows from the live brokers and the group id alone, so nothing is
+//! stored and all brokers agree. With rendezvous hashing (Thaler and Ravishankar 1998), only a lost broker's
+//! groups move, evenly to the others, and only those return with it. Pure.
 
 use loggos_protocol::ids::BrokerId;
 
-/// The broker with the highest weight for this group; `None` when no broker lives.
-pub fn runner(brokers: impl Iterator<Item = BrokerId>, group: &str) -> Option<BrokerId> {
+/// The broker with the highest weight for this group; `None` without live brokers.
+pub fn coordinator_of(brokers: impl Iterator<Item = BrokerId>, group: &str) -> Option<BrokerId> {
     let seed = fnv(group);
     brokers.max_by_key(|id| (mix(seed ^ mix(u64::from(id.raw().cast_unsigned()) + 1)), *id))
 }
@@ -39,7 +38,9 @@ mod tests {
     fn groups_are_spread_evenly() {
         let mut counts: BTreeMap<BrokerId, usize> = BTreeMap::new();
         for n in 0..10_000 {
-            *counts.entry(runner(ids(1001..1006), &format!("group-{n}")).expect("live")).or_default() += 1;
+            *counts
+                .entry(coordinator_of(ids(1001..1006), &format!("group-{n}")).expect("live"))
+                .or_default() += 1;
         }
         assert_eq!(counts.len(), 5);
         assert!(counts.values().all(|count| (1_800..2_200).contains(count)), "{counts:?}");
@@ -48,32 +49,32 @@ mod tests {
     #[test]
     fn only_the_lost_brokers_groups_move_and_they_spread() {
         let lost = BrokerId::new(3);
-        let mut heirs: BTreeMap<BrokerId, usize> = BTreeMap::new();
+        let mut successors: BTreeMap<BrokerId, usize> = BTreeMap::new();
         for n in 0..3_000 {
             let group = format!("g{n}");
-            let before = runner(ids(1..6), &group).expect("live");
-            let after = runner(ids(1..6).filter(|id| *id != lost), &group).expect("live");
+            let before = coordinator_of(ids(1..6), &group).expect("live");
+            let after = coordinator_of(ids(1..6).filter(|id| *id != lost), &group).expect("live");
             if before == lost {
-                *heirs.entry(after).or_default() += 1;
+                *successors.entry(after).or_default() += 1;
             } else {
                 assert_eq!(before, after, "{group} moved without need");
             }
         }
-        assert_eq!(heirs.len(), 4, "{heirs:?}");
+        assert_eq!(successors.len(), 4, "{successors:?}");
     }
 
     #[test]
-    fn the_answer_is_the_same_in_every_release_and_in_any_order() {
+    fn the_coordinator_is_the_same_in_every_release_and_in_any_order() {
         let names: Vec<i32> = ["orders", "a", "ü", ""]
             .iter()
-            .map(|group| runner(ids(1001..1004), group).expect("live").raw())
+            .map(|group| coordinator_of(ids(1001..1004), group).expect("live").raw())
             .collect();
         assert_eq!(names, GOLDEN);
         for group in ["orders", "a"] {
             let back: Vec<BrokerId> = ids(1001..1004).collect();
-            assert_eq!(runner(back.into_iter().rev(), group), runner(ids(1001..1004), group));
+            assert_eq!(coordinator_of(back.into_iter().rev(), group), coordinator_of(ids(1001..1004), group));
         }
-        assert_eq!(runner(ids(0..0), "orders"), None);
+        assert_eq!(coordinator_of(ids(0..0), "orders"), None);
     }
 
     const GOLDEN: [i32; 4] = [1002, 1001, 1001, 1002];

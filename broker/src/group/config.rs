@@ -1,4 +1,4 @@
-//! From the broker's configs to what groups' machines obey. Called by `table`.
+//! The broker's configs, as the group state machines take them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::assignor::Topics;
 use crate::config::{BrokerConfig, MigrationPolicy};
 
-/// Bounds that the broker's configs set.
+/// The limits of classic groups.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// `group.min.session.timeout.ms`.
@@ -19,7 +19,7 @@ pub struct Limits {
     pub initial_delay: Duration,
 }
 
-/// Bounds that the broker's configs set.
+/// The limits of consumer groups (KIP-848).
 #[derive(Clone, Debug)]
 pub struct ConsumerLimits {
     /// `group.consumer.session.timeout.ms`.
@@ -35,16 +35,16 @@ pub struct ConsumerLimits {
 pub struct Migration {
     /// From classic to consumer.
     pub upgrade: bool,
-    /// And back.
+    /// From consumer to classic.
     pub downgrade: bool,
 }
 
 /// The broker's configs and topics, as the machines take them.
 #[derive(Clone, Debug)]
-pub struct Setting {
-    /// Bounds of the classic protocol.
+pub struct GroupConfig {
+    /// Limits of the classic protocol.
     pub classic: Limits,
-    /// Bounds of KIP-848's.
+    /// Limits of the consumer protocol.
     pub consumer: ConsumerLimits,
     /// Conversions.
     pub migration: Migration,
@@ -52,10 +52,10 @@ pub struct Setting {
     pub topics: Arc<Topics>,
 }
 
-/// Builds the machines' setting from the configs.
-pub(super) fn setting_of(configs: &BrokerConfig, topics: Arc<Topics>) -> Setting {
+/// Builds the machines' config from the broker's.
+pub(super) fn config_of(configs: &BrokerConfig, topics: Arc<Topics>) -> GroupConfig {
     let policy = configs.group_consumer_migration_policy;
-    Setting {
+    GroupConfig {
         classic: Limits {
             session_min: configs.group_min_session_timeout,
             session_max: configs.group_max_session_timeout,

@@ -1,5 +1,5 @@
-//! Background work for groups: silent members are removed, a lost broker's groups taken over at once, offsets
-//! of deleted topics removed, old ones expired. Run by `broker`.
+//! Background work for groups: expiring members, taking over a lost broker's groups, and removing expired
+//! offsets and those of deleted topics.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,52 +11,52 @@ use loggos_limits::LineBudget;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, GroupId, TopicId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::path;
-use loggos_registry::Place;
 use loggos_registry::clock;
 
-use super::table::{Cell, Entered, Group, Groups};
+use super::table::{Group, Groups, LockedGroup, Slot};
+use crate::group::TopicNamePartition;
 use crate::group::event::Event;
 use crate::group::offsets::committed::Committed;
-use crate::group::offsets::requests::{is_current, strange};
+use crate::group::offsets::requests::{is_current, stale_topics};
 use crate::metadata::View;
 
 loggos_metrics::declare! {
     GROUP_OFFSETS: Gauge(Count) = "loggos_group_offsets",
-        "Committed offsets of the groups that this broker runs";
-    GROUPS: Gauge(Count) = "loggos_groups", "Consumer groups that this broker runs";
+        "Committed offsets of the groups that this broker coordinates";
+    GROUPS: Gauge(Count) = "loggos_groups", "Consumer groups that this broker coordinates";
     GROUP_OFFSETS_EXPIRED_TOTAL: Counter(Count) = "loggos_group_offsets_expired_total",
-        "Offsets that were forgotten because nobody used their group";
+        "Offsets that expired because their group no longer used them";
 }
 
-/// How often groups are looked at, at least, for members that are silent and rebalances that are over. An
-/// earlier deadline is handled on time: a lost member's successor often sends its heartbeat just then, and
-/// one that comes a moment too soon leaves it waiting for the next.
+/// The longest interval between checks of sessions and rebalance timeouts. An earlier deadline is handled on
+/// time: a lost member's successor often sends its heartbeat just then, and one that comes a moment too soon
+/// leaves it waiting for the next.
 const TICK: Duration = Duration::from_millis(50);
 /// Groups that are taken over at the same time.
-const TAKEN_AT_ONCE: usize = 16;
-/// Pause before a take-over that failed is tried again.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const CONCURRENT_LOADS: usize = 16;
+/// The backoff after a failed takeover.
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
-/// A rebalance that has waited so long is named in the log: members hear of it by a heartbeat, every 3 s by default.
+/// A rebalance that has waited this long is logged. Members learn of it by a heartbeat, every 3 s by default.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
-/// And again so often while it lasts.
+/// The interval at which that is repeated.
 const REPORT_EVERY: Duration = Duration::from_secs(60);
 
 /// The parts of a view that affect groups: brokers with their epochs, topics with their ids and partitions.
 type Relevant = (Vec<(BrokerId, BrokerEpoch)>, BTreeSet<(TopicName, TopicId, usize)>);
 
 impl Groups {
-    /// Looks after the groups until the task is ended.
+    /// Runs the background work until the task is cancelled.
     pub async fn run(self: Arc<Self>) {
         tokio::join!(Arc::clone(&self.committer).run(), self.tick(), self.follow(), self.expire(),);
     }
 
-    fn all(&self) -> Vec<(GroupId, Cell)> {
-        self.cells.lock().iter().map(|(id, cell)| (id.clone(), Arc::clone(cell))).collect()
+    fn all(&self) -> Vec<(GroupId, Slot)> {
+        self.slots.lock().iter().map(|(id, slot)| (id.clone(), Arc::clone(slot))).collect()
     }
 
     async fn tick(&self) {
-        let mut sooner = self.look_at.subscribe();
+        let mut sooner = self.wake_at.subscribe();
         let mut lines = LineBudget::default();
         let mut next = Instant::now() + TICK;
         loop {
@@ -68,44 +68,45 @@ impl Groups {
                 }
             }
             next = Instant::now() + TICK;
-            for (id, cell) in self.all() {
-                // One that is at work looks at the time itself, or is looked at next time.
-                let Ok(mut guard) = cell.try_lock() else { continue };
+            for (id, slot) in self.all() {
+                // A locked group is checked at the next tick.
+                let Ok(mut guard) = slot.try_lock() else { continue };
                 let Some(group) = guard.as_mut() else {
                     drop(guard);
-                    self.drop_unused(&id, cell);
+                    self.drop_unused(&id, slot);
                     continue;
                 };
                 let deadline = group.machine.next_deadline();
                 let is_due = deadline.is_some_and(|deadline| deadline <= Instant::now());
                 next = deadline.filter(|_| !is_due).map_or(next, |deadline| deadline.min(next));
                 report_delays(&id, group, &mut lines);
-                let is_void = group.is_void();
+                let is_unused = group.is_unused();
                 drop(guard);
-                if is_due && let Ok(group) = self.enter(&id).await {
+                if is_due && let Ok(group) = self.lock_group(&id).await {
                     self.perform(&id, group, Event::Tick).await;
-                } else if is_void {
-                    self.drop_unused(&id, cell);
+                } else if is_unused {
+                    self.drop_unused(&id, slot);
                 }
             }
-            GROUP_OFFSETS.set(self.held.load(Ordering::Relaxed) as f64);
-            GROUPS.set(self.cells.lock().len() as f64);
+            GROUP_OFFSETS.set(self.offset_count.load(Ordering::Relaxed) as f64);
+            GROUPS.set(self.slots.lock().len() as f64);
         }
     }
 
-    /// Forgets a group that there is nothing to know of, unless somebody is on the way to it.
-    fn drop_unused(&self, id: &GroupId, cell: Cell) {
-        let mut cells = self.cells.lock();
-        // A request that waits for the registry holds only the offsets, and would fail if their group were dropped.
-        let is_idle = |group: &Group| group.is_void() && Arc::strong_count(&group.committed) == 1;
-        let unused = cell.try_lock().is_ok_and(|group| group.as_ref().is_none_or(is_idle));
-        // The table's and ours.
-        if unused && Arc::strong_count(&cell) <= 2 {
-            cells.remove(id);
+    /// Evicts a group without state, unless a request is about to use it.
+    fn drop_unused(&self, id: &GroupId, slot: Slot) {
+        let mut slots = self.slots.lock();
+        // A request that waits for the registry holds only the offsets, and would fail if their group were
+        // dropped.
+        let is_idle = |group: &Group| group.is_unused() && Arc::strong_count(&group.committed) == 1;
+        let unused = slot.try_lock().is_ok_and(|group| group.as_ref().is_none_or(is_idle));
+        // The table's reference and ours.
+        if unused && Arc::strong_count(&slot) <= 2 {
+            slots.remove(id);
         }
     }
 
-    /// Follows the view: groups that became ours are taken over, those that aren't any more let go.
+    /// Follows the view, loading and unloading groups as their coordinators change.
     async fn follow(&self) {
         let mut views = self.metadata.changes();
         let mut last: Option<Relevant> = None;
@@ -116,7 +117,7 @@ impl Groups {
                 if self.adopt(&view).await {
                     last = Some(relevant);
                 } else {
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    tokio::time::sleep(RETRY_BACKOFF).await;
                     continue;
                 }
             }
@@ -126,54 +127,58 @@ impl Groups {
         }
     }
 
-    /// Takes over what is ours now, and lets go what isn't; false when that is to be tried again.
+    /// Loads the groups that moved here and unloads those that moved away. Returns false if it must be
+    /// retried.
     async fn adopt(&self, view: &View) -> bool {
         let mut is_busy = false;
-        for (id, cell) in self.all() {
-            if self.runs(&id) {
+        for (id, slot) in self.all() {
+            if self.coordinates(&id) {
                 continue;
             }
-            // Waiting requests are told to look for the group elsewhere.
-            match cell.try_lock() {
+            // Dropping the group fails its waiting requests, whose clients then look for the coordinator
+            // again.
+            match slot.try_lock() {
                 Ok(mut group) => *group = None,
                 Err(_) => is_busy = true,
             }
-            self.drop_unused(&id, cell);
+            self.drop_unused(&id, slot);
         }
         let Ok(ids) = self.ids().await else { return false };
-        let taken = ids.into_iter().map(|id| async move {
-            match self.enter(&id).await {
+        let loads = ids.into_iter().map(|id| async move {
+            match self.lock_group(&id).await {
                 Ok(group) => {
-                    let kept = self.purge(&id, &group, view).await;
-                    let topics = self.setting().topics;
+                    let is_purged = self.purge(&id, &group, view).await;
+                    let topics = self.config().topics;
                     self.perform(&id, group, Event::Topics(topics)).await;
-                    kept
+                    is_purged
                 }
                 Err(code) => code != ErrorCode::COORDINATOR_NOT_AVAILABLE,
             }
         });
-        let taken = futures::stream::iter(taken).buffer_unordered(TAKEN_AT_ONCE);
-        taken.all(std::future::ready).await && !is_busy
+        let loads = futures::stream::iter(loads).buffer_unordered(CONCURRENT_LOADS);
+        loads.all(std::future::ready).await && !is_busy
     }
 
-    /// Removes the offsets of topics that are no more. A view may be older than a topic: the registry is asked.
-    async fn purge(&self, id: &GroupId, group: &Entered, view: &View) -> bool {
+    /// Removes the offsets of deleted topics. The view may be older than a topic, so the registry must
+    /// confirm the deletion.
+    async fn purge(&self, id: &GroupId, group: &LockedGroup, view: &View) -> bool {
         let offsets = group.committed.offsets();
         let committed = Arc::clone(&group.committed);
-        let mut doomed: BTreeSet<Place> = BTreeSet::new();
-        for topic in strange(view, &offsets) {
+        let mut obsolete: BTreeSet<TopicNamePartition> = BTreeSet::new();
+        for topic in stale_topics(view, &offsets) {
             let known = view.topics.contains_key(&topic);
             if !known && !matches!(self.store.session().get(&path::topic(&topic)).await, Ok(None)) {
                 continue;
             }
-            let old =
-                offsets.iter().filter(|(place, record)| place.0 == topic && !is_current(view, place, record));
-            doomed.extend(old.map(|(place, _)| place.clone()));
+            let old = offsets
+                .iter()
+                .filter(|(partition, record)| partition.0 == topic && !is_current(view, partition, record));
+            obsolete.extend(old.map(|(partition, _)| partition.clone()));
         }
-        if !doomed.is_empty() {
-            tracing::info!(group = %id, offsets = doomed.len(), "offsets of deleted topics are removed");
+        if !obsolete.is_empty() {
+            tracing::info!(group = %id, offsets = obsolete.len(), "offsets of deleted topics are removed");
         }
-        self.forget(id, &committed, doomed).await.is_ok()
+        self.remove_offsets(id, &committed, obsolete).await.is_ok()
     }
 
     /// Removes expired offsets and unused groups.
@@ -181,22 +186,26 @@ impl Groups {
         loop {
             tokio::time::sleep((self.configs)().offsets_retention_check_interval).await;
             for (id, _) in self.all() {
-                let Ok(group) = self.enter(&id).await else { continue };
-                let doomed = self.expired(&group, clock::now());
+                let Ok(group) = self.lock_group(&id).await else { continue };
+                let obsolete = self.expired(&group, clock::now());
                 let committed = Arc::clone(&group.committed);
-                let all = doomed.len() == committed.len();
+                let all = obsolete.len() == committed.len();
                 let is_empty = group.head.empty_since.is_some() && group.nodes.exist();
                 drop(group);
-                if !doomed.is_empty() {
-                    tracing::info!(group = %id, offsets = doomed.len(), "removing expired committed offsets");
-                    GROUP_OFFSETS_EXPIRED_TOTAL.increment(doomed.len() as u64);
-                    if self.forget(&id, &committed, doomed).await.is_err() {
+                if !obsolete.is_empty() {
+                    tracing::info!(group = %id, offsets = obsolete.len(), "removing expired committed offsets");
+                    GROUP_OFFSETS_EXPIRED_TOTAL.increment(obsolete.len() as u64);
+                    if self.remove_offsets(&id, &committed, obsolete).await.is_err() {
                         continue;
                     }
                 }
-                // Its first commit may be on its way.
-                let is_void = |committed: &Committed| committed.len() == 0;
-                if is_empty && all && is_void(&committed) && self.remove(&id, is_void).await.is_ok() {
+                // Its first commit may be in flight.
+                let has_no_offsets = |committed: &Committed| committed.len() == 0;
+                if is_empty
+                    && all
+                    && has_no_offsets(&committed)
+                    && self.remove(&id, has_no_offsets).await.is_ok()
+                {
                     tracing::info!(group = %id, "a group without members and offsets is removed");
                 }
             }
@@ -204,7 +213,7 @@ impl Groups {
     }
 }
 
-/// Logs the members that a group has waited for too long, or is about to go on without.
+/// Logs the members that a group has waited for too long, or is about to remove.
 fn report_delays(id: &GroupId, group: &mut Group, lines: &mut LineBudget) {
     let now = Instant::now();
     let delays = group.machine.delays(now);

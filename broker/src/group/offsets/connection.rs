@@ -1,5 +1,6 @@
-//! Whether a client still waits for its response. A client whose request times out closes the connection and retries on another.
-//! The abandoned request may arrive seconds later, and only the close behind it shows that it is late.
+//! Whether a client still waits for its response. A client whose request times out closes the connection and
+//! retries on another. The abandoned request may arrive seconds later, and only the close after it shows that
+//! it is late.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,22 +8,23 @@ use std::time::Duration;
 
 /// A client's connection. Clones are equal, and share its state.
 #[derive(Clone, Debug, Default)]
-pub struct Presence {
+pub struct ClientConnection {
     is_closed: Arc<AtomicBool>,
 }
 
-impl PartialEq for Presence {
+impl PartialEq for ClientConnection {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.is_closed, &other.is_closed)
     }
 }
 
-impl Presence {
-    /// How long a request that may be late is held. The close can follow it by a round trip of a distant client.
+impl ClientConnection {
+    /// How long a request that may be late is held. The close can follow it by a round trip of a distant
+    /// client.
     pub const HOLD: Duration = Duration::from_millis(100);
 
     /// Records that the connection has ended.
-    pub fn hang_up(&self) {
+    pub fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
     }
 
@@ -31,8 +33,8 @@ impl Presence {
         !self.is_closed.load(Ordering::Relaxed)
     }
 
-    /// Holds a request, and returns whether its connection has outlasted that.
-    pub(crate) async fn is_lasting(&self) -> bool {
+    /// Delays a request by [`Self::HOLD`], and returns whether its connection is still open.
+    pub(crate) async fn stays_open(&self) -> bool {
         if self.is_open() {
             tokio::time::sleep(Self::HOLD).await;
         }
