@@ -4,14 +4,14 @@
 //! | module | job |
 //! |---|---|
 //! | [`disk`] | the trait [`disk::Disk`] and the real one, [`disk::FsDisk`]: the only `std::fs` outside the binary |
-//! | `disk_sim` | its faulty twin for tests (feature `sim`): torn, lost and reordered writes, failing syncs, a full disk |
+//! | `disk_sim` | a simulated disk for tests (feature `sim`): torn, lost and reordered writes, failing syncs, a full disk |
 //! | [`write_behind`] | a file whose appends wait in memory, and are then written by direct I/O |
 //! | [`staging`] | aligned memory for those writes |
 //! | [`probe`] | measures a disk's sync latency and bandwidth |
-//! | `writeback` | has the page cache written early; the one `unsafe` call of this crate |
-//! | [`journal`] | group commit of opaque entries into blocks written before, direct and synchronous |
+//! | `writeback` | starts the page cache's writeback early; the one `unsafe` call of this crate |
+//! | [`journal`] | group commit of opaque entries into preallocated blocks, direct and synchronous |
 //!
-//! No tokio, no socket, nobody's wire format.
+//! Synchronous, without sockets or wire formats.
 
 pub mod disk;
 #[cfg(feature = "sim")]

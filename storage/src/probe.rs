@@ -1,4 +1,4 @@
-//! Tries a disk with the calls that the log uses: whether it takes a durable write, and what that costs.
+//! Probes a disk with the calls that the log uses: whether it takes a durable write, and what that costs.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, IoSlice};
@@ -70,7 +70,7 @@ impl ScratchFile {
     /// # Errors
     /// The disk's.
     pub fn create(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
-        Ok(Self { file: WriteBehind::new(nameless(disk, path)?), len: 0 })
+        Ok(Self { file: WriteBehind::new(create_unlinked(disk, path)?), len: 0 })
     }
 
     /// Appends durably; returns how long the write and the sync took.
@@ -89,7 +89,7 @@ impl ScratchFile {
     }
 }
 
-fn nameless(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+fn create_unlinked(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
     let file = disk.open(path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
     disk.remove_file(path)?;
     Ok(file)
@@ -105,7 +105,7 @@ impl WriteProbe {
     /// # Errors
     /// The disk's.
     pub fn create(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
-        nameless(disk, &dir.join("write-probe")).map(Self)
+        create_unlinked(disk, &dir.join("write-probe")).map(Self)
     }
 
     /// Writes the page durably.
@@ -128,10 +128,11 @@ impl WriteProbe {
     }
 }
 
-/// Checks whether a disk works again after an operation on the file `failed` below `dir` went wrong. This vouches for
-/// none of the earlier writes.
+/// Checks whether a disk works again after an operation on the file `failed` below `dir` has failed. This
+/// says nothing about earlier writes.
 ///
 /// # Errors
+///
 /// The disk's.
 pub fn check_recovered(disk: &dyn Disk, dir: &Path, failed: Option<&Path>) -> io::Result<()> {
     WriteProbe::create(disk, dir)?.write()?;
@@ -164,12 +165,12 @@ mod tests {
 
     #[test]
     fn a_measurement_leaves_no_file() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (mut cost, path) = (AppendCost::default(), folder.path().join("probe"));
+        let dir = tempfile::tempdir().expect("a directory");
+        let (mut cost, path) = (AppendCost::default(), dir.path().join("probe"));
         cost.measure_latency(&FsDisk, &path).expect("measured");
         assert_eq!(cost.break_even_bytes(), None);
         cost.measure_bandwidth(&FsDisk, &path).expect("measured");
         assert!(cost.break_even_bytes().is_some());
-        assert_eq!(FsDisk.list(folder.path()).expect("listed"), []);
+        assert_eq!(FsDisk.list(dir.path()).expect("listed"), []);
     }
 }

@@ -1,5 +1,5 @@
-//! Aligned memory for direct writes. A large write comes from a huge page where the kernel grants one: the disk then gets
-//! one contiguous piece instead of hundreds (measured: docs/decisions/0026).
+//! Aligned memory for direct writes. A large write comes from a huge page where the kernel grants one: the
+//! disk then gets one contiguous piece instead of hundreds (measured: docs/decisions/0026).
 
 use std::io;
 
@@ -37,7 +37,7 @@ pub fn with<T>(len: usize, write: impl FnOnce(&mut [u8]) -> io::Result<T>) -> io
 /// Twice the size, so that an aligned huge page lies within. The rest is never touched.
 fn map() -> io::Result<MmapMut> {
     let memory = MmapMut::map_anon(2 * HUGE_PAGE)?;
-    // Ordinary pages do too.
+    // Ordinary pages work too.
     let _ = memory.advise(Advice::HugePage);
     Ok(memory)
 }

@@ -1,7 +1,9 @@
-//! A file whose appends can wait in memory until another thread writes them by direct I/O (docs/decisions/0026).
+//! A file whose appends can wait in memory until another thread writes them by direct I/O
+//! (docs/decisions/0026).
 //!
-//! Queued bytes read like written ones. Only whole pages behind the end of the file are written directly. The partial
-//! pages at both ends go through the page cache, so no page is written both ways and the file needs no padding.
+//! Queued bytes read like written ones. Only whole pages past the end of the file are written directly. The
+//! partial pages at both ends go through the page cache, so no page is written both ways and the file needs
+//! no padding.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -82,7 +84,7 @@ impl WriteBehind {
         }
     }
 
-    /// Whether a drain is under way, so that any other change of the file would wait for the disk.
+    /// Whether a drain is in progress, so that any other change of the file would wait for the disk.
     pub fn is_writing(&self) -> bool {
         self.writing.is_locked()
     }
@@ -205,9 +207,9 @@ mod tests {
     use crate::disk::{Disk, FsDisk, OpenMode};
     use proptest::prelude::*;
 
-    fn open(folder: &tempfile::TempDir) -> WriteBehind {
+    fn open(dir: &tempfile::TempDir) -> WriteBehind {
         let mode = OpenMode { create: true, ..OpenMode::default() };
-        WriteBehind::new(FsDisk.open(&folder.path().join("file"), mode).expect("opens"))
+        WriteBehind::new(FsDisk.open(&dir.path().join("file"), mode).expect("opens"))
     }
 
     fn pattern(range: Range<u64>) -> Bytes {
@@ -220,8 +222,8 @@ mod tests {
         fn it_reads_like_a_plain_file(
             steps in prop::collection::vec((0..7, prop_oneof![0..20_000u64, Just(PAGE), Just(0)]), 1..16),
         ) {
-            let folder = tempfile::tempdir().expect("a folder");
-            let (file, mut model) = (open(&folder), Vec::new());
+            let dir = tempfile::tempdir().expect("a directory");
+            let (file, mut model) = (open(&dir), Vec::new());
             for (step, len) in steps {
                 let (bytes, end) = (pattern(len..2 * len), model.len() as u64);
                 match step {
@@ -229,7 +231,7 @@ mod tests {
                     1 => file.drain_buffered().expect("written"),
                     2 => {
                         model.truncate(end.saturating_sub(len) as usize);
-                        file.set_len(model.len() as u64).expect("cut");
+                        file.set_len(model.len() as u64).expect("truncated");
                     }
                     3 => file.write_all_at(&[IoSlice::new(&bytes)], end).expect("written"),
                     _ => file.enqueue([bytes.clone()], end),
@@ -244,14 +246,14 @@ mod tests {
                 prop_assert!(found == model[from..]);
             }
             file.drain_direct().expect("written");
-            prop_assert!(std::fs::read(folder.path().join("file")).expect("read") == model);
+            prop_assert!(std::fs::read(dir.path().join("file")).expect("read") == model);
         }
     }
 
     #[test]
     fn a_reader_beside_direct_writes_sees_no_stale_page() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (file, all) = (open(&folder), pattern(0..6 << 20));
+        let dir = tempfile::tempdir().expect("a directory");
+        let (file, all) = (open(&dir), pattern(0..6 << 20));
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
                 let (large, small) = all.split_at(2_500_000);
@@ -268,6 +270,6 @@ mod tests {
                 assert!(found == all[from..end], "before {end}");
             }
         });
-        assert!(std::fs::read(folder.path().join("file")).expect("read") == all);
+        assert!(std::fs::read(dir.path().join("file")).expect("read") == all);
     }
 }

@@ -1,6 +1,6 @@
-//! The journal under crashes at every step, on the simulated disk: what was acknowledged is there, in order, once,
-//! and nothing that was never appended, also where the disk is full now and then. A failing seed is run again with `LOGGOS_JOURNAL_SEED=n`; `LOGGOS_SIM_SEEDS=n`
-//! runs more of them.
+//! The journal under crashes at every step, on the simulated disk: what was acknowledged is there, in order,
+//! once, and nothing that was never appended, also where the disk is full now and then. A failing seed is run
+//! again with `LOGGOS_JOURNAL_SEED=n`; `LOGGOS_SIM_SEEDS=n` runs more of them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 const DIR: &str = "/journal";
-/// Appends of one life at most.
+/// The most appends between two crashes.
 const APPENDS: u64 = 40;
-/// Seeds of a test run that asks for no number.
+/// The default number of seeds.
 const SEEDS: u64 = 8;
 /// Crashes that one disk goes through.
-const LIVES: u64 = 3;
+const CRASHES: u64 = 3;
 
 fn options(direct: bool) -> JournalOptions {
     JournalOptions {
@@ -41,12 +41,32 @@ struct Model {
     from: Option<Lsn>,
 }
 
+#[derive(Debug, thiserror::Error)]
+enum Violation {
+    #[error("a crash was taken for corruption")]
+    FalseCorruption,
+    #[error("found {found:?} of {possible:?}, {certain} of them acknowledged")]
+    WrongEntries { found: Vec<u64>, possible: Vec<u64>, certain: usize },
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+}
+
+/// A disk with three groups of one entry: two in the first file, and one in the second.
+fn disk_with_three_groups() -> SimDisk {
+    let disk = SimDisk::new(1, Faults::default());
+    let journal = open(&disk, true, None).0.expect("opens");
+    for number in 0..3 {
+        journal.append(vec![entry(number, 100)], Box::new(|_| ())).expect("fits");
+    }
+    disk
+}
+
 fn entry(number: u64, len: usize) -> Entry {
     Entry { head: number.to_be_bytes().to_vec(), body: Bytes::from(vec![number as u8; len]) }
 }
 
 fn open(disk: &SimDisk, direct: bool, from: Option<Lsn>) -> (Result<Journal, JournalError>, Vec<u64>, usize) {
-    let (mut found, mut damage) = (Vec::new(), 0);
+    let (mut found, mut corruptions) = (Vec::new(), 0);
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let journal =
         Journal::open(disk, Path::new(DIR), options(direct), from, &mut |replayed| match replayed {
@@ -55,22 +75,22 @@ fn open(disk: &SimDisk, direct: bool, from: Option<Lsn>) -> (Result<Journal, Jou
                 assert!(entry[8..].iter().all(|byte| *byte == number as u8), "an entry came back changed");
                 number
             })),
-            Replayed::Damage { .. } => damage += 1,
+            Replayed::Damage { .. } => corruptions += 1,
         });
-    (journal, found, damage)
+    (journal, found, corruptions)
 }
 
 /// Appends and releases until the crash or the end.
-fn live(disk: &SimDisk, direct: bool, model: &mut Model, rng: &mut SmallRng) -> Result<(), String> {
-    let (journal, found, damage) = open(disk, direct, model.from);
+fn run(disk: &SimDisk, direct: bool, model: &mut Model, rng: &mut SmallRng) -> Result<(), Violation> {
+    let (journal, found, corruptions) = open(disk, direct, model.from);
     let Ok(journal) = journal else { return Ok(()) };
-    if damage > 0 {
-        return Err("a crash was taken for damage".to_owned());
+    if corruptions > 0 {
+        return Err(Violation::FalseCorruption);
     }
     let possible: Vec<u64> = model.appended.iter().map(|(number, _)| *number).collect();
     let certain = model.appended.iter().filter(|(_, end)| end.is_some()).count();
     if !possible.starts_with(&found) || found.len() < certain {
-        return Err(format!("found {found:?} of {possible:?}, {certain} of them acknowledged"));
+        return Err(Violation::WrongEntries { found, possible, certain });
     }
     model.appended.truncate(found.len());
     let known = journal.durable_end();
@@ -82,9 +102,9 @@ fn live(disk: &SimDisk, direct: bool, model: &mut Model, rng: &mut SmallRng) -> 
         model.next += 1;
         let len = rng.random_range(0..3000);
         let end = Arc::new(Mutex::new(None));
-        let told = Arc::clone(&end);
-        let done = Box::new(move |result: Result<Lsn, JournalError>| *told.lock() = result.ok());
-        journal.append(vec![entry(number, len)], done).map_err(|error| error.to_string())?;
+        let acknowledged = Arc::clone(&end);
+        let done = Box::new(move |result: Result<Lsn, JournalError>| *acknowledged.lock() = result.ok());
+        journal.append(vec![entry(number, len)], done)?;
         let end = *end.lock();
         model.appended.push((number, end));
         let Some(end) = end else { return Ok(()) };
@@ -98,7 +118,7 @@ fn live(disk: &SimDisk, direct: bool, model: &mut Model, rng: &mut SmallRng) -> 
     Ok(())
 }
 
-fn history(seed: u64, crash_at: Option<u64>) -> Result<u64, String> {
+fn history(seed: u64, crash_at: Option<u64>) -> Result<u64, Violation> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let direct = rng.random_bool(0.7);
     let faults = |crash_at, rng: &mut SmallRng| {
@@ -107,17 +127,17 @@ fn history(seed: u64, crash_at: Option<u64>) -> Result<u64, String> {
     };
     let mut disk = SimDisk::new(seed, faults(crash_at, &mut rng));
     let mut model = Model::default();
-    for life in 0..LIVES {
-        live(&disk, direct, &mut model, &mut rng)?;
+    for crash in 0..CRASHES {
+        run(&disk, direct, &mut model, &mut rng)?;
         let crash_at = rng.random_bool(0.7).then(|| rng.random_range(1..60));
-        let next = disk.after_crash(seed ^ life << 32, faults(crash_at, &mut rng));
-        if life == 0 && crash_at.is_none() && !disk.has_crashed() {
+        let next = disk.after_crash(seed ^ crash << 32, faults(crash_at, &mut rng));
+        if crash == 0 && crash_at.is_none() && !disk.has_crashed() {
             return Ok(disk.steps());
         }
         disk = next;
     }
     let quiet = disk.after_crash(seed, Faults::default());
-    live(&quiet, direct, &mut model, &mut rng)?;
+    run(&quiet, direct, &mut model, &mut rng)?;
     Ok(disk.steps())
 }
 
@@ -140,42 +160,29 @@ fn a_crash_at_any_step_loses_nothing_acknowledged() {
 }
 
 #[test]
-fn rot_before_the_end_is_told_and_what_follows_is_replayed() {
-    let disk = SimDisk::new(1, Faults::default());
-    let (journal, ..) = open(&disk, true, None);
-    let journal = journal.expect("opens");
-    for number in 0..3 {
-        journal.append(vec![entry(number, 100)], Box::new(|_| ())).expect("fits");
-    }
-    drop(journal);
+fn corruption_before_the_end_is_reported_and_what_follows_is_replayed() {
+    let disk = disk_with_three_groups();
     // Each group is one page: the second one's entry.
     disk.rot(&Path::new(DIR).join("000000000000.journal"), 4096 + 100);
-    let (_journal, found, damage) = open(&disk, true, None);
-    assert_eq!((found, damage), (vec![0, 2], 1));
-    // At the end of the journal it is damage too, for all its sectors were written. The third group went into the
-    // second file, as that was prepared by then.
+    let (_journal, found, corruptions) = open(&disk, true, None);
+    assert_eq!((found, corruptions), (vec![0, 2], 1));
+    // At the end of the journal it is corruption too, because all its sectors were written. The third group
+    // went into the second file, as that was prepared by then.
     disk.rot(&Path::new(DIR).join("000000000001.journal"), 100);
-    let (_journal, found, damage) = open(&disk, true, None);
-    assert_eq!((found, damage), (vec![0], 1));
+    let (_journal, found, corruptions) = open(&disk, true, None);
+    assert_eq!((found, corruptions), (vec![0], 1));
 }
 
 #[test]
-fn a_group_that_the_disk_can_not_read_is_told_wherever_it_stands() {
+fn an_unreadable_group_is_reported_at_any_position() {
     // Without a checkpoint, the predecessor of a ring's first group is unknown.
     for broken in 1..3u64 {
-        let disk = SimDisk::new(1, Faults::default());
-        let (journal, ..) = open(&disk, true, None);
-        let journal = journal.expect("opens");
-        for number in 0..3 {
-            journal.append(vec![entry(number, 100)], Box::new(|_| ())).expect("fits");
-        }
-        drop(journal);
-        // As above: two groups in the first file, one in the second.
+        let disk = disk_with_three_groups();
         let path = Path::new(DIR).join(format!("{:012}.journal", broken / 2));
         disk.break_sector(&path, (broken % 2 * 4096) as usize + 700);
-        let (journal, found, damage) = open(&disk, true, None);
+        let (journal, found, corruptions) = open(&disk, true, None);
         let expected: Vec<u64> = (0..3).filter(|number| *number != broken).collect();
-        assert_eq!((found, damage), (expected, 1), "group {broken}");
+        assert_eq!((found, corruptions), (expected, 1), "group {broken}");
         journal
             .expect("it goes on")
             .append(vec![entry(3, 100)], Box::new(|end| assert!(end.is_ok())))
@@ -195,27 +202,27 @@ fn a_journal_whose_id_is_lost_has_it_in_its_files() {
 }
 
 #[test]
-fn a_thread_of_its_own_groups_what_waits_and_tells_in_order() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn the_writer_thread_groups_waiting_appends_and_acknowledges_in_order() {
+    let dir = tempfile::tempdir().expect("a directory");
     let disk: Arc<dyn Disk> = Arc::new(loggos_storage::disk::FsDisk);
     let options = JournalOptions { file_bytes: 1 << 20, ..JournalOptions::default() };
-    let told = Arc::new(Mutex::new(Vec::new()));
-    let journal = Journal::open(Arc::clone(&disk), folder.path(), options, None, &mut |_| ()).expect("opens");
+    let acknowledged = Arc::new(Mutex::new(Vec::new()));
+    let journal = Journal::open(Arc::clone(&disk), dir.path(), options, None, &mut |_| ()).expect("opens");
     for number in 0..2000 {
-        let told = Arc::clone(&told);
+        let acknowledged = Arc::clone(&acknowledged);
         let done = Box::new(move |result: Result<Lsn, JournalError>| {
-            told.lock().push((number, result.expect("written")));
+            acknowledged.lock().push((number, result.expect("written")));
         });
         journal.append(vec![entry(number, 1500)], done).expect("fits");
     }
     journal.close();
-    let told = told.lock();
-    assert!(told.is_sorted() && told.len() == 2000);
-    let groups = told.iter().map(|(_, end)| end).collect::<std::collections::BTreeSet<_>>().len();
+    let acknowledged = acknowledged.lock();
+    assert!(acknowledged.is_sorted() && acknowledged.len() == 2000);
+    let groups = acknowledged.iter().map(|(_, end)| end).collect::<std::collections::BTreeSet<_>>().len();
     assert!(groups < 2000, "what waits during a write goes together");
     let mut found = Vec::new();
-    Journal::open(disk, folder.path(), options, None, &mut |replayed| {
-        let Replayed::Group { entries, .. } = replayed else { panic!("damage") };
+    Journal::open(disk, dir.path(), options, None, &mut |replayed| {
+        let Replayed::Group { entries, .. } = replayed else { panic!("corruption") };
         found.extend(entries.iter().map(|entry| u64::from_be_bytes(entry[..8].try_into().expect("eight"))));
     })
     .expect("opens");

@@ -1,4 +1,4 @@
-//! The real disk: a file system under the trait of `disk`. Linux' own calls come through rustix, all of them safe.
+//! [`Disk`] on the operating system's files. Linux-specific calls go through rustix's safe wrappers.
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
@@ -58,16 +58,16 @@ impl Disk for FsDisk {
         let mut found = Vec::new();
         for entry in fs::read_dir(path)? {
             let entry = entry?;
-            let about = match entry.metadata() {
+            let metadata = match entry.metadata() {
                 // It was removed meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                about => about?,
+                metadata => metadata?,
             };
-            let len = if about.is_dir() { 0 } else { about.len() };
+            let len = if metadata.is_dir() { 0 } else { metadata.len() };
             let name = entry.file_name().to_string_lossy().into_owned();
-            let since_1970 = about.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+            let since_1970 = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
             let modified = since_1970.map_or(0, |time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
-            found.push(DirEntry { name, is_dir: about.is_dir(), len, modified });
+            found.push(DirEntry { name, is_dir: metadata.is_dir(), len, modified });
         }
         found.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
@@ -103,7 +103,7 @@ impl Disk for FsDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        settled(File::open(path)?.sync_all(), path)
+        ignore_unsupported(File::open(path)?.sync_all(), path)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -121,15 +121,15 @@ impl Disk for FsDisk {
     }
 }
 
-/// The outcome of a directory's fsync. Some file systems (shared folders of virtual machines, some in user space) have
-/// none for directories: their names are as durable as they get.
-fn settled(synced: io::Result<()>, path: &Path) -> io::Result<()> {
-    static TOLD: AtomicBool = AtomicBool::new(false);
+/// Accepts that some file systems can't fsync a directory (shared directories of virtual machines, some FUSE
+/// ones): their names are as durable as they get.
+fn ignore_unsupported(synced: io::Result<()>, path: &Path) -> io::Result<()> {
+    static LOGGED: AtomicBool = AtomicBool::new(false);
     match synced {
         Err(error)
             if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP | libc::ENOSYS)) =>
         {
-            if !TOLD.swap(true, Ordering::Relaxed) {
+            if !LOGGED.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
                     %error, path = %path.display(),
                     "this file system can't fsync directories; a power cut may lose the newest files"
@@ -181,7 +181,8 @@ impl DiskFile for FsFile {
     }
 
     fn write_direct_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
-        // `O_DIRECT` belongs to a descriptor, and readers share ours. The file's path may name another file by now.
+        // `O_DIRECT` belongs to a descriptor, and readers share ours. The file's path may name another file
+        // by now.
         let path = format!("/proc/self/fd/{}", self.0.as_raw_fd());
         let direct = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path);
         match direct.map(|file| file.write_all_at(bytes, position)) {
@@ -222,14 +223,14 @@ impl DiskFile for FsFile {
     }
 
     fn is_cached(&self, position: u64, len: u64) -> Option<bool> {
-        // The two ends stand for the range: a page in the middle that is missing costs one wait, not correctness.
+        // Only the two ends are probed: a missing page in the middle costs one wait, not correctness.
         let last = position + len.saturating_sub(1);
         for at in [position, last] {
             let mut byte = [0u8; 1];
             let mut parts = [io::IoSliceMut::new(&mut byte)];
             match rustix::io::preadv2(&self.0, &mut parts, at, ReadWriteFlags::NOWAIT) {
                 Ok(1) => {}
-                // Linux 5.9 and 5.10 say so of what isn't cached, too.
+                // Linux 5.9 and 5.10 also return 0 for pages that aren't cached.
                 Ok(_) => return None,
                 Err(rustix::io::Errno::AGAIN) => return Some(false),
                 Err(_) => return None,
@@ -249,9 +250,9 @@ mod tests {
 
     #[test]
     fn many_parts_land_one_after_the_other() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let file = FsDisk
-            .open(&folder.path().join("file"), OpenMode { create: true, ..OpenMode::default() })
+            .open(&dir.path().join("file"), OpenMode { create: true, ..OpenMode::default() })
             .expect("opens");
         let pieces: Vec<Vec<u8>> =
             (0..3000u32).map(|n| n.to_be_bytes()[..(n % 5).min(4) as usize].to_vec()).collect();
@@ -265,28 +266,29 @@ mod tests {
 
     #[test]
     fn a_directory_without_fsync_is_no_failed_disk() {
-        let said = |code| settled(Err(io::Error::from_raw_os_error(code)), Path::new("/shared"));
-        said(libc::EINVAL).expect("vboxsf has none");
-        said(libc::EIO).expect_err("a disk that failed");
+        let outcome =
+            |code| ignore_unsupported(Err(io::Error::from_raw_os_error(code)), Path::new("/shared"));
+        outcome(libc::EINVAL).expect("vboxsf has none");
+        outcome(libc::EIO).expect_err("a disk that failed");
     }
 
     #[test]
     fn only_what_was_read_counts_as_cached() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let mode = OpenMode { create: true, ..OpenMode::default() };
-        let file = FsDisk.open(&folder.path().join("file"), mode).expect("opens");
+        let file = FsDisk.open(&dir.path().join("file"), mode).expect("opens");
         file.write_all_at(&[IoSlice::new(&[1; 100])], 0).expect("writes");
         assert_ne!(file.is_cached(0, 100), Some(false), "it was just written");
         assert_eq!(file.is_cached(100, 1), None, "nothing was read");
     }
 
     #[test]
-    fn a_second_lock_is_refused_until_the_first_goes() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("lock");
+    fn a_second_lock_fails_until_the_first_is_dropped() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("lock");
         let first = FsDisk.lock(&path).expect("free");
-        let refused = FsDisk.lock(&path).expect_err("taken");
-        assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
+        let error = FsDisk.lock(&path).expect_err("taken");
+        assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
         drop(first);
         FsDisk.lock(&path).expect("free again");
     }

@@ -1,5 +1,5 @@
-//! The disk as the log and the ledger see it. Everything that Loggos keeps goes through these two traits, so that the
-//! faulty twin in `disk_sim` can stop the world at any write and show what a crash would have left.
+//! The disk as the log and the ledger see it. All their I/O goes through these two traits, so that `disk_sim`
+//! can crash at any write and show what would be left.
 
 mod fs;
 
@@ -15,14 +15,14 @@ pub use fs::{FsDisk, direct_write_fallbacks};
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpenMode {
-    /// Make it if it is absent.
+    /// Create it if it is absent.
     pub create: bool,
-    /// Open for reading alone.
+    /// Open for reading only.
     pub read_only: bool,
-    /// Empty it first.
+    /// Truncate it first.
     pub truncate: bool,
-    /// Bypass the page cache, each write durable when it returns (`O_DIRECT | O_DSYNC`). Positions, lengths and
-    /// memory must then be multiples of [`DIRECT_ALIGNMENT`].
+    /// Bypass the page cache, each write durable when it returns (`O_DIRECT | O_DSYNC`). Positions, lengths
+    /// and memory must then be multiples of [`DIRECT_ALIGNMENT`].
     pub direct: bool,
 }
 
@@ -42,28 +42,30 @@ pub struct DirEntry {
     pub modified: i64,
 }
 
-/// Whether an error says that there is no space, or that a quota is used up: both pass.
+/// Whether an error means that space or a quota is used up. Both are transient.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Whether an error says that the process or the system has no file descriptor left. The disk was not touched.
+/// Whether an error says that the process or the system has no file descriptor left. The disk was not
+/// touched.
 pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
-/// Whether an error of a read says that bytes on the disk are lost: a bad sector, or one that doesn't fit the checksum
-/// of the file system or of the disk. The bytes around them are still readable.
+/// Whether a read error means that bytes on the disk are lost: a bad sector, or a checksum mismatch in the
+/// file system or the disk. The bytes around them are still readable.
 pub fn is_unreadable(error: &io::Error) -> bool {
     const LOST: [i32; 6] =
         [libc::EIO, libc::ENODATA, libc::EILSEQ, libc::EBADMSG, libc::EUCLEAN, libc::EREMOTEIO];
     error.raw_os_error().is_some_and(|code| LOST.contains(&code))
 }
 
-/// Reads all of `buffer` at `position`, with zeros in place of pages that the disk can't read; gives where in `buffer`
-/// those are.
+/// Fills `buffer` from `position`, with zeros for the pages that the disk can't read. Returns the ranges of
+/// those in `buffer`.
 ///
 /// # Errors
+///
 /// Any other of the disk's.
 pub fn read_past_damage(
     file: &dyn DiskFile,
@@ -93,11 +95,11 @@ pub fn read_past_damage(
     Ok(lost)
 }
 
-/// Names in a file system. Nothing here is durable until [`Disk::sync_dir`] of the folder has returned.
+/// Names in a file system. No change is durable until [`Disk::sync_dir`] of its directory has returned.
 pub trait Disk: Debug + Send + Sync {
-    /// Opens a file. `InvalidInput` if the file system refuses direct I/O.
+    /// Opens a file. `InvalidInput` if the file system doesn't support direct I/O.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
-    /// Makes a directory and its parents; no error if it is there.
+    /// Creates a directory and its parents, unless they exist.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Lists a directory, sorted by name.
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
@@ -107,15 +109,15 @@ pub trait Disk: Debug + Send + Sync {
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory and all in it.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Has files that are made in this directory from now on written over in place, where the file system would
-    /// otherwise take new space for each write. This is a hint: where it has no effect, an overwrite may fail on a full
-    /// disk.
+    /// Disables copy-on-write for the files that are created in this directory from now on. This is a hint:
+    /// where it has no effect, an overwrite may fail on a full disk.
     fn prefer_in_place(&self, _path: &Path) {}
     /// Makes the names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Whether something of that name exists.
     fn exists(&self, path: &Path) -> io::Result<bool>;
-    /// Takes the lock file at `path` for this process; `WouldBlock` if another process holds it. Held until dropped.
+    /// Takes the lock file at `path` for this process; `WouldBlock` if another process holds it. Held until
+    /// dropped.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Debug + Send + Sync>>;
     /// The path as the operating system knows it, for messages and for mapping; `None` on a simulated disk.
     fn real_path(&self, path: &Path) -> Option<PathBuf>;
@@ -146,29 +148,33 @@ pub trait DiskFile: Debug + Send + Sync {
         }
         Ok(())
     }
-    /// Writes all of `parts`, one after the other, at `position`. On an error any part of it may have been written.
+    /// Writes all of `parts`, one after the other, at `position`. On an error any part of it may have been
+    /// written.
     fn write_all_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()>;
-    /// Writes around the page cache where the file system can. Position, length and memory must be multiples of
-    /// [`DIRECT_ALIGNMENT`]. As with any write, only a later [`DiskFile::sync_data`] makes the bytes durable.
+    /// Writes around the page cache where the file system can. Position, length and memory must be multiples
+    /// of [`DIRECT_ALIGNMENT`]. As with any write, only a later [`DiskFile::sync_data`] makes the bytes
+    /// durable.
     fn write_direct_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
         self.write_all_at(&[IoSlice::new(bytes)], position)
     }
-    /// Cuts or extends the file.
+    /// Truncates or extends the file.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Reserves space for `len` bytes at `position` without changing the length, so that a full disk shows now.
+    /// Reserves space for `len` bytes at `position` without changing the length, so that a full disk shows
+    /// now.
     fn reserve(&self, position: u64, len: u64) -> io::Result<()>;
-    /// Makes the file's bytes and length durable (fdatasync). After an error the file must not be trusted again.
+    /// Makes the file's bytes and length durable (fdatasync). After an error the file must not be trusted
+    /// again.
     fn sync_data(&self) -> io::Result<()>;
-    /// Has the system begin to write this range to the disk, and promises nothing: a later [`DiskFile::sync_data`]
-    /// finds less to do, and tells of errors.
+    /// Starts the writeback of this range, and promises nothing: a later [`DiskFile::sync_data`] finds less
+    /// to do, and reports any error.
     fn start_writeback(&self, _position: u64, _len: u64) {}
-    /// Has the system write what is dirty of the first `len` bytes, and waits for it; only a later
-    /// [`DiskFile::sync_data`] makes it durable, and then keeps the disk from others for a moment only. After an error
-    /// the file must not be trusted again: no other call tells of it.
+    /// Writes back the dirty pages of the first `len` bytes, and waits. Only a later [`DiskFile::sync_data`]
+    /// makes them durable, which then blocks the disk only briefly. After an error the file must not be
+    /// trusted again: no other call reports it.
     fn write_out(&self, _len: u64) -> io::Result<()> {
         Ok(())
     }
-    /// Whether a read of this range would be served from memory, if the file system can tell.
+    /// Whether a read of this range would be served from memory; `None` if that is unknown.
     fn is_cached(&self, position: u64, len: u64) -> Option<bool>;
     /// Brings a range into the page cache as a sequential read does, but without a copy. Waits for the disk.
     fn load(&self, mut position: u64, len: u64) -> io::Result<()> {

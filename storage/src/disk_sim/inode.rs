@@ -17,7 +17,7 @@ pub(super) struct Inode {
     pub dirty: BTreeSet<usize>,
     /// Sectors of the platter that can't be read.
     pub bad: BTreeSet<usize>,
-    /// Bytes that it has space for, however long it is.
+    /// The bytes reserved for it, whatever its length.
     pub reserved: usize,
 }
 
@@ -34,7 +34,7 @@ pub(super) fn sectors(position: usize, len: usize) -> std::ops::Range<usize> {
 }
 
 impl Inode {
-    /// Writes into the cache; the next sync has it on the platter.
+    /// Writes into the cache, and marks the sectors dirty.
     pub(super) fn write(&mut self, position: usize, part: &[u8]) {
         write_into(&mut self.cache, position, part);
         for sector in sectors(position, part.len()) {
@@ -43,7 +43,7 @@ impl Inode {
         }
     }
 
-    /// Has the platter as the cache is, but for what an earlier sync has lost.
+    /// Writes the dirty sectors. Those that an earlier sync has lost stay lost.
     pub(super) fn sync(&mut self) {
         self.platter.resize(self.cache.len(), 0);
         for sector in std::mem::take(&mut self.dirty) {
@@ -54,11 +54,11 @@ impl Inode {
         }
     }
 
-    /// A sync that has failed: what it covered won't be written any more. Memory keeps it, or it doesn't.
-    pub(super) fn lose(&mut self, forgets: bool) {
+    /// A failed sync: the dirty sectors will never be written. With `evicts`, they leave the cache too.
+    pub(super) fn lose(&mut self, evicts: bool) {
         self.platter.resize(self.cache.len(), 0);
         self.dirty.clear();
-        if forgets {
+        if evicts {
             self.cache.copy_from_slice(&self.platter);
         }
     }
@@ -77,8 +77,8 @@ impl Inode {
                 };
             let source = if from_cache { &self.cache } else { &self.platter };
             let rest = source.get(index * SECTOR..).unwrap_or_default();
-            let held = rest.len().min(sector.len());
-            sector[..held].copy_from_slice(&rest[..held]);
+            let available = rest.len().min(sector.len());
+            sector[..available].copy_from_slice(&rest[..available]);
         }
         bytes
     }

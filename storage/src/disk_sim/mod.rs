@@ -1,12 +1,13 @@
-//! A disk that lives in memory and fails on command: what a crash leaves of it is drawn from a seed. Only tests use
-//! it (feature `sim`).
+//! An in-memory disk with fault injection, for tests (feature `sim`). A seed decides what survives a crash.
 //!
-//! The model, on the pessimistic side of what Linux file systems promise: bytes written and not synced survive a
-//! crash sector by sector at random, in any order; so does the length; a name (new, renamed, removed) is durable
-//! when its folder was synced, and survives at random before; a direct write is durable when it returns, and torn
-//! at sector boundaries when the crash comes before. A failed sync leaves the pages clean and lost, as Linux does: no
-//! later sync writes them, whatever it says, and they may go from memory at once. A sector that can't be read is an
-//! error until it is written again.
+//! The model is on the pessimistic side of what Linux file systems promise:
+//!
+//! - Unsynced bytes survive a crash sector by sector at random, in any order; so does the length.
+//! - A name (new, renamed, removed) is durable once its directory was synced, and survives at random before.
+//! - A direct write is durable when it returns, and torn at sector boundaries by an earlier crash.
+//! - A failed sync leaves the pages clean and lost, as Linux does: no later sync writes them, even a
+//!   successful one, and they may be evicted at once.
+//! - An unreadable sector is an error until it is written again.
 
 mod inode;
 
@@ -27,18 +28,19 @@ use inode::{Inode, SECTOR, sectors, write_into};
 /// The faults to inject.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
-    /// Stop the world at this step (each write, sync, rename and so on is one): it happens in part, and everything
+    /// Crash at this step (each write, sync, rename and so on is one): it happens in part, and everything
     /// after it fails.
     pub crash_at: Option<u64>,
-    /// Fail this step's sync with EIO; later ones succeed, and what the failed one covered is lost in a crash.
+    /// Fail this step's sync with EIO; later ones succeed, and what the failed one covered is lost in a
+    /// crash.
     pub fail_sync_at: Option<u64>,
     /// Every write and sync fails with EIO.
     pub is_failed: bool,
     /// Bytes that all files together may have; beyond it there is no space.
     pub capacity: Option<u64>,
-    /// One in so many writes finds no space, also over what is there, as on file systems that copy each block.
+    /// One in this many writes finds no space, even an overwrite, as on copy-on-write file systems.
     pub full_write_in: Option<u32>,
-    /// One in so many syncs finds no space for what was written before, which is lost.
+    /// One in this many syncs finds no space for the earlier writes, which are lost.
     pub full_sync_in: Option<u32>,
 }
 
@@ -58,7 +60,7 @@ struct State {
     inodes: BTreeMap<u64, Inode>,
     /// Names as processes see them.
     names: BTreeMap<PathBuf, u64>,
-    /// Names as they stand on the platter.
+    /// Names that are durable.
     durable_names: BTreeMap<PathBuf, u64>,
     dirs: std::collections::BTreeSet<PathBuf>,
     locks: std::collections::BTreeSet<PathBuf>,
@@ -92,7 +94,7 @@ impl SimDisk {
         self.state.lock().crashed
     }
 
-    /// Changes what goes wrong from now on.
+    /// Replaces the faults from now on.
     pub fn set_faults(&self, faults: Faults) {
         self.state.lock().faults = faults;
     }
@@ -150,9 +152,9 @@ impl SimDisk {
             fresh.names = names.clone();
             fresh.durable_names = names;
             fresh.dirs = state.dirs.clone();
-            let folders: Vec<PathBuf> =
+            let parents: Vec<PathBuf> =
                 fresh.names.keys().flat_map(|path| path.ancestors().skip(1).map(Path::to_owned)).collect();
-            fresh.dirs.extend(folders);
+            fresh.dirs.extend(parents);
         }
         next
     }
@@ -167,7 +169,8 @@ impl SimDisk {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// The disk as the next process finds it after a kill, with the page cache. This one is of no use afterwards.
+    /// The disk as the next process finds it after a kill, with the page cache. This one is of no use
+    /// afterwards.
     pub fn after_kill(&self) -> Self {
         self.state.lock().crashed = true;
         self.copy()
@@ -213,7 +216,7 @@ impl SimDisk {
 }
 
 impl State {
-    /// Counts a step; `Err` when the world has ended, `Ok(true)` when it ends in the middle of this one.
+    /// Counts a step. Fails after the crash, and returns true if the crash interrupts this step.
     fn step(&mut self) -> io::Result<bool> {
         if self.crashed {
             return Err(io::Error::other("the machine has crashed"));
@@ -228,12 +231,12 @@ impl State {
         Ok(self.crashed)
     }
 
-    /// Whether one in so many does it now.
+    /// True once in `one_in` calls, at random.
     fn happens(&mut self, one_in: Option<u32>) -> bool {
         one_in.is_some_and(|one_in| self.rng.random_range(0..one_in) == 0)
     }
 
-    fn ended<T>(&self, value: T) -> io::Result<T> {
+    fn unless_crashed<T>(&self, value: T) -> io::Result<T> {
         if self.crashed { Err(io::Error::other("the machine has crashed")) } else { Ok(value) }
     }
 
@@ -273,13 +276,13 @@ impl Disk for SimDisk {
             inode.cache.clear();
             inode.dirty.clear();
         }
-        state.ended(())?;
+        state.unless_crashed(())?;
         Ok(Arc::new(SimFile { disk: self.clone(), number, direct: mode.direct, path: path.to_owned() }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.ended(())?;
+        state.unless_crashed(())?;
         for parent in path.ancestors() {
             state.dirs.insert(parent.to_owned());
         }
@@ -288,7 +291,7 @@ impl Disk for SimDisk {
 
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
         let state = self.state.lock();
-        state.ended(())?;
+        state.unless_crashed(())?;
         if !state.dirs.contains(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -321,7 +324,7 @@ impl Disk for SimDisk {
         state.names.extend(moved);
         if state.dirs.remove(from) {
             state.dirs.insert(to.to_owned());
-            // A folder's rename takes what is below with it at once.
+            // Renaming a directory moves its contents atomically.
             let below: Vec<_> =
                 state.durable_names.keys().filter(|path| path.starts_with(from)).cloned().collect();
             for path in below {
@@ -331,14 +334,14 @@ impl Disk for SimDisk {
                 }
             }
         }
-        state.ended(())
+        state.unless_crashed(())
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.step()?;
         state.names.remove(path).ok_or(io::ErrorKind::NotFound)?;
-        state.ended(())
+        state.unless_crashed(())
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -346,13 +349,13 @@ impl Disk for SimDisk {
         state.step()?;
         state.names.retain(|file, _| !file.starts_with(path));
         state.dirs.retain(|dir| !dir.starts_with(path));
-        state.ended(())
+        state.unless_crashed(())
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         if state.step()? {
-            return state.ended(());
+            return state.unless_crashed(());
         }
         let here = |file: &Path| file.starts_with(path);
         let now: Vec<(PathBuf, u64)> = state
@@ -370,12 +373,12 @@ impl Disk for SimDisk {
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let state = self.state.lock();
-        state.ended(state.names.contains_key(path) || state.dirs.contains(path))
+        state.unless_crashed(state.names.contains_key(path) || state.dirs.contains(path))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Debug + Send + Sync>> {
         let mut state = self.state.lock();
-        state.ended(())?;
+        state.unless_crashed(())?;
         if !state.locks.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -420,7 +423,7 @@ impl SimFile {
         if crashes {
             inode.platter = inode.survivors(&mut state.rng);
             inode.dirty.clear();
-            return state.ended(());
+            return state.unless_crashed(());
         }
         if fails {
             inode.lose(false);
@@ -438,7 +441,7 @@ impl SimFile {
 
     fn with<T>(&self, work: impl FnOnce(&mut Inode) -> T) -> io::Result<T> {
         let mut state = self.disk.state.lock();
-        state.ended(())?;
+        state.unless_crashed(())?;
         let inode = state.inodes.get_mut(&self.number).ok_or(io::ErrorKind::NotFound)?;
         Ok(work(inode))
     }
@@ -487,9 +490,9 @@ impl DiskFile for SimFile {
         }
         let growth = (position + whole.len()).saturating_sub(inode.used()) as u64;
         if growth > 0 && state.faults.capacity.is_some_and(|capacity| used + growth > capacity) {
-            // Part of it may have found room.
-            let held = inode.cache.len().saturating_sub(position).min(whole.len());
-            let part = state.rng.random_range(0..=held);
+            // A part of it may have fitted.
+            let existing = inode.cache.len().saturating_sub(position).min(whole.len());
+            let part = state.rng.random_range(0..=existing);
             inode.write(position, &whole[..part]);
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -512,7 +515,7 @@ impl DiskFile for SimFile {
             }
         }
         inode.dirty.extend(others);
-        state.ended(())
+        state.unless_crashed(())
     }
 
     fn write_direct_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
@@ -532,12 +535,12 @@ impl DiskFile for SimFile {
             // A truncated range reads as zeros if the file grows again.
             inode.dirty.extend(sectors(before.min(len as usize), before.abs_diff(len as usize)));
         }
-        state.ended(())
+        state.unless_crashed(())
     }
 
     fn reserve(&self, position: u64, len: u64) -> io::Result<()> {
         let mut state = self.disk.state.lock();
-        state.ended(())?;
+        state.unless_crashed(())?;
         let (used, capacity) = (state.used(), state.faults.capacity);
         let inode = state.inodes.get_mut(&self.number).ok_or(io::ErrorKind::NotFound)?;
         let growth = (position + len).saturating_sub(inode.used() as u64);

@@ -1,4 +1,4 @@
-//! How a group of entries stands in a journal file, and how what a crash left of one is told from damage.
+//! The layout of a group of entries in a journal file, which distinguishes a torn write from corruption.
 //! Pure.
 //!
 //! ```text
@@ -7,9 +7,8 @@
 //! text                 magic u32 | text length u32 | crc32 u32 | entries u32 | previous group u64 | position u64
 //!                      then per entry: head length u32 | body length u32 | head | body
 //! ```
-//! All numbers are big-endian. The disk writes sectors whole (docs/decisions/0006): a group whose sectors don't all
-//! carry its number is torn; one whose sectors do, and whose checksum fails, is damaged. Called by `writer` and
-//! `replay`.
+//! All numbers are big-endian. The disk writes sectors whole (docs/decisions/0006): a group whose sectors
+//! don't all carry its number is torn; one whose sectors do, and whose checksum fails, is corrupt.
 
 use bytes::Bytes;
 
@@ -39,13 +38,13 @@ pub(super) const fn disk_len(entries_len: usize) -> usize {
 }
 
 /// The most entry bytes that a group of at most `disk_len` bytes holds.
-pub(super) const fn entries_room(disk_len: usize) -> usize {
+pub(super) const fn entries_capacity(disk_len: usize) -> usize {
     (disk_len / SECTOR * SECTOR_TEXT).saturating_sub(TEXT_HEAD)
 }
 
-/// A group's place in the chain: the journal's id, and the previous group.
+/// Where a group belongs in the journal.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct GroupPlace {
+pub(super) struct GroupHeader {
     /// The journal that the sectors belong to.
     pub journal_id: u32,
     /// The new group's number.
@@ -56,10 +55,10 @@ pub(super) struct GroupPlace {
     pub position: u64,
 }
 
-/// Lays a group out at the beginning of `out`, which is at least as long as it; gives the group's bytes on disk.
+/// Encodes a group at the start of `out`, which must be long enough, and returns its length on disk.
 /// `entries_len` is the sum of the entries' [`entry_len`].
 pub(super) fn encode<'a>(
-    place: GroupPlace,
+    header: GroupHeader,
     entries: impl Iterator<Item = &'a Entry> + Clone,
     entries_len: usize,
     out: &mut [u8],
@@ -72,8 +71,8 @@ pub(super) fn encode<'a>(
     text.put(&len_bytes(text_len));
     text.put(&[0; 4]);
     text.put(&len_bytes(entries.clone().count()));
-    text.put(&place.previous.to_be_bytes());
-    text.put(&place.position.to_be_bytes());
+    text.put(&header.previous.to_be_bytes());
+    text.put(&header.position.to_be_bytes());
     let mut crc = crc32fast::Hasher::new();
     for entry in entries {
         let lengths = [len_bytes(entry.head.len()), len_bytes(entry.body.len())].concat();
@@ -83,13 +82,13 @@ pub(super) fn encode<'a>(
         }
     }
     text.pad();
-    crc.update(&place.number.to_be_bytes());
-    crc.update(&place.previous.to_be_bytes());
-    crc.update(&place.position.to_be_bytes());
+    crc.update(&header.number.to_be_bytes());
+    crc.update(&header.previous.to_be_bytes());
+    crc.update(&header.position.to_be_bytes());
     let out = &mut out[..total];
     for sector in out.chunks_exact_mut(SECTOR) {
-        sector[..4].copy_from_slice(&place.journal_id.to_be_bytes());
-        sector[4..SECTOR_HEAD].copy_from_slice(&place.number.to_be_bytes());
+        sector[..4].copy_from_slice(&header.journal_id.to_be_bytes());
+        sector[4..SECTOR_HEAD].copy_from_slice(&header.number.to_be_bytes());
     }
     out[SECTOR_HEAD + 8..SECTOR_HEAD + 12].copy_from_slice(&crc.finalize().to_be_bytes());
     total
@@ -99,7 +98,7 @@ fn len_bytes(len: usize) -> [u8; 4] {
     u32::try_from(len).expect("a group is smaller than a file, so than 4 GiB").to_be_bytes()
 }
 
-/// Puts text into sectors, jumping over their heads.
+/// Writes text into sectors, skipping their heads.
 struct SectorWriter<'a> {
     out: &'a mut [u8],
     at: usize,
@@ -111,14 +110,14 @@ impl SectorWriter<'_> {
             if self.at.is_multiple_of(SECTOR) {
                 self.at += SECTOR_HEAD;
             }
-            let room = (SECTOR - self.at % SECTOR).min(bytes.len());
-            self.out[self.at..self.at + room].copy_from_slice(&bytes[..room]);
-            self.at += room;
-            bytes = &bytes[room..];
+            let capacity = (SECTOR - self.at % SECTOR).min(bytes.len());
+            self.out[self.at..self.at + capacity].copy_from_slice(&bytes[..capacity]);
+            self.at += capacity;
+            bytes = &bytes[capacity..];
         }
     }
 
-    /// Zeros behind the text: whatever the buffer held before must not reach the disk.
+    /// Zeros after the text: the buffer's old content must not reach the disk.
     fn pad(&mut self) {
         let at = self.at;
         self.out[at..].fill(0);
@@ -139,20 +138,20 @@ pub(super) enum Found {
         /// Its entries.
         entries: Vec<Bytes>,
     },
-    /// A group with sectors of another time in it: its write didn't return.
+    /// A group with stale sectors in it: its write didn't return.
     Torn {
         /// Its number.
         number: u64,
     },
     /// A group whose sectors are all its own, or that doesn't follow the last, and whose contents are wrong.
-    Damaged {
+    Corrupt {
         /// Its number.
         number: u64,
     },
 }
 
-/// Reads what begins at `bytes`, the rest of a journal file from a place where a group may begin. `last` is the end
-/// of the group before.
+/// Decodes the start of `bytes`, the rest of a journal file from a position where a group may begin. `last`
+/// is the end of the previous group.
 pub(super) fn decode(bytes: &[u8], journal_id: u32, last: Lsn, position: u64) -> Found {
     let Some(number) = sector_number(bytes, journal_id) else { return Found::Nothing };
     if number <= last.group {
@@ -163,7 +162,7 @@ pub(super) fn decode(bytes: &[u8], journal_id: u32, last: Lsn, position: u64) ->
     let long = |at: usize| u64::from(word(at)) << 32 | u64::from(word(at + 4));
     let (text_len, expected_crc, count) = (word(4) as usize, word(8), word(12));
     if word(0) != MAGIC || text_len < TEXT_HEAD {
-        return Found::Damaged { number };
+        return Found::Corrupt { number };
     }
     let total = disk_len(text_len - TEXT_HEAD);
     if total > bytes.len() {
@@ -180,16 +179,17 @@ pub(super) fn decode(bytes: &[u8], journal_id: u32, last: Lsn, position: u64) ->
     crc.update(&number.to_be_bytes());
     crc.update(&head[16..32]);
     if crc.finalize() != expected_crc || long(16) != last.group || long(24) != position {
-        return Found::Damaged { number };
+        return Found::Corrupt { number };
     }
     match split_entries(&entries, count) {
         Some(entries) => Found::Group { number, disk_len: total, entries },
-        None => Found::Damaged { number },
+        None => Found::Corrupt { number },
     }
 }
 
-/// Reads a group whose checksum fits although a sector's head or the text's length is wrong. The checksum leaves both out,
-/// and a flipped bit in them must not pass for a torn write. Gives the group before it too.
+/// Decodes a group whose checksum matches although a sector's head or the text's length is wrong. The
+/// checksum covers neither, and a flipped bit in them must not pass for a torn write. Also returns the
+/// previous group's number.
 pub(super) fn decode_by_checksum(
     bytes: &[u8],
     journal_id: u32,
@@ -200,11 +200,11 @@ pub(super) fn decode_by_checksum(
         .map(|at| sector_number(bytes.get(at..)?, journal_id).filter(|number| *number > last.group));
     numbers.iter().flatten().next()?;
     let previous = previous_of(bytes).filter(|previous| *previous >= last.group)?;
-    let room = bytes.len() / SECTOR * SECTOR_TEXT;
+    let capacity = bytes.len() / SECTOR * SECTOR_TEXT;
     let word = |at: usize| text(bytes, at, 4).iter().fold(0usize, |sum, byte| sum << 8 | usize::from(*byte));
     let (count, mut text_len) = (word(12), TEXT_HEAD);
     for _ in 0..count {
-        (text_len + ENTRY_HEAD <= room).then_some(())?;
+        (text_len + ENTRY_HEAD <= capacity).then_some(())?;
         text_len += ENTRY_HEAD + word(text_len) + word(text_len + 4);
     }
     let total = disk_len(text_len - TEXT_HEAD);
@@ -221,7 +221,8 @@ pub(super) fn decode_by_checksum(
     ))
 }
 
-/// Whether a sector can be what was in its position before group `number` was written: zeros, or an older group's.
+/// Whether a sector can be what was in its position before group `number` was written: zeros, or an older
+/// group's.
 pub(super) fn is_older(sector: &[u8], journal_id: u32, number: u64) -> bool {
     sector.iter().all(|byte| *byte == 0)
         || sector_number(sector, journal_id).is_some_and(|older| older < number)
@@ -241,7 +242,7 @@ pub(super) fn id_of(bytes: &[u8]) -> Option<u32> {
     bytes.first_chunk().map(|id| u32::from_be_bytes(*id))
 }
 
-/// The group that the one at the beginning of `bytes` follows, if its head says so; for going on behind damage.
+/// The predecessor that the group at the start of `bytes` names, for resuming after corruption.
 pub(super) fn previous_of(bytes: &[u8]) -> Option<u64> {
     if bytes.len() < SECTOR {
         return None;
@@ -257,10 +258,10 @@ fn text(bytes: &[u8], from: usize, len: usize) -> Vec<u8> {
     let mut at = from;
     while out.len() < len {
         let (sector, within) = (at / SECTOR_TEXT, at % SECTOR_TEXT);
-        let room = (SECTOR_TEXT - within).min(len - out.len());
+        let capacity = (SECTOR_TEXT - within).min(len - out.len());
         let start = sector * SECTOR + SECTOR_HEAD + within;
-        out.extend_from_slice(&bytes[start..start + room]);
-        at += room;
+        out.extend_from_slice(&bytes[start..start + capacity]);
+        at += capacity;
     }
     out
 }
@@ -286,14 +287,14 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const PLACE: GroupPlace = GroupPlace { journal_id: 7, number: 5, previous: 4, position: 8192 };
+    const HEADER: GroupHeader = GroupHeader { journal_id: 7, number: 5, previous: 4, position: 8192 };
     const LAST: Lsn = Lsn { group: 4, position: 8192 };
 
     fn group(entries: &[Entry]) -> Vec<u8> {
         let len = disk_len(entries.iter().map(entry_len).sum());
         let mut out = vec![0xaa; len];
         let entries_len = entries.iter().map(entry_len).sum();
-        assert_eq!(encode(PLACE, entries.iter(), entries_len, &mut out), len);
+        assert_eq!(encode(HEADER, entries.iter(), entries_len, &mut out), len);
         out
     }
 
@@ -316,7 +317,7 @@ mod tests {
         }
 
         #[test]
-        fn old_sectors_make_it_torn_and_wrong_bytes_make_it_damaged(
+        fn old_sectors_make_it_torn_and_wrong_bytes_make_it_corrupt(
             entries in entries(),
             at in any::<proptest::sample::Index>(),
         ) {
@@ -327,10 +328,10 @@ mod tests {
             torn[sector..sector + SECTOR].fill(0);
             let expected = if sector == 0 { Found::Nothing } else { Found::Torn { number: 5 } };
             prop_assert_eq!(decode(&torn, 7, LAST, 8192), expected);
-            let mut rotten = bytes;
-            rotten[at] ^= 1;
-            let whole = matches!(decode(&rotten, 7, LAST, 8192), Found::Group { .. });
-            // Only the padding behind the text may change unnoticed.
+            let mut corrupt = bytes;
+            corrupt[at] ^= 1;
+            let whole = matches!(decode(&corrupt, 7, LAST, 8192), Found::Group { .. });
+            // Only the padding after the text may change unnoticed.
             let text_len = TEXT_HEAD + entries.iter().map(entry_len).sum::<usize>();
             let in_padding = at / SECTOR * SECTOR_TEXT + (at % SECTOR).saturating_sub(SECTOR_HEAD) >= text_len
                 && at % SECTOR >= SECTOR_HEAD;

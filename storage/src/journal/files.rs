@@ -1,9 +1,7 @@
-//! The journal's files: what they are called, which may be reused, and how the next one is made ready before it is
-//! needed. A *prepared* file has all its blocks written once, so that a write into it changes no metadata of the
-//! file system; it is written directly. A *plain* file is filled by buffered writes, each followed by fdatasync: a
-//! first start waits for nothing, and a small server writes little.
-//!
-//! Called by `writer` and `replay`.
+//! The journal's files: their names, their reuse, and the preparation of the next one. A *prepared* file has
+//! had all its blocks written once, so that a write into it changes no file system metadata; it is written
+//! directly. A *plain* file takes buffered writes, each followed by fdatasync: a first start waits for
+//! nothing, and a small server writes little.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -20,14 +18,14 @@ use crate::disk::{DIRECT_ALIGNMENT, Disk, DiskFile, OpenMode, is_full, is_unread
 /// The name of the file with the journal's id.
 const ID_FILE: &str = "journal.id";
 const SUFFIX: &str = ".journal";
-/// The name of the file that is being made ready.
+/// The name of the file that is being prepared.
 const PREPARED: &str = "prepared";
-/// How many zeros are written at once while a file is prepared, and the pause behind them: appends go first.
+/// How many zeros are written at once to prepare a file. A pause follows, so that appends go first.
 const ZEROS: usize = 256 << 10;
 const PAUSE: Duration = Duration::from_millis(1);
 /// The most released files that a chain keeps for reuse.
 const SPARE_FILES: usize = 2;
-/// A ring's plain file is longer than a prepared one by so much, which tells them apart.
+/// A ring's plain file is this much longer than a prepared one, which distinguishes them.
 const PLAIN_EXCESS: u64 = 512;
 /// A ring of fewer files could not be written while it is checkpointed.
 const RING_FILES_MIN: u64 = 3;
@@ -35,24 +33,24 @@ const RING_FILES_MIN: u64 = 3;
 /// A file that is being written.
 #[derive(Clone, Debug)]
 pub(super) struct JournalFile {
-    /// Its place in the row of files.
+    /// Its sequence number.
     pub number: u64,
     /// The open file.
     pub file: Arc<dyn DiskFile>,
-    /// Whether a write is durable when it returns; else it wants a sync.
+    /// Whether a write is durable when it returns; otherwise it needs a sync.
     pub durable_writes: bool,
     /// Whether it was prepared.
     pub prepared: bool,
-    /// Where it lies, for messages.
+    /// Its path, for messages.
     pub path: PathBuf,
 }
 
-/// The row of files.
+/// The sequence of files.
 pub(super) struct Files {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     options: JournalOptions,
-    /// Numbers of the files that there are, upwards.
+    /// The numbers of the existing files, ascending.
     live: Vec<u64>,
     id: u32,
     direct: bool,
@@ -61,11 +59,11 @@ pub(super) struct Files {
     erased_before: u64,
 }
 
-/// The file that is made ready for what comes next. It gets its number when it is ready, and under that its name, so
-/// that the writer waits for no folder's sync when it goes over to it.
+/// The preparation of the next file. It is renamed to its number in the background too, so that the writer
+/// doesn't wait for a directory sync when it switches files.
 enum Preparation {
     None,
-    UnderWay(mpsc::Receiver<io::Result<()>>),
+    Running(mpsc::Receiver<io::Result<()>>),
     Ready,
     Naming(u64, mpsc::Receiver<io::Result<()>>),
     Named(u64),
@@ -75,8 +73,8 @@ impl Preparation {
     /// The receiver of the running step's result, and the state that follows its success.
     fn step(&self) -> Option<(&mpsc::Receiver<io::Result<()>>, Self)> {
         match self {
-            Self::UnderWay(waiting) => Some((waiting, Self::Ready)),
-            Self::Naming(number, waiting) => Some((waiting, Self::Named(*number))),
+            Self::Running(receiver) => Some((receiver, Self::Ready)),
+            Self::Naming(number, receiver) => Some((receiver, Self::Named(*number))),
             Self::None | Self::Ready | Self::Named(_) => None,
         }
     }
@@ -92,12 +90,12 @@ impl Files {
         let failed = |what| move |source| JournalError::io(what, dir, source);
         if !disk.exists(dir).map_err(failed("look for"))? {
             disk.create_dir_all(dir).map_err(failed("make"))?;
-            // Or a full disk would stop writes into files that were prepared for them.
+            // Otherwise a full disk would stop writes into prepared files.
             disk.prefer_in_place(dir);
         }
         let entries = disk.list(dir).map_err(failed("list"))?;
         if entries.iter().any(|entry| entry.name == PREPARED) {
-            // Whether its preparation ended isn't known.
+            // Its preparation may be incomplete.
             disk.remove_file(&dir.join(PREPARED)).map_err(failed("tidy up"))?;
         }
         let live: Vec<u64> = entries.iter().filter_map(|entry| number_of(&entry.name)).collect();
@@ -105,7 +103,7 @@ impl Files {
             Some(id) => id,
             None => {
                 let id =
-                    if live.is_empty() { Some(draw_id()) } else { id_in_files(disk.as_ref(), dir, &live) };
+                    if live.is_empty() { Some(random_id()) } else { id_in_files(disk.as_ref(), dir, &live) };
                 let id = id.ok_or_else(|| JournalError::Id { path: dir.join(ID_FILE) })?;
                 write_id(disk.as_ref(), dir, id).map_err(failed("write the id of"))?;
                 id
@@ -158,12 +156,12 @@ impl Files {
             .map_err(|source| self.failed("read", number, source))
     }
 
-    /// Where the files are, and how they are made.
-    pub(super) fn place(&self) -> (Arc<dyn Disk>, PathBuf, JournalOptions) {
+    /// The files' disk, directory and options.
+    pub(super) fn location(&self) -> (Arc<dyn Disk>, PathBuf, JournalOptions) {
         (Arc::clone(&self.disk), self.dir.clone(), self.options)
     }
 
-    /// Opens a file that is there, to go on in it.
+    /// Opens an existing file, to continue writing it.
     pub(super) fn reopen(&self, number: u64) -> Result<JournalFile, JournalError> {
         let path = self.path(number);
         let failed = |source| self.failed("open", number, source);
@@ -177,7 +175,7 @@ impl Files {
         Ok(JournalFile { number, file: plain, durable_writes: false, prepared, path })
     }
 
-    /// Opens the file in which writing goes on, if there is one of that number. Files behind it hold nothing.
+    /// Opens file `number`, if it exists, to continue writing it. Later files hold nothing and are removed.
     pub(super) fn resume_at(&mut self, number: u64) -> Result<Option<JournalFile>, JournalError> {
         if !self.is_chain() {
             let kept = || self.live.iter().copied().filter(|live| *live <= number);
@@ -186,7 +184,7 @@ impl Files {
             let noted = kept()
                 .try_for_each(extend)
                 .and_then(|()| newest::write(self.disk.as_ref(), &self.dir, kept().next_back()));
-            // A start on a full disk goes without the check that this allows.
+            // A start on a full disk skips the check that this record allows.
             noted
                 .or_else(|error| {
                     if is_full(&error) {
@@ -212,13 +210,13 @@ impl Files {
         file.set_len(self.options.file_bytes + PLAIN_EXCESS).and_then(|()| file.sync_data())
     }
 
-    /// The number of the newest file that there has to be, if that is recorded.
+    /// The number of the newest file that must exist, if that is recorded.
     pub(super) fn newest(&self) -> Result<Option<u64>, JournalError> {
         newest::read(self.disk.as_ref(), &self.dir)
             .map_err(|source| JournalError::io("list", &self.dir, source))
     }
 
-    /// Adds a durable file to the row.
+    /// Appends a durable file to the sequence.
     fn add(&mut self, number: u64) -> Result<(), JournalError> {
         if !self.is_chain() {
             let noted = newest::write(self.disk.as_ref(), &self.dir, Some(number));
@@ -228,18 +226,18 @@ impl Files {
         Ok(())
     }
 
-    /// Whether a prepared file stands by.
+    /// Whether a prepared file is ready.
     pub(super) fn has_ready(&mut self) -> bool {
-        self.look_at_preparation();
+        self.poll_preparation();
         matches!(self.preparation, Preparation::Ready | Preparation::Named(_))
     }
 
-    fn look_at_preparation(&mut self) {
-        let Some((waiting, next)) = self.preparation.step() else { return };
-        self.preparation = match waiting.try_recv() {
+    fn poll_preparation(&mut self) {
+        let Some((receiver, next)) = self.preparation.step() else { return };
+        self.preparation = match receiver.try_recv() {
             Ok(Ok(())) => next,
             Ok(Err(error)) => {
-                // A plain file takes its place; if the disk is full, the write will say so.
+                // A plain file is used instead; if the disk is full, its write reports that.
                 tracing::warn!(%error, "failed to preallocate a journal file; using a plain file instead");
                 Preparation::None
             }
@@ -248,69 +246,69 @@ impl Files {
         };
     }
 
-    /// Waits for what is being done to the next file.
+    /// Waits for the running step of the preparation.
     fn await_preparation(&mut self) {
-        while let Some((waiting, next)) = self.preparation.step() {
-            let done = waiting.recv();
+        while let Some((receiver, next)) = self.preparation.step() {
+            let done = receiver.recv();
             self.preparation = if matches!(done, Ok(Ok(()))) { next } else { Preparation::None };
         }
     }
 
-    /// Gives a file that is ready its name as file `number`, in the background.
+    /// Renames the prepared file to file `number`, in the background.
     pub(super) fn name_ready(&mut self, number: u64) {
-        self.look_at_preparation();
+        self.poll_preparation();
         if !matches!(self.preparation, Preparation::Ready) {
             return;
         }
         let (disk, dir, path) = (Arc::clone(&self.disk), self.dir.clone(), self.path(number));
         let is_chain = self.is_chain();
-        let naming = self.beside("journal-name", move || {
+        let naming = self.in_background("journal-name", move || {
             disk.rename(&dir.join(PREPARED), &path)?;
             disk.sync_dir(&dir)?;
             if is_chain { Ok(()) } else { newest::write(disk.as_ref(), &dir, Some(number)) }
         });
-        if let Some(waiting) = naming {
-            self.preparation = Preparation::Naming(number, waiting);
+        if let Some(receiver) = naming {
+            self.preparation = Preparation::Naming(number, receiver);
         }
     }
 
-    /// Does `work` on a thread of its own, in simulations here; `None` if there is no thread to be had.
-    fn beside(
+    /// Runs `work` on a new thread, or inline in simulations; `None` if no thread can be started.
+    fn in_background(
         &self,
         name: &str,
         work: impl FnOnce() -> io::Result<()> + Send + 'static,
     ) -> Option<mpsc::Receiver<io::Result<()>>> {
-        let (answer, waiting) = mpsc::sync_channel(1);
+        let (sender, receiver) = mpsc::sync_channel(1);
         let work = move || {
-            let _ = answer.send(work());
+            let _ = sender.send(work());
         };
         if self.options.inline {
             work();
         } else if std::thread::Builder::new().name(name.to_owned()).spawn(work).is_err() {
             return None;
         }
-        Some(waiting)
+        Some(receiver)
     }
 
-    /// The file behind all others, as file `number`: the prepared one, or a plain one. `None` when the journal may
-    /// not grow, or the disk is full, and nothing before file `released` is free.
+    /// Opens the next file as file `number`: the prepared one, or a plain one. `None` if the journal may not
+    /// grow or the disk is full, and no file before `released` is free.
     pub(super) fn next(&mut self, number: u64, released: u64) -> Result<Option<JournalFile>, JournalError> {
         let dir = self.dir.clone();
         let failed = |source| JournalError::io("make", &dir, source);
         let path = self.path(number);
         if self.live.last() == Some(&number) {
-            // The last attempt made it, and had no descriptor left to open it.
+            // The last attempt created it, and had no descriptor left to open it.
             return self.reopen(number).map(Some);
         }
-        self.look_at_preparation();
+        self.poll_preparation();
         let named = matches!(self.preparation, Preparation::Naming(..));
-        if named || (matches!(self.preparation, Preparation::UnderWay(_)) && self.is_full()) {
-            // Nothing else can be had; a moment later it is ready.
+        if named || (matches!(self.preparation, Preparation::Running(_)) && self.is_full()) {
+            // There is no alternative, and it will be ready shortly.
             self.await_preparation();
         }
         match std::mem::replace(&mut self.preparation, Preparation::None) {
             Preparation::Named(name) => {
-                assert_eq!(name, number, "a file is named for the place behind the last one");
+                assert_eq!(name, number, "a file is named after the last one");
                 self.live.push(number);
                 return self.reopen(number).map(Some);
             }
@@ -332,7 +330,7 @@ impl Files {
     /// A plain file as file `number`. Neither the prepared file nor any before it is used again.
     pub(super) fn erase_before(&mut self, number: u64) -> Result<JournalFile, JournalError> {
         self.await_preparation();
-        // One that has its name already is emptied.
+        // A prepared file that is already named is truncated.
         self.live.pop_if(|last| *last == number);
         self.preparation = Preparation::None;
         match self.disk.remove_file(&self.dir.join(PREPARED)) {
@@ -354,7 +352,7 @@ impl Files {
         }
         let paths: Vec<_> = self.live.drain(..count).map(|number| path(&self.dir, number)).collect();
         let (disk, dir) = (Arc::clone(&self.disk), self.dir.clone());
-        self.beside("journal-erase", move || {
+        self.in_background("journal-erase", move || {
             let removed = paths.iter().try_for_each(|path| disk.remove_file(path)).and_then(|()| disk.sync_dir(&dir));
             removed.inspect_err(|error| tracing::warn!(%error, "can't remove an erased journal file; it stays until a restart"))
         });
@@ -393,7 +391,7 @@ impl Files {
         self.reopen(number).map(Some)
     }
 
-    /// Has a file prepared, if none is and there is space for one.
+    /// Starts preparing a file, unless one is prepared or there is no space.
     pub(super) fn prepare_next(&mut self, released: u64) {
         if !matches!(self.preparation, Preparation::None) {
             return;
@@ -406,13 +404,13 @@ impl Files {
         let (disk, dir, how) =
             (Arc::clone(&self.disk), self.dir.clone(), self.preparing(!self.options.inline));
         let work = move || prepare(disk.as_ref(), &dir, free.as_deref(), how);
-        if let Some(waiting) = self.beside("journal-prepare", work) {
-            self.preparation = Preparation::UnderWay(waiting);
+        if let Some(receiver) = self.in_background("journal-prepare", work) {
+            self.preparation = Preparation::Running(receiver);
         }
     }
 
-    const fn preparing(&self, gently: bool) -> Preparing {
-        Preparing { len: self.options.file_bytes, direct: self.direct, gently }
+    const fn preparing(&self, throttled: bool) -> Preparing {
+        Preparing { len: self.options.file_bytes, direct: self.direct, throttled }
     }
 
     fn is_full(&self) -> bool {
@@ -425,7 +423,7 @@ impl Files {
         }
     }
 
-    /// Takes the oldest file out of the row, if it lies before file `released`.
+    /// Removes the oldest file from the sequence, if it is before file `released`.
     fn take_free(&mut self, released: u64) -> Option<u64> {
         let oldest = *self.live.first()?;
         (oldest < released && self.live.len() > 1).then(|| self.live.remove(0))
@@ -452,11 +450,11 @@ struct Preparing {
     /// Whether zeros go around the page cache.
     direct: bool,
     /// Whether to pause between writes.
-    gently: bool,
+    throttled: bool,
 }
 
-/// Makes a file whose blocks were all written, out of `from` if that is one. The old content of `from` may stay: its
-/// groups have lower numbers.
+/// Creates a file whose blocks were all written, by reusing `from` if given. The old content of `from` may
+/// stay: its groups have lower numbers.
 fn prepare(disk: &dyn Disk, dir: &Path, from: Option<&Path>, how: Preparing) -> io::Result<()> {
     let path = dir.join(PREPARED);
     if let Some(from) = from {
@@ -468,7 +466,7 @@ fn prepare(disk: &dyn Disk, dir: &Path, from: Option<&Path>, how: Preparing) -> 
     }
     file.set_len(0)?;
     file.reserve(0, how.len)?;
-    // A burst of dirty pages would be in the way of the appends when it's synced.
+    // A burst of dirty pages would delay the appends when it is synced.
     let writer = if how.direct {
         disk.open(&path, OpenMode { direct: true, ..OpenMode::default() })?
     } else {
@@ -480,14 +478,14 @@ fn prepare(disk: &dyn Disk, dir: &Path, from: Option<&Path>, how: Preparing) -> 
         let part = (how.len - written).min(zeros.len() as u64);
         writer.write_all_at(&[IoSlice::new(&zeros[..part as usize])], written)?;
         written += part;
-        if how.gently {
+        if how.throttled {
             std::thread::sleep(PAUSE);
         }
     }
     file.sync_data()
 }
 
-/// Where the file of this number is.
+/// The path of file `number`.
 pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:012}{SUFFIX}"))
 }
@@ -501,15 +499,15 @@ pub(super) struct Content {
 
 impl Content {
     /// Whether something of `range` can't be read.
-    pub(super) fn loses(&self, range: Range<usize>) -> bool {
+    pub(super) fn is_unreadable(&self, range: Range<usize>) -> bool {
         self.unreadable.iter().any(|lost| lost.start < range.end && range.start < lost.end)
     }
 }
 
-/// The bytes of a file, so many at most.
-pub(super) fn read(disk: &dyn Disk, path: &Path, most: u64) -> io::Result<Content> {
+/// Reads a file, up to `max_len` bytes.
+pub(super) fn read(disk: &dyn Disk, path: &Path, max_len: u64) -> io::Result<Content> {
     let file = disk.open(path, OpenMode { read_only: true, ..OpenMode::default() })?;
-    let mut bytes = vec![0; file.len()?.min(most) as usize];
+    let mut bytes = vec![0; file.len()?.min(max_len) as usize];
     let unreadable = read_past_damage(file.as_ref(), &mut bytes, 0)?;
     if let Some(first) = unreadable.first() {
         let position = first.start;
@@ -521,7 +519,7 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, most: u64) -> io::Result<Conten
     Ok(Content { bytes, unreadable })
 }
 
-/// The numbers of the files that there are, upwards.
+/// The numbers of the existing files, ascending.
 pub(super) fn numbers(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers: Vec<u64> = disk.list(dir)?.iter().filter_map(|entry| number_of(&entry.name)).collect();
     numbers.sort_unstable();
@@ -532,7 +530,7 @@ fn number_of(name: &str) -> Option<u64> {
     name.strip_suffix(SUFFIX)?.parse().ok()
 }
 
-/// The journal's id; `None` where there is none, or none that can be read.
+/// The journal's id; `None` if it is missing or unreadable.
 fn read_id(disk: &dyn Disk, path: &Path) -> Result<Option<u32>, JournalError> {
     let failed = |source| JournalError::io("read the id of", path, source);
     if !disk.exists(path).map_err(failed)? {
@@ -562,19 +560,20 @@ fn id_in_files(disk: &dyn Disk, dir: &Path, live: &[u64]) -> Option<u32> {
     Some(id)
 }
 
-fn draw_id() -> u32 {
+fn random_id() -> u32 {
     use std::hash::{BuildHasher, Hasher};
-    // The standard library's hasher is keyed from the system's randomness: enough to tell two journals apart.
+    // The standard library's hasher is keyed from the system's randomness: enough to distinguish two
+    // journals.
     std::hash::RandomState::new().build_hasher().finish() as u32 | 1
 }
 
 fn write_id(disk: &dyn Disk, dir: &Path, id: u32) -> io::Result<()> {
-    let aside = dir.join("journal.id.new");
-    let file = disk.open(&aside, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
+    let temporary = dir.join("journal.id.new");
+    let file = disk.open(&temporary, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
     let crc = crc32fast::hash(&id.to_be_bytes());
     file.write_all_at(&[IoSlice::new(&id.to_be_bytes()), IoSlice::new(&crc.to_be_bytes())], 0)?;
     file.sync_data()?;
-    disk.rename(&aside, &dir.join(ID_FILE))?;
+    disk.rename(&temporary, &dir.join(ID_FILE))?;
     disk.sync_dir(dir)
 }
 

@@ -1,18 +1,18 @@
-//! The commit journal: what is appended here stands on the disk when its callback runs, and survives any crash of
+//! The commit journal: an append is durable when its callback runs, and survives any crash of
 //! the machine after that (docs/decisions/0006 and docs/ARCHITECTURE.md, "Durability").
 //!
 //! | file | job |
 //! |---|---|
-//! | `block` | how a group of entries stands in sectors; torn told from damaged |
+//! | `block` | the layout of a group of entries in sectors; torn or corrupt |
 //! | `files` | the journal's files: names, numbers, preparing them ahead |
 //! | `newest` | which file of a ring is the last, so that its loss shows |
 //! | `writer` | one thread, one write in flight, the next group forms meanwhile |
 //! | `replay` | from a position to the end |
-//! | `scrub` | the same again while the journal is in use |
+//! | `scrub` | rereading while the journal is in use |
 //!
-//! Entries are opaque. Everything that arrives while a write is under way becomes the next group, so that a
-//! thousand appends cost as much as one. Called by the broker's log (a ring: space comes back with each checkpoint)
-//! and the coordinator's ledger (a chain: space comes back with each snapshot).
+//! Entries are opaque. Everything that arrives while a write is in flight becomes the next group, so that a
+//! thousand appends cost as much as one. The broker's journal is a ring, released by each checkpoint; the
+//! coordinator's is a chain, released by each snapshot.
 
 mod block;
 mod files;
@@ -48,21 +48,22 @@ const INLINE_TRIES: usize = 20;
 pub struct Entry {
     /// The appender's prefix, for instance the body's destination.
     pub head: Vec<u8>,
-    /// The bytes to keep, shared with whoever received them.
+    /// The payload, shared with the appender.
     pub body: Bytes,
 }
 
-/// A place between two groups of a journal: its order is the order of appends, and no place is ever named twice.
+/// A log sequence number: a position between two groups. Its order is that of appends, and none is ever
+/// reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lsn {
-    /// The group that ends here; groups are numbered upwards, with gaps.
+    /// The group that ends here; group numbers ascend, with gaps.
     group: u64,
     /// Bytes from the beginning of the journal's first file.
     position: u64,
 }
 
 impl Lsn {
-    /// For keeping in a checkpoint.
+    /// The form that a checkpoint stores.
     pub fn to_bytes(self) -> [u8; 16] {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&self.group.to_be_bytes());
@@ -77,7 +78,7 @@ impl Lsn {
         Self { group: long(group), position: long(position) }
     }
 
-    /// Bytes from the beginning of the journal, for measuring how much lies between two places.
+    /// Bytes from the beginning of the journal, for measuring distances.
     pub const fn position(self) -> u64 {
         self.position
     }
@@ -110,11 +111,12 @@ pub struct JournalOptions {
     pub file_bytes: u64,
     /// The most that one write takes, in bytes.
     pub group_bytes_max: usize,
-    /// Appended and not yet written bytes above which [`Journal::has_room`] says no.
+    /// Appended and not yet written bytes above which [`Journal::has_room`] is false.
     pub pending_bytes_max: usize,
     /// Write around the page cache where the file system can.
     pub direct: bool,
-    /// Write in the caller's thread, and prepare files there: for simulations, which must run the same way twice.
+    /// Write in the caller's thread, and prepare files there: for simulations, which must run the same way
+    /// twice.
     pub inline: bool,
 }
 
@@ -131,22 +133,22 @@ impl Default for JournalOptions {
     }
 }
 
-/// Why the journal can't do it. All but `TooLarge` and `Full` are final: the directory is to be taken offline.
+/// A journal's errors. All but `TooLarge` and `Full` are final: the directory must be taken offline.
 #[derive(Clone, Debug, Error)]
 pub enum JournalError {
-    /// The disk failed. A failed write is never tried again: what it left is not known. (A full disk is no failure: what
-    /// was appended waits for space.)
+    /// The disk failed. A failed write is never retried, because what it left is unknown. A full disk is no
+    /// failure: appends wait for space.
     #[error("journal {}: can't {what}: {source}", path.display())]
     Io {
         /// The operation that failed.
         what: &'static str,
-        /// On which file or folder.
+        /// The file or directory.
         path: PathBuf,
         /// The operating system's error.
         #[source]
         source: Arc<io::Error>,
     },
-    /// An entry that doesn't fit into a journal file; to be made durable in another way.
+    /// An entry that doesn't fit into a journal file, and must be made durable in another way.
     #[error("an entry of {length} bytes is larger than the {limit} that a journal file holds")]
     TooLarge {
         /// The entry's bytes.
@@ -154,7 +156,7 @@ pub enum JournalError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// The journal's own id can't be read, nor worked out from its files: without it old and new can't be told apart.
+    /// The journal's id can't be read or recovered from its files, so stale sectors can't be recognized.
     #[error("journal {}: its id is damaged", path.display())]
     Id {
         /// The id's file.
@@ -170,12 +172,12 @@ impl JournalError {
         Self::Io { what, path: path.to_owned(), source: Arc::new(source) }
     }
 
-    /// Whether it passes when there is space.
+    /// Whether it ends when there is space.
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if disk::is_full(source))
     }
 
-    /// Whether it passes when a file descriptor is free.
+    /// Whether it ends when a file descriptor is free.
     pub fn is_out_of_descriptors(&self) -> bool {
         matches!(self, Self::Io { source, .. } if disk::is_out_of_descriptors(source))
     }
@@ -186,11 +188,11 @@ impl JournalError {
     }
 }
 
-/// Told when an append is durable, or never will be. Runs on the journal's thread, in the order of appends: it must
-/// not wait for anything.
+/// Called when an append is durable or has failed. It runs on the journal's thread, in the order of appends,
+/// and must not block.
 pub type Done = Box<dyn FnOnce(Result<Lsn, JournalError>) + Send>;
 
-/// Is told the number of entries and the duration of each write.
+/// Receives the number of entries and the duration of each write.
 pub type Observer = Box<dyn Fn(usize, std::time::Duration) + Send + Sync>;
 
 /// The handle of a journal; closing waits for what was appended.
@@ -209,10 +211,10 @@ pub struct Journal {
 /// The state shared by the handle and the writer's thread.
 struct Shared {
     queue: Mutex<Queue>,
-    /// Wakes the writer: something was appended or released, or the end has come.
+    /// Wakes the writer after an append, a release or the close.
     wake: Condvar,
     pending_bytes_max: usize,
-    crowded: AtomicBool,
+    over_capacity: AtomicBool,
     observer: OnceLock<Observer>,
 }
 
@@ -227,7 +229,7 @@ struct Queue {
     starving: bool,
     closed: bool,
     failed: Option<JournalError>,
-    room_waiters: Vec<Box<dyn FnOnce() + Send>>,
+    capacity_waiters: Vec<Box<dyn FnOnce() + Send>>,
 }
 
 struct Append {
@@ -239,11 +241,12 @@ struct Append {
 }
 
 impl Journal {
-    /// Opens the journal in `dir` (made if absent), gives everything after `from` to `visit` in order, and is ready
-    /// to append behind it. `from` is `None` to replay all that there is.
+    /// Opens or creates the journal in `dir`, and replays everything after `from` to `visit`, in order. With
+    /// `None` it replays all that there is.
     ///
     /// # Errors
-    /// `Io` and `Id`. Damage is no error here: it is visited.
+    ///
+    /// `Io` and `Id`. Corruption is no error here: it is passed to `visit`.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -253,7 +256,7 @@ impl Journal {
     ) -> Result<Self, JournalError> {
         let files = Files::open(disk, dir, options)?;
         let end = replay::replay(&files, from, visit)?;
-        let (direct, limit) = (files.direct(), block::entries_room(files.file_bytes()));
+        let (direct, limit) = (files.direct(), block::entries_capacity(files.file_bytes()));
         let reader = Reader::of(&files);
         let writer = Writer::new(files, options, end)?;
         let shared = Arc::new(Shared {
@@ -264,7 +267,7 @@ impl Journal {
             }),
             wake: Condvar::new(),
             pending_bytes_max: options.pending_bytes_max,
-            crowded: AtomicBool::new(false),
+            over_capacity: AtomicBool::new(false),
             observer: OnceLock::new(),
         });
         let is_deferred = AtomicBool::new(false);
@@ -293,11 +296,12 @@ impl Journal {
         self.shared.observer.get_or_init(|| observer);
     }
 
-    /// Appends `entries` as one: all of them become durable together, and `done` is told. Never waits for the disk
-    /// (unless the journal is inline): heed [`Journal::has_room`].
+    /// Appends `entries` atomically, and calls `done` when they are durable. Never waits for the disk unless
+    /// the journal is inline, so check [`Journal::has_room`].
     ///
     /// # Errors
-    /// `TooLarge` here, and then `done` is not called; everything else is told to `done`.
+    ///
+    /// `TooLarge`, and then `done` is not called. Every other error goes to `done`.
     pub fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), JournalError> {
         let bytes = entries.iter().map(block::entry_len).sum::<usize>();
         if bytes > self.limit {
@@ -307,8 +311,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Continues in a new file. The older ones are not reused: the first write after their release removes them. `done` gets
-    /// the end of the new file's first group, or `None` if there was no space for it.
+    /// Continues in a new file. The older ones are not reused: the first write after their release removes
+    /// them. `done` gets the end of the new file's first group, or `None` if there was no space for it.
     pub fn erase(&self, done: impl FnOnce(Option<Lsn>) + Send + 'static) {
         let has_moved = Arc::new(AtomicBool::new(false));
         let theirs = Arc::clone(&has_moved);
@@ -340,13 +344,13 @@ impl Journal {
             return (append.done)(result);
         }
         let mut queue = self.shared.queue.lock();
-        let refusal = queue.failed.clone().or(queue.closed.then_some(JournalError::Closed));
-        if let Some(refusal) = refusal {
+        let error = queue.failed.clone().or(queue.closed.then_some(JournalError::Closed));
+        if let Some(error) = error {
             drop(queue);
-            return (append.done)(Err(refusal));
+            return (append.done)(Err(error));
         }
         queue.bytes += append.bytes;
-        self.shared.crowded.store(queue.bytes > self.shared.pending_bytes_max, Ordering::Relaxed);
+        self.shared.over_capacity.store(queue.bytes > self.shared.pending_bytes_max, Ordering::Relaxed);
         queue.appends.push_back(append);
         let first = queue.appends.len() == 1;
         drop(queue);
@@ -355,32 +359,34 @@ impl Journal {
         }
     }
 
-    /// Makes an inline journal queue its appends as any other does, so that a simulation decides when they are written.
+    /// Makes an inline journal queue its appends as any other does, so that a simulation decides when they
+    /// are written.
     pub fn defer_writes(&self) {
         self.is_deferred.store(true, Ordering::Relaxed);
     }
 
-    /// Writes what an inline journal has queued. Without space that stays queued, or fails unless the caller `can_wait`.
+    /// Writes what an inline journal has queued. Without space that stays queued, or fails unless the caller
+    /// `can_wait`.
     pub fn write_queued(&self, can_wait: bool) {
         if let Some(writer) = &self.inline {
             writer.lock().write_queued(&self.shared, can_wait);
         }
     }
 
-    /// Whether an appender should go on; if not, it waits for [`Journal::when_room`].
+    /// Whether an appender may continue; if not, it waits for [`Journal::when_room`].
     #[inline]
     pub fn has_room(&self) -> bool {
-        !self.shared.crowded.load(Ordering::Relaxed)
+        !self.shared.over_capacity.load(Ordering::Relaxed)
     }
 
-    /// Calls `wake` when there is room again, at once if there is.
+    /// Calls `wake` as soon as the queue is below its bound.
     pub fn when_room(&self, wake: Box<dyn FnOnce() + Send>) {
         let mut queue = self.shared.queue.lock();
         if queue.bytes <= self.shared.pending_bytes_max || queue.closed || queue.failed.is_some() {
             drop(queue);
             wake();
         } else {
-            queue.room_waiters.push(wake);
+            queue.capacity_waiters.push(wake);
         }
     }
 
@@ -394,7 +400,7 @@ impl Journal {
         self.shared.queue.lock().durable_end
     }
 
-    /// The durable end, if appends wait behind it. It stays the same for as long as the disk stalls.
+    /// The durable end, if appends are waiting. It stays the same for as long as the disk stalls.
     pub fn waits_at(&self) -> Option<Lsn> {
         let queue = self.shared.queue.lock();
         (queue.bytes > 0).then_some(queue.durable_end)
@@ -421,7 +427,7 @@ impl Journal {
         self.direct
     }
 
-    /// Lets everything before `lsn` be overwritten: whoever calls has made it durable elsewhere.
+    /// Lets everything before `lsn` be overwritten: the caller has made it durable elsewhere.
     pub fn release_before(&self, lsn: Lsn) {
         let mut queue = self.shared.queue.lock();
         queue.released = queue.released.max(lsn);
@@ -429,13 +435,13 @@ impl Journal {
         self.shared.wake.notify_one();
     }
 
-    /// Writes what was appended, and ends. Later appends are refused.
+    /// Writes what was appended, and stops the writer. Later appends fail.
     pub fn close(&self) {
         self.write_queued(false);
         self.shared.queue.lock().closed = true;
         self.shared.wake.notify_one();
         if let Some(thread) = self.thread.lock().take() {
-            // A writer that panicked has told nobody that anything is durable.
+            // A writer that panicked has acknowledged nothing that isn't durable.
             let _ = thread.join();
         }
     }

@@ -1,7 +1,7 @@
 //! The number of a ring's newest file, as the name of an empty file.
 //!
-//! A journal without its last file, or with a shortened one, looks like one in which less was written. So every file of a
-//! ring has at least its full length, and is named here once it is durable. Called by `files` and `replay`.
+//! A journal without its last file, or with a truncated one, looks like one in which less was written. So
+//! every file of a ring has at least its full length, and is named here once it is durable.
 
 use std::io;
 use std::path::Path;

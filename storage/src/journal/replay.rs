@@ -1,8 +1,6 @@
-//! From a place of the journal to its end: whole groups in order, damage where it is, and where writing goes on.
-//! Only the last group can be torn, as one write is in flight at a time; anything else that is not whole, with
-//! newer groups behind it, is damage and is told.
-//!
-//! Called when the journal is opened, and by `scrub`.
+//! Replays the journal from a position: intact groups in order, corruption where it is found, and the end at
+//! which writing resumes. Only the last group can be torn, as one write is in flight at a time; any other
+//! broken group with newer ones after it is reported as corruption.
 
 use std::path::{Path, PathBuf};
 
@@ -18,12 +16,12 @@ use crate::disk::DIRECT_ALIGNMENT;
 pub enum Replayed {
     /// A group that was written: all its entries.
     Group {
-        /// The place behind it.
+        /// Its end.
         end: Lsn,
         /// Head and body of each entry as one piece.
         entries: Vec<Bytes>,
     },
-    /// Entries that were acknowledged and can't be read: which ones isn't known.
+    /// Acknowledged entries that can't be read; which ones is unknown.
     Damage {
         /// The file.
         path: PathBuf,
@@ -91,11 +89,12 @@ pub(super) fn replay(
     Ok(End { last: scan.last, highest: scan.highest })
 }
 
-/// A place where a group should stand and none does: the torn end, the unused end of a file, or damage.
+/// A position without the expected group: the torn end, the unused end of a file, or corruption.
 struct Suspect {
     path: PathBuf,
     position: u64,
-    /// Whether it is damage for certain; otherwise a group behind it that doesn't follow the last one tells.
+    /// Whether it is certainly corruption. Otherwise a later group that doesn't follow the last one proves
+    /// it.
     certain: bool,
 }
 
@@ -105,19 +104,20 @@ pub(super) struct Scan<'a> {
     highest: u64,
     /// Whether `last.group` is really the group before: not so at the beginning of a replay of a whole ring.
     known: bool,
-    /// Whether a group counts as corrupt if only the heads of its sectors are, although its entries can be read.
+    /// Whether a group counts as corrupt if only the heads of its sectors are, although its entries can be
+    /// read.
     pub is_strict: bool,
     suspect: Option<Suspect>,
     visit: &'a mut dyn FnMut(Replayed),
 }
 
 impl<'a> Scan<'a> {
-    /// From behind `last` on; `known` is whether its group is really the one before.
+    /// Starts after `last`; `known` is whether its group is really the previous one.
     pub(super) fn new(journal_id: u32, last: Lsn, known: bool, visit: &'a mut dyn FnMut(Replayed)) -> Self {
         Self { journal_id, last, highest: last.group, known, is_strict: false, suspect: None, visit }
     }
 
-    /// The last whole group met.
+    /// The end of the last intact group.
     pub(super) const fn end(&self) -> Lsn {
         self.last
     }
@@ -143,14 +143,14 @@ impl<'a> Scan<'a> {
                     (self.visit)(Replayed::Group { end: self.last, entries });
                 }
                 _ => {
-                    // The next group is behind the last one, or else at the beginning of a later file.
+                    // The next group follows the last one, or else starts a later file.
                     if self.suspect.is_none() || at == 0 {
                         let found = block::decode(rest, self.journal_id, self.last, position);
                         let certain = match found {
-                            Found::Damaged { .. } => true,
+                            Found::Corrupt { .. } => true,
                             // Unreadable sectors must not be mistaken for unwritten ones.
-                            Found::Torn { .. } => content.loses(at..bytes.len()),
-                            _ => content.loses(at..at + DIRECT_ALIGNMENT),
+                            Found::Torn { .. } => content.is_unreadable(at..bytes.len()),
+                            _ => content.is_unreadable(at..at + DIRECT_ALIGNMENT),
                         };
                         if self.suspect.as_ref().is_none_or(|earlier| certain && !earlier.certain) {
                             self.suspect =
@@ -164,7 +164,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// The whole group that begins here and is newer than the last one, whatever it follows.
+    /// The intact group that begins here and is newer than the last one, whatever its predecessor.
     fn group_at(&self, rest: &[u8], position: u64) -> Option<(u64, Found)> {
         self.intact_group_at(rest, position).or_else(|| {
             let (previous, found) = block::decode_by_checksum(rest, self.journal_id, self.last, position)?;

@@ -1,7 +1,7 @@
-//! Reading again what stands in a journal that is open: what was durable must still be there, all of it.
+//! Rereads an open journal, to verify that all that was durable is still there.
 //!
-//! A pass goes from what is not released to what is durable, a file at a time; whoever calls decides how often, and
-//! what damage means. Called by the coordinator's ledger, and by the broker's log for what a full disk has lost.
+//! A pass goes from the first unreleased group to the durable end, a file at a time. The caller decides how
+//! often, and what to do about corruption.
 
 use std::io;
 use std::path::PathBuf;
@@ -15,15 +15,15 @@ use crate::disk::Disk;
 /// The result of scrubbing one file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scrubbed {
-    /// Where to go on; nothing if the pass is through.
+    /// Where to continue; `None` at the end of the pass.
     pub next: Option<Lsn>,
     /// How many bytes were read.
     pub bytes: u64,
-    /// The first damage: the file, and where in it.
+    /// The first corruption: its file and position.
     pub damage: Option<(PathBuf, u64)>,
 }
 
-/// How the files are read beside the writer.
+/// Reads the files while the writer runs.
 pub(super) struct Reader {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -33,30 +33,33 @@ pub(super) struct Reader {
 
 impl Reader {
     pub(super) fn of(files: &Files) -> Self {
-        let (disk, dir, options) = files.place();
+        let (disk, dir, options) = files.location();
         Self { disk, dir, options, journal_id: files.id() }
     }
 
-    /// The number of the first file that holds something behind `position`.
-    fn first_behind(&self, position: u64) -> io::Result<Option<u64>> {
-        let behind = |number: &u64| (number + 1) * self.options.file_bytes > position;
-        Ok(files::numbers(self.disk.as_ref(), &self.dir)?.into_iter().find(behind))
+    /// The number of the first file with bytes after `position`.
+    fn first_after(&self, position: u64) -> io::Result<Option<u64>> {
+        let is_after = |number: &u64| (number + 1) * self.options.file_bytes > position;
+        Ok(files::numbers(self.disk.as_ref(), &self.dir)?.into_iter().find(is_after))
     }
 }
 
 impl Journal {
-    /// Reads the next file of a pass again: the first one for `None`, then from where the last one said. Waits for
-    /// the disk.
+    /// Rereads the next file of a pass: the first one for `None`, then from [`Scrubbed::next`]. Waits for the
+    /// disk.
     ///
     /// # Errors
-    /// The disk can't be read: that is damage too, of all that the file holds.
+    ///
+    /// If the file can't be read, which makes all of it corrupt.
     pub fn scrub(&self, from: Option<Lsn>) -> Result<Scrubbed, JournalError> {
         self.read_file(from, true, &mut |_| {})
     }
 
-    /// The same, and gives what the file holds to `visit`: for whoever lost what he had made of it.
+    /// Like [`Journal::scrub`], and passes the file's groups to `visit`, to restore what a full disk has
+    /// dropped.
     ///
     /// # Errors
+    ///
     /// As [`Journal::scrub`].
     pub fn read_again(
         &self,
@@ -77,14 +80,14 @@ impl Journal {
             let queue = self.shared.queue.lock();
             (queue.released, queue.durable_end)
         };
-        let through = |bytes, damage| Scrubbed { next: None, bytes, damage };
+        let finished = |bytes, damage| Scrubbed { next: None, bytes, damage };
         let last = from.unwrap_or_default().max(released);
         if last >= end {
-            return Ok(through(0, None));
+            return Ok(finished(0, None));
         }
-        let listed = reader.first_behind(last.position);
+        let listed = reader.first_after(last.position);
         let Some(number) = listed.map_err(|source| JournalError::io("list", &reader.dir, source))? else {
-            return Ok(through(0, Some((reader.dir.clone(), 0))));
+            return Ok(finished(0, Some((reader.dir.clone(), 0))));
         };
         let (start, path) = (number * reader.options.file_bytes, files::path(&reader.dir, number));
         let mut content = match files::read(reader.disk.as_ref(), &path, reader.options.file_bytes) {
@@ -95,7 +98,7 @@ impl Journal {
             }
             Err(source) => return Err(JournalError::io("read", &path, source)),
         };
-        // Beyond the durable end a write may be under way.
+        // Beyond the durable end a write may be in flight.
         content.bytes.truncate(usize::try_from(end.position.saturating_sub(start)).unwrap_or(usize::MAX));
         let mut damage = None;
         let mut visit = |replayed| {
@@ -113,7 +116,7 @@ impl Journal {
             if reached.group != end.group {
                 damage.get_or_insert((path, reached.position.saturating_sub(start)));
             }
-            return Ok(through(read, damage));
+            return Ok(finished(read, damage));
         }
         let next = Lsn { group: reached.group, position: start + reader.options.file_bytes };
         Ok(Scrubbed { next: Some(next), bytes: read, damage })
@@ -149,7 +152,7 @@ mod tests {
         }
     }
 
-    /// A whole pass: the bytes read, and the damage.
+    /// A whole pass: the bytes read, and the corruption.
     fn pass(journal: &Journal) -> (u64, Vec<(PathBuf, u64)>) {
         let (mut from, mut read, mut damage) = (None, 0, Vec::new());
         for _ in 0..100 {
@@ -166,10 +169,10 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_journal_is_read_to_its_end_and_any_rotten_group_is_found() {
-        for first_life in [0, 5, 40] {
+    fn an_intact_journal_is_read_to_its_end_and_any_corrupt_group_is_found() {
+        for earlier_appends in [0, 5, 40] {
             let disk = SimDisk::new(1, Faults::default());
-            append(&open(&disk, None), first_life);
+            append(&open(&disk, None), earlier_appends);
             let journal = open(&disk, None);
             append(&journal, 50);
             let (read, damage) = pass(&journal);
@@ -190,25 +193,25 @@ mod tests {
                     // A page may hold nothing: the unused end of a file.
                     let page = at - at % 4096;
                     let used = bytes[page..page + 4096].iter().any(|byte| *byte != 0);
-                    assert!(!found.is_empty() || !used, "{first_life}: {} at {at}", path.display());
+                    assert!(!found.is_empty() || !used, "{earlier_appends}: {} at {at}", path.display());
                     disk.rot(&path, at);
                 }
             }
-            assert!(pass(&journal).1.is_empty(), "mended again");
+            assert!(pass(&journal).1.is_empty(), "repaired again");
         }
     }
 
     #[test]
-    fn what_is_released_is_not_looked_at() {
+    fn released_groups_are_not_read() {
         let disk = SimDisk::new(2, Faults::default());
         let journal = open(&disk, None);
         append(&journal, 10);
-        let place = journal.durable_end();
+        let released = journal.durable_end();
         append(&journal, 10);
         let first = files::numbers(&disk, Path::new("/journal")).expect("a list")[0];
         disk.rot(&files::path(Path::new("/journal"), first), 700);
         assert_eq!(pass(&journal).1.len(), 1);
-        journal.release_before(place);
+        journal.release_before(released);
         assert!(pass(&journal).1.is_empty());
     }
 }

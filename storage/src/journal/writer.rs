@@ -1,5 +1,5 @@
-//! One thread, one write in flight: everything that was appended while the last write was under way goes into the
-//! next. Called by the journal's handle.
+//! The journal's thread. One write is in flight, and everything that is appended meanwhile goes into the
+//! next.
 
 use std::io::IoSlice;
 use std::sync::atomic::Ordering;
@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use memmap2::MmapMut;
 
-use super::block::{self, GroupPlace};
+use super::block::{self, GroupHeader};
 use super::files::{Files, JournalFile};
 use super::replay::End;
 use super::{Append, JournalError, JournalOptions, Lsn, Queue, Shared};
 use crate::disk::is_full;
 
-/// Once a file holds so much, the next one is prepared.
+/// Once a file holds this much, the next one is prepared.
 const PREPARE_AFTER: u64 = 1 << 20;
-/// How often a writer without space says so.
-const COMPLAIN_EVERY: Duration = Duration::from_secs(5);
-/// How often it looks whether there is some.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// How often a writer without space logs that.
+const WARN_INTERVAL: Duration = Duration::from_secs(5);
+/// How often it checks for space.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Owns the end of the journal.
 pub(super) struct Writer {
@@ -27,9 +27,9 @@ pub(super) struct Writer {
     last: Lsn,
     next_group: u64,
     group_bytes_max: usize,
-    /// Anonymous memory: it begins at a page, as direct writes want it.
+    /// Anonymous memory, which is page-aligned as direct writes require.
     buffer: Option<MmapMut>,
-    complained: Option<Instant>,
+    warned_at: Option<Instant>,
 }
 
 impl Writer {
@@ -43,11 +43,11 @@ impl Writer {
             next_group: end.highest + 1,
             group_bytes_max: options.group_bytes_max.min(options.file_bytes as usize),
             buffer: None,
-            complained: None,
+            warned_at: None,
         })
     }
 
-    /// The thread's whole life.
+    /// The thread's main loop.
     pub(super) fn run(mut self, shared: &Shared) {
         loop {
             let mut queue = shared.queue.lock();
@@ -97,10 +97,10 @@ impl Writer {
 
     /// Takes the appends that fit into one write, and at least one.
     fn take_group(&self, queue: &mut Queue) -> Vec<Append> {
-        let room = block::entries_room(self.group_bytes_max);
+        let capacity = block::entries_capacity(self.group_bytes_max);
         let (mut group, mut bytes) = (Vec::new(), 0);
         while let Some(append) =
-            queue.appends.pop_front_if(|append| bytes == 0 || bytes + append.bytes <= room)
+            queue.appends.pop_front_if(|append| bytes == 0 || bytes + append.bytes <= capacity)
         {
             bytes += append.bytes;
             group.push(append);
@@ -108,8 +108,8 @@ impl Writer {
         group
     }
 
-    /// Writes `group`; when this returns an end, it is durable. `None` says that the ring or the disk is full: the same
-    /// group is to be written again when there is space, or given up.
+    /// Writes `group`, and returns its end once it is durable. `None` means that the ring or the disk is
+    /// full: retry the same group when there is space, or call [`Writer::give_up`].
     pub(super) fn write(&mut self, group: &[Append], released: Lsn) -> Result<Option<Lsn>, JournalError> {
         let entries_len = group.iter().map(|append| append.bytes).sum();
         let len = block::disk_len(entries_len);
@@ -119,16 +119,16 @@ impl Writer {
                 has_moved.store(self.move_to_new_file()?, Ordering::Relaxed);
             }
         }
-        if !self.make_way(len as u64, released)? {
+        if !self.ensure_space(len as u64, released)? {
             return Ok(None);
         }
-        let place = GroupPlace {
+        let header = GroupHeader {
             journal_id: self.files.id(),
             number: self.next_group,
             previous: self.last.group,
             position: self.last.position,
         };
-        let file = self.current.as_ref().expect("make_way opened a file");
+        let file = self.current.as_ref().expect("ensure_space opened a file");
         let failed = |source| JournalError::io("write", &file.path, source);
         let buffer = match self.buffer.take().filter(|buffer| buffer.len() >= len) {
             Some(buffer) => buffer,
@@ -136,17 +136,17 @@ impl Writer {
         };
         let bytes = &mut self.buffer.insert(buffer)[..len];
         let entries = group.iter().flat_map(|append| &append.entries);
-        block::encode(place, entries, entries_len, bytes);
+        block::encode(header, entries, entries_len, bytes);
         let (at, next) = (self.last.position % self.files.file_bytes() as u64, file.number + 1);
         let written = file.file.write_all_at(&[IoSlice::new(bytes)], at);
         match written.and_then(|()| if file.durable_writes { Ok(()) } else { file.file.sync_data() }) {
             Ok(()) => {}
-            // A file system that copies what is written over wants space for it. Nobody has been told anything, and the
-            // same bytes under the same number will do, whatever this write has left.
+            // A copy-on-write file system needs space for an overwrite. Nothing was acknowledged, so a retry
+            // with the same bytes under the same number is safe, whatever this write has left.
             Err(error) if is_full(&error) => return Ok(None),
             Err(error) => return Err(failed(error)),
         }
-        self.last = Lsn { group: place.number, position: place.position + len as u64 };
+        self.last = Lsn { group: header.number, position: header.position + len as u64 };
         self.next_group += 1;
         if at + len as u64 > PREPARE_AFTER.min(self.files.file_bytes() as u64 / 4) {
             self.files.prepare_next(released.position() / self.files.file_bytes() as u64);
@@ -155,7 +155,8 @@ impl Writer {
         Ok(Some(self.last))
     }
 
-    /// A group that found no space won't be written again: what it left must not be taken for a part of the next one.
+    /// Abandons a group that found no space. Its number is skipped, so that its sectors can't pass for a part
+    /// of the next group.
     pub(super) const fn give_up(&mut self) {
         self.next_group += 1;
     }
@@ -176,13 +177,13 @@ impl Writer {
         self.current.as_ref().map_or(first, |file| file.number + 1)
     }
 
-    /// Sees to it that the current file has room for `len` bytes; false when the ring is full.
-    fn make_way(&mut self, len: u64, released: Lsn) -> Result<bool, JournalError> {
+    /// Ensures that the current file has space for `len` bytes; false when the ring is full.
+    fn ensure_space(&mut self, len: u64, released: Lsn) -> Result<bool, JournalError> {
         let file_bytes = self.files.file_bytes() as u64;
         if let Some(file) = &self.current {
             let used = self.last.position.saturating_sub(file.number * file_bytes);
-            let better = !file.prepared && self.files.has_ready();
-            if used + len <= file_bytes && !better {
+            let can_use_prepared = !file.prepared && self.files.has_ready();
+            if used + len <= file_bytes && !can_use_prepared {
                 return Ok(true);
             }
         }
@@ -206,14 +207,14 @@ impl Writer {
         }
         let before = queue.released;
         queue.starving = true;
-        if self.complained.is_none_or(|last| last.elapsed() > COMPLAIN_EVERY) {
+        if self.warned_at.is_none_or(|last| last.elapsed() > WARN_INTERVAL) {
             tracing::warn!(
                 "no space or no file descriptor left for the journal; appends wait until there is"
             );
-            self.complained = Some(Instant::now());
+            self.warned_at = Some(Instant::now());
         }
         if queue.released == before {
-            shared.wake.wait_for(&mut queue, LOOK_AGAIN);
+            shared.wake.wait_for(&mut queue, RETRY_INTERVAL);
         }
         queue.starving = false;
         Ok(queue.released)
@@ -232,9 +233,9 @@ impl Writer {
                 group.extend(queue.appends.drain(..));
             }
         }
-        let crowded = queue.bytes > shared.pending_bytes_max;
-        shared.crowded.store(crowded, Ordering::Relaxed);
-        let waiters = if crowded { Vec::new() } else { std::mem::take(&mut queue.room_waiters) };
+        let over_capacity = queue.bytes > shared.pending_bytes_max;
+        shared.over_capacity.store(over_capacity, Ordering::Relaxed);
+        let waiters = if over_capacity { Vec::new() } else { std::mem::take(&mut queue.capacity_waiters) };
         drop(queue);
         for append in group {
             (append.done)(result.clone());
