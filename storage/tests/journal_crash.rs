@@ -75,7 +75,7 @@ fn open(disk: &SimDisk, direct: bool, from: Option<Lsn>) -> (Result<Journal, Jou
                 assert!(entry[8..].iter().all(|byte| *byte == number as u8), "an entry came back changed");
                 number
             })),
-            Replayed::Damage { .. } => corruptions += 1,
+            Replayed::Corruption { .. } => corruptions += 1,
         });
     (journal, found, corruptions)
 }

@@ -1,5 +1,5 @@
-//! A log directory's way to the disk: the journal, the syncs that bypass it, and the logs that wait for their time to
-//! flush. Called by `flush` and `dir`.
+//! A log directory's way to the disk: the journal, the syncs that bypass it, and the logs that wait for their
+//! time to flush. Called by `flush` and `dir`.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -63,9 +63,9 @@ impl Backpressure {
     /// Returns when the directory takes more appends.
     pub async fn wait(&self) {
         self.0.syncs.room().await;
-        if !self.0.journal.has_room() {
+        if !self.0.journal.has_capacity() {
             let (wake, woken) = futures::channel::oneshot::channel::<()>();
-            self.0.journal.when_room(Box::new(move || drop(wake)));
+            self.0.journal.on_capacity(Box::new(move || drop(wake)));
             let _ = woken.await;
         }
     }
@@ -114,8 +114,8 @@ impl Commit {
         &self.syncs
     }
 
-    /// Whether a log with this backlog, created or last truncated at `reset_at`, is to sync its segments instead of
-    /// journalling. Asks for a checkpoint if only that is missing.
+    /// Whether a log with this backlog, created or last truncated at `reset_at`, is to sync its segments
+    /// instead of journalling. Asks for a checkpoint if only that is missing.
     pub(super) fn may_bypass(&self, backlog: usize, reset_at: Lsn) -> bool {
         if !self.break_even.is_reached_by(backlog) {
             return false;
@@ -152,7 +152,8 @@ impl Commit {
         self.append(core, entries, end, bytes);
     }
 
-    /// Journals references to batches that are durable in their segments. They are flushed when its write returns.
+    /// Journals references to batches that are durable in their segments. They are flushed when its write
+    /// returns.
     pub(super) fn journal_references(&self, core: &Arc<Core>, batches: Vec<Written>) {
         let Some((end, bytes)) = extent(&batches) else { return };
         self.bypassed_total.increment(bytes as u64);

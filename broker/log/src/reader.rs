@@ -1,8 +1,8 @@
 //! Reads from a log: they return slices of segment files, without reading the bytes. Readers never wait for
 //! the writer, but for a moment at the tail's lock.
 //!
-//! Bytes from before this start, and those that have left the page cache, are checked at their next read: corrupt data is
-//! reported and never sent. Called by `partition`.
+//! Bytes from before this start, and those that have left the page cache, are checked at their next read:
+//! corrupt data is reported and never sent. Called by `partition`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -175,9 +175,9 @@ impl LogSlice {
     }
 
     /// Reads the bytes, with zeros in place of what the disk can't read: their checksums tell.
-    fn read_past_damage(&self) -> io::Result<Vec<u8>> {
+    fn read_lossy(&self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.len];
-        let unreadable = disk::read_past_damage(self.file.as_ref(), &mut bytes, self.position)?;
+        let unreadable = disk::read_lossy(self.file.as_ref(), &mut bytes, self.position)?;
         if let Some(first) = unreadable.first() {
             let position = self.position + first.start as u64;
             tracing::error!(path = %self.path().display(), position, "disk read error in a segment; treating the range as corrupt");
@@ -190,8 +190,8 @@ impl LogSlice {
         self.segment.unchecked.lock().doubt(self.position, self.position + self.len as u64);
     }
 
-    /// Reads the bytes and checks their checksums, offsets and leader epochs. Ends the slice with its last intact batch.
-    /// Waits for the disk.
+    /// Reads the bytes and checks their checksums, offsets and leader epochs. Ends the slice with its last
+    /// intact batch. Waits for the disk.
     ///
     /// # Errors
     /// `Corrupt` when its first batch is corrupt.
@@ -204,7 +204,7 @@ impl LogSlice {
     /// The same; returns the offset behind the last intact batch.
     pub(super) fn verify(&mut self) -> Result<Offset, LogError> {
         let log = self.log.upgrade().ok_or(LogError::Closed)?;
-        let bytes = self.read_past_damage().map_err(|error| LogError::io("read", self.path(), error));
+        let bytes = self.read_lossy().map_err(|error| LogError::io("read", self.path(), error));
         let bytes = bytes.inspect_err(|error| log.report(error))?;
         let epochs = log.writer.lock().epochs.clone();
         let (mut intact, mut next, mut is_corrupt) = (0, self.base, false);
@@ -261,7 +261,8 @@ pub struct ReadLimit {
 }
 
 impl Log {
-    /// Ends a slice before its last batch if that is cut. Costs an index lookup, so ordinary reads leave it to the client.
+    /// Ends a slice before its last batch if that is cut. Costs an index lookup, so ordinary reads leave it
+    /// to the client.
     pub fn drop_partial_batch(&self, slice: &mut LogSlice) {
         let end = slice.position + slice.len as u64;
         if slice.has_more
@@ -373,7 +374,8 @@ impl Log {
         }
     }
 
-    /// The batch with the record at `offset`: from the tail, or else through the index. `None` at the log end.
+    /// The batch with the record at `offset`: from the tail, or else through the index. `None` at the log
+    /// end.
     fn locate(&self, offset: Offset) -> Result<Option<(Arc<Segment>, BatchPlace)>, LogError> {
         // Read first: everything before it is in the segments.
         let end = self.log_end();
@@ -437,7 +439,8 @@ pub(super) fn walked(segment: &Segment, error: io::Error) -> LogError {
     LogError::io("read", segment.path(), error)
 }
 
-/// The error for bytes that fail their checks. Those that a full disk has lost will come back from the journal.
+/// The error for bytes that fail their checks. Those that a full disk has lost will come back from the
+/// journal.
 fn corrupt(segment: &Segment, position: u64) -> LogError {
     let path = segment.path().to_owned();
     if segment.lost_from().is_some() { LogError::Full { path } } else { LogError::Corrupt { path, position } }

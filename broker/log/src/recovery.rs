@@ -23,8 +23,8 @@ use crate::producers::Producers;
 use crate::restore::{Missing, Recovering, open_segments};
 use crate::{Log, LogError, LogId, replay_fence};
 
-/// An empty file that says that the directory's journal or checkpoint was corrupt. It is durable before recovery changes
-/// anything that shows this, and stays until the broker has left the ISRs.
+/// An empty file that says that the directory's journal or checkpoint was corrupt. It is durable before
+/// recovery changes anything that shows this, and stays until the broker has left the ISRs.
 pub(super) const SUSPECT_FILE: &str = "suspect";
 
 /// The state of the checkpoint file at start.
@@ -74,8 +74,8 @@ pub(super) struct Recovered {
 }
 
 impl Recovery {
-    /// Takes up what the checkpoint says. Where it is damaged, the folders themselves are scanned; where there is
-    /// none yet, the journal tells everything.
+    /// Takes up what the checkpoint says. Where it is damaged, the folders themselves are scanned; where
+    /// there is none yet, the journal tells everything.
     pub(super) fn begin(
         files: Arc<OpenFiles>,
         path: &Path,
@@ -215,7 +215,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// A folder that only its own file describes, as all are when the checkpoint is damaged: everything is scanned.
+    /// A folder that only its own file describes, as all are when the checkpoint is damaged: everything is
+    /// scanned.
     fn adopt(&mut self, folder: &Path) -> Result<(), LogError> {
         let failed = |error| LogError::io("read", folder, error);
         let about = match ReplicaFile::read(self.files.disk().as_ref(), folder) {
@@ -252,7 +253,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// Moves a folder whose `replica.json` is lost to the strays, where no new replica of its name clears it away.
+    /// Moves a folder whose `replica.json` is lost to the strays, where no new replica of its name clears it
+    /// away.
     fn keep_unidentified(&self, folder: &Path) -> Result<(), LogError> {
         let disk = self.files.disk().as_ref();
         if !self.is_suspect || !folders::is_replica_with_records(disk, folder) {
@@ -272,7 +274,7 @@ impl Recovery {
     /// Replays a part of the journal.
     pub(super) fn replay(&mut self, replayed: Replayed) {
         match replayed {
-            Replayed::Damage { path, position } => {
+            Replayed::Corruption { path, position } => {
                 tracing::error!(path = %path.display(), position, "the journal is corrupt; recovering from the segments, whose logs may lack their last records");
                 self.failure = self.failure.take().or(self.lose_entries().err());
             }

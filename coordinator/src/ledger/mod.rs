@@ -326,7 +326,8 @@ impl Ledger {
 
     /// Reads the next part of the votes again: the first for `None`. Waits for the disk.
     pub fn scrub_votes(&self, from: Option<Place>) -> Result<VotesScrubbed, LedgerError> {
-        let Scrubbed { next, bytes, damage } = self.votes.scrub(from.map(|Place(place)| place))?;
+        let Scrubbed { next, bytes, corruption: damage } =
+            self.votes.scrub(from.map(|Place(place)| place))?;
         Ok(VotesScrubbed { next: next.map(Place), bytes, damage })
     }
 

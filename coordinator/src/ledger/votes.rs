@@ -244,7 +244,7 @@ impl Replay {
                 }
                 remember(&mut self.marks, Mark { highest, end });
             }
-            Replayed::Damage { path, position } => {
+            Replayed::Corruption { path, position } => {
                 // Any vote lost here lies above the prefix that earlier records mark as chosen.
                 let known = self.found.chosen_upto;
                 self.found.uncertain_above.get_or_insert(known);

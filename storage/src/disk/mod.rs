@@ -67,11 +67,7 @@ pub fn is_unreadable(error: &io::Error) -> bool {
 /// # Errors
 ///
 /// Any other of the disk's.
-pub fn read_past_damage(
-    file: &dyn DiskFile,
-    buffer: &mut [u8],
-    position: u64,
-) -> io::Result<Vec<Range<usize>>> {
+pub fn read_lossy(file: &dyn DiskFile, buffer: &mut [u8], position: u64) -> io::Result<Vec<Range<usize>>> {
     match file.read_exact_at(buffer, position) {
         Err(error) if is_unreadable(&error) => {}
         read => return read.map(|()| Vec::new()),

@@ -13,7 +13,7 @@ use std::time::Duration;
 use memmap2::MmapMut;
 
 use super::{JournalError, JournalOptions, Space, block, newest};
-use crate::disk::{DIRECT_ALIGNMENT, Disk, DiskFile, OpenMode, is_full, is_unreadable, read_past_damage};
+use crate::disk::{DIRECT_ALIGNMENT, Disk, DiskFile, OpenMode, is_full, is_unreadable, read_lossy};
 
 /// The name of the file with the journal's id.
 const ID_FILE: &str = "journal.id";
@@ -508,7 +508,7 @@ impl Content {
 pub(super) fn read(disk: &dyn Disk, path: &Path, max_len: u64) -> io::Result<Content> {
     let file = disk.open(path, OpenMode { read_only: true, ..OpenMode::default() })?;
     let mut bytes = vec![0; file.len()?.min(max_len) as usize];
-    let unreadable = read_past_damage(file.as_ref(), &mut bytes, 0)?;
+    let unreadable = read_lossy(file.as_ref(), &mut bytes, 0)?;
     if let Some(first) = unreadable.first() {
         let position = first.start;
         tracing::error!(

@@ -111,7 +111,7 @@ pub struct JournalOptions {
     pub file_bytes: u64,
     /// The most that one write takes, in bytes.
     pub group_bytes_max: usize,
-    /// Appended and not yet written bytes above which [`Journal::has_room`] is false.
+    /// Appended and not yet written bytes above which [`Journal::has_capacity`] is false.
     pub pending_bytes_max: usize,
     /// Write around the page cache where the file system can.
     pub direct: bool,
@@ -157,7 +157,7 @@ pub enum JournalError {
         limit: usize,
     },
     /// The journal's id can't be read or recovered from its files, so stale sectors can't be recognized.
-    #[error("journal {}: its id is damaged", path.display())]
+    #[error("journal {}: its id is corrupt", path.display())]
     Id {
         /// The id's file.
         path: PathBuf,
@@ -226,7 +226,7 @@ struct Queue {
     released: Lsn,
     durable_end: Lsn,
     /// Whether the writer waits for something to be released.
-    starving: bool,
+    waits_for_space: bool,
     closed: bool,
     failed: Option<JournalError>,
     capacity_waiters: Vec<Box<dyn FnOnce() + Send>>,
@@ -297,7 +297,7 @@ impl Journal {
     }
 
     /// Appends `entries` atomically, and calls `done` when they are durable. Never waits for the disk unless
-    /// the journal is inline, so check [`Journal::has_room`].
+    /// the journal is inline, so check [`Journal::has_capacity`].
     ///
     /// # Errors
     ///
@@ -373,14 +373,14 @@ impl Journal {
         }
     }
 
-    /// Whether an appender may continue; if not, it waits for [`Journal::when_room`].
+    /// Whether an appender may continue; if not, it waits for [`Journal::on_capacity`].
     #[inline]
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         !self.shared.over_capacity.load(Ordering::Relaxed)
     }
 
     /// Calls `wake` as soon as the queue is below its bound.
-    pub fn when_room(&self, wake: Box<dyn FnOnce() + Send>) {
+    pub fn on_capacity(&self, wake: Box<dyn FnOnce() + Send>) {
         let mut queue = self.shared.queue.lock();
         if queue.bytes <= self.shared.pending_bytes_max || queue.closed || queue.failed.is_some() {
             drop(queue);
@@ -418,8 +418,8 @@ impl Journal {
     }
 
     /// Whether appends wait for space: a release helps at once.
-    pub fn is_starving(&self) -> bool {
-        self.shared.queue.lock().starving
+    pub fn waits_for_space(&self) -> bool {
+        self.shared.queue.lock().waits_for_space
     }
 
     /// Whether writes go around the page cache, or are followed by fdatasync instead.

@@ -22,7 +22,7 @@ pub enum Replayed {
         entries: Vec<Bytes>,
     },
     /// Acknowledged entries that can't be read; which ones is unknown.
-    Damage {
+    Corruption {
         /// The file.
         path: PathBuf,
         /// Where in the file it begins, in bytes.
@@ -54,10 +54,10 @@ pub(super) fn replay(
     let (mut anchor, within) = (Some(last.position / file_bytes), (last.position % file_bytes) as usize);
     anchor.take_if(|_| within == 0 || files.is_chain());
     if let Some(number) = anchor.filter(|number| !files.numbers().contains(number)) {
-        (scan.visit)(Replayed::Damage { path: files.path(number), position: 0 });
+        (scan.visit)(Replayed::Corruption { path: files.path(number), position: 0 });
     }
     let (newest, mut expected) = (files.newest()?, last.position / file_bytes);
-    let lost = |number| Replayed::Damage { path: files.path(number), position: 0 };
+    let lost = |number| Replayed::Corruption { path: files.path(number), position: 0 };
     for &number in files.numbers() {
         let start = number * file_bytes;
         if start + file_bytes <= scan.last.position {
@@ -73,18 +73,21 @@ pub(super) fn replay(
             || content.bytes.get(within.saturating_sub(DIRECT_ALIGNMENT)..within).unwrap_or_default();
         let is_released = |sector| block::sector_number(sector, files.id()) == Some(last.group);
         if anchor == Some(number) && !released().chunks_exact(SECTOR).any(is_released) {
-            (scan.visit)(Replayed::Damage { path: files.path(number), position: within as u64 });
+            (scan.visit)(Replayed::Corruption { path: files.path(number), position: within as u64 });
         }
         scan.file(&content, start, &files.path(number));
         if Some(number) <= newest && (content.bytes.len() as u64) < file_bytes {
-            (scan.visit)(Replayed::Damage { path: files.path(number), position: content.bytes.len() as u64 });
+            (scan.visit)(Replayed::Corruption {
+                path: files.path(number),
+                position: content.bytes.len() as u64,
+            });
         }
     }
     if Some(expected) <= newest {
         (scan.visit)(lost(expected));
     }
     if let Some(Suspect { path, position, certain: true }) = scan.suspect.take() {
-        (scan.visit)(Replayed::Damage { path, position });
+        (scan.visit)(Replayed::Corruption { path, position });
     }
     Ok(End { last: scan.last, highest: scan.highest })
 }
@@ -133,7 +136,7 @@ impl<'a> Scan<'a> {
                     if self.known && previous != self.last.group {
                         let here = Suspect { path: path.to_owned(), position: at as u64, certain: true };
                         let Suspect { path, position, .. } = self.suspect.take().unwrap_or(here);
-                        (self.visit)(Replayed::Damage { path, position });
+                        (self.visit)(Replayed::Corruption { path, position });
                     }
                     at += disk_len;
                     self.suspect = None;

@@ -20,7 +20,7 @@ pub struct Scrubbed {
     /// How many bytes were read.
     pub bytes: u64,
     /// The first corruption: its file and position.
-    pub damage: Option<(PathBuf, u64)>,
+    pub corruption: Option<(PathBuf, u64)>,
 }
 
 /// Reads the files while the writer runs.
@@ -61,7 +61,7 @@ impl Journal {
     /// # Errors
     ///
     /// As [`Journal::scrub`].
-    pub fn read_again(
+    pub fn reread(
         &self,
         from: Option<Lsn>,
         visit: &mut dyn FnMut(Replayed),
@@ -80,7 +80,7 @@ impl Journal {
             let queue = self.shared.queue.lock();
             (queue.released, queue.durable_end)
         };
-        let finished = |bytes, damage| Scrubbed { next: None, bytes, damage };
+        let finished = |bytes, corruption| Scrubbed { next: None, bytes, corruption };
         let last = from.unwrap_or_default().max(released);
         if last >= end {
             return Ok(finished(0, None));
@@ -94,16 +94,16 @@ impl Journal {
             Ok(content) => content,
             // It was released meanwhile.
             Err(_) if self.released().position >= start + reader.options.file_bytes => {
-                return Ok(Scrubbed { next: Some(self.released()), bytes: 0, damage: None });
+                return Ok(Scrubbed { next: Some(self.released()), bytes: 0, corruption: None });
             }
             Err(source) => return Err(JournalError::io("read", &path, source)),
         };
         // Beyond the durable end a write may be in flight.
         content.bytes.truncate(usize::try_from(end.position.saturating_sub(start)).unwrap_or(usize::MAX));
-        let mut damage = None;
+        let mut corruption = None;
         let mut visit = |replayed| {
-            if let Replayed::Damage { path, position } = &replayed {
-                damage.get_or_insert((path.clone(), *position));
+            if let Replayed::Corruption { path, position } = &replayed {
+                corruption.get_or_insert((path.clone(), *position));
             }
             visit(replayed);
         };
@@ -114,12 +114,12 @@ impl Journal {
         let (reached, read) = (scan.end(), content.bytes.len() as u64);
         if end.position <= start + reader.options.file_bytes {
             if reached.group != end.group {
-                damage.get_or_insert((path, reached.position.saturating_sub(start)));
+                corruption.get_or_insert((path, reached.position.saturating_sub(start)));
             }
-            return Ok(finished(read, damage));
+            return Ok(finished(read, corruption));
         }
         let next = Lsn { group: reached.group, position: start + reader.options.file_bytes };
-        Ok(Scrubbed { next: Some(next), bytes: read, damage })
+        Ok(Scrubbed { next: Some(next), bytes: read, corruption })
     }
 }
 
@@ -154,14 +154,14 @@ mod tests {
 
     /// A whole pass: the bytes read, and the corruption.
     fn pass(journal: &Journal) -> (u64, Vec<(PathBuf, u64)>) {
-        let (mut from, mut read, mut damage) = (None, 0, Vec::new());
+        let (mut from, mut read, mut corruption) = (None, 0, Vec::new());
         for _ in 0..100 {
-            let Scrubbed { next, bytes, damage: found } =
+            let Scrubbed { next, bytes, corruption: found } =
                 journal.scrub(from).expect("a disk that can be read");
             read += bytes;
-            damage.extend(found);
+            corruption.extend(found);
             if next.is_none() {
-                return (read, damage);
+                return (read, corruption);
             }
             from = next;
         }
@@ -175,8 +175,12 @@ mod tests {
             append(&open(&disk, None), earlier_appends);
             let journal = open(&disk, None);
             append(&journal, 50);
-            let (read, damage) = pass(&journal);
-            assert!(read >= 50 * 4096 && damage.is_empty(), "{read} of {} {damage:?}", journal.durable_end());
+            let (read, corruption) = pass(&journal);
+            assert!(
+                read >= 50 * 4096 && corruption.is_empty(),
+                "{read} of {} {corruption:?}",
+                journal.durable_end()
+            );
             let files = files::numbers(&disk, Path::new("/journal")).expect("a list");
             assert!(files.len() > 2);
             // Corruption of any one group is found, in its payload or in a sector header.

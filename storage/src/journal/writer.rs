@@ -85,8 +85,8 @@ impl Writer {
             }
             let result = self.write(&group, released).transpose();
             let mut queue = shared.queue.lock();
-            queue.starving = result.is_none() && can_wait;
-            if queue.starving {
+            queue.waits_for_space = result.is_none() && can_wait;
+            if queue.waits_for_space {
                 self.give_up();
                 return group.into_iter().rev().for_each(|append| queue.appends.push_front(append));
             }
@@ -206,7 +206,7 @@ impl Writer {
             return Err(JournalError::Closed);
         }
         let before = queue.released;
-        queue.starving = true;
+        queue.waits_for_space = true;
         if self.warned_at.is_none_or(|last| last.elapsed() > WARN_INTERVAL) {
             tracing::warn!(
                 "no space or no file descriptor left for the journal; appends wait until there is"
@@ -216,7 +216,7 @@ impl Writer {
         if queue.released == before {
             shared.wake.wait_for(&mut queue, RETRY_INTERVAL);
         }
-        queue.starving = false;
+        queue.waits_for_space = false;
         Ok(queue.released)
     }
 

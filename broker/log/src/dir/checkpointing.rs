@@ -1,5 +1,5 @@
-//! How a checkpoint is made: what changed since the last one is synced, the checkpoint is written, the journal forgets what
-//! lies before. Called by `dir`.
+//! How a checkpoint is made: what changed since the last one is synced, the checkpoint is written, the
+//! journal forgets what lies before. Called by `dir`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +18,8 @@ const BYPASSED_BYTES_MAX: usize = 1 << 30;
 
 impl Inner {
     pub(super) fn checkpoint(&self) -> Result<(), LogError> {
-        // One after the other: an older checkpoint must not take the place of one that the journal was released for.
+        // One after the other: an older checkpoint must not take the place of one that the journal was
+        // released for.
         let _settling = self.settling.lock();
         let logs: Vec<_> = self.logs.read().values().cloned().collect();
         logs.iter().for_each(|log| log.maintain_aborted_index((self.clock)()));
@@ -88,11 +89,12 @@ impl Inner {
         Ok(())
     }
 
-    /// Syncs logs, of which some are new. One after the other: side by side they keep the disk from everybody else.
+    /// Syncs logs, of which some are new. One after the other: side by side they keep the disk from everybody
+    /// else.
     fn sync_all(&self, changed: &[(Arc<Log>, Recorded, bool)]) -> Result<(), LogError> {
-        // All of it is written before the first sync: that one then has the file system commit the lengths and names of
-        // all files, and those that follow cost a moment each. Written and synced one by one, a thousand logs held up
-        // the journals of everybody on the disk ten times as long (0006).
+        // All of it is written before the first sync: that one then has the file system commit the lengths
+        // and names of all files, and those that follow cost a moment each. Written and synced one by one, a
+        // thousand logs held up the journals of everybody on the disk ten times as long (0006).
         self.refill(changed.iter().map(|(log, ..)| log))?;
         for (log, ..) in changed {
             settle_each(log, Segment::write_out)?;
@@ -108,7 +110,7 @@ impl Inner {
     /// Whether the journal is half full, somebody waits for room in it, or much has bypassed it.
     pub(super) fn needs_checkpoint(&self) -> bool {
         self.journal_used() > 0.5
-            || self.commit.journal().is_starving()
+            || self.commit.journal().waits_for_space()
             || self.commit.bypassed_bytes() > BYPASSED_BYTES_MAX
     }
 
@@ -136,8 +138,8 @@ impl Inner {
     }
 }
 
-/// Whether a log needs no sync although that went wrong: one that has failed, or is being deleted and has no files any
-/// more. One that is only closed must not seem to be synced.
+/// Whether a log needs no sync although that went wrong: one that has failed, or is being deleted and has no
+/// files any more. One that is only closed must not seem to be synced.
 fn needs_none(log: &Log, error: &io::Error) -> bool {
     log.failure().is_some() || (error.kind() == io::ErrorKind::NotFound && log.core.check().is_err())
 }

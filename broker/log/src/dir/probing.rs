@@ -1,5 +1,5 @@
-//! What a log directory shows of its disk's health, and the probe that tries a disk which nothing else writes to.
-//! Called by `disk_health`.
+//! What a log directory shows of its disk's health, and the probe that tries a disk which nothing else writes
+//! to. Called by `disk_health`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -44,14 +44,14 @@ impl LogDir {
         DiskSigns {
             failure: commit.failure(),
             is_full: commit.is_full.load(Ordering::Acquire),
-            is_starving: journal.is_starving(),
+            is_starving: journal.waits_for_space(),
             journal_end: journal.durable_end(),
             waits: [journal.waits_at().map(Lsn::position), commit.syncs().waits_at(), probe],
         }
     }
 
-    /// Writes a page durably, and looks for space if some was lacking. The outcome shows in [`LogDir::signs`]. Waits for
-    /// the disk.
+    /// Writes a page durably, and looks for space if some was lacking. The outcome shows in
+    /// [`LogDir::signs`]. Waits for the disk.
     pub fn probe(&self) {
         let (inner, signs) = (&self.inner, self.signs());
         let mut kept = inner.probing.file.lock();
@@ -73,8 +73,8 @@ impl LogDir {
         inner.probing.steps.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Whether the directory is offline, and its disk works again: it is time to close it and open it anew. Waits for
-    /// the disk.
+    /// Whether the directory is offline, and its disk works again: it is time to close it and open it anew.
+    /// Waits for the disk.
     pub fn is_recoverable(&self) -> bool {
         self.failure().is_some_and(|failure| {
             probe::check_recovered(self.inner.disk.as_ref(), &self.inner.path, failure.failed_path()).is_ok()

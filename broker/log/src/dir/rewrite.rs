@@ -91,7 +91,7 @@ impl Inner {
         };
         let mut from = None;
         loop {
-            from = self.commit.journal().read_again(from, &mut visit)?.next;
+            from = self.commit.journal().reread(from, &mut visit)?.next;
             if from.is_none() {
                 return failed;
             }

@@ -1,7 +1,8 @@
-//! Holes: the parts of a segment whose batches are corrupt or missing, and the scan that finds the intact ones around them.
+//! Holes: the parts of a segment whose batches are corrupt or missing, and the scan that finds the intact
+//! ones around them.
 //!
-//! Offsets are contiguous in every log, also in a compacted one, so any other base offset is corruption. Called by
-//! `integrity`, `repair` and `restore`.
+//! Offsets are contiguous in every log, also in a compacted one, so any other base offset is corruption.
+//! Called by `integrity`, `repair` and `restore`.
 
 use std::io;
 use std::ops::Range;
@@ -10,7 +11,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
 use loggos_protocol::ids::Offset;
-use loggos_storage::disk::read_past_damage;
+use loggos_storage::disk::read_lossy;
 
 use super::Segment;
 
@@ -71,7 +72,8 @@ impl Segment {
     }
 }
 
-/// Reads a segment's batches with their checksums. What the disk can't read, or the file lacks, reads as zeros.
+/// Reads a segment's batches with their checksums. What the disk can't read, or the file lacks, reads as
+/// zeros.
 pub(crate) struct Scanner<'a> {
     segment: &'a Segment,
     len: u64,
@@ -94,12 +96,12 @@ impl<'a> Scanner<'a> {
         if position < self.buffer_position || end > self.buffer_position + self.buffer.len() as u64 {
             let mut bytes = vec![0; count.max(READ_BYTES).min((self.len - position) as usize)];
             let file = self.segment.file()?;
-            if let Err(error) = read_past_damage(file.as_ref(), &mut bytes, position) {
+            if let Err(error) = read_lossy(file.as_ref(), &mut bytes, position) {
                 if error.kind() != io::ErrorKind::UnexpectedEof {
                     return Err(error);
                 }
                 let held = (file.len()?.saturating_sub(position) as usize).min(bytes.len());
-                read_past_damage(file.as_ref(), &mut bytes[..held], position)?;
+                read_lossy(file.as_ref(), &mut bytes[..held], position)?;
             }
             (self.buffer, self.buffer_position) = (bytes.into(), position);
         }
@@ -126,8 +128,8 @@ impl<'a> Scanner<'a> {
         Ok(batch.filter(|batch| batch.check_crc().is_ok()))
     }
 
-    /// The first intact batch from `position` on, and its position. It begins with `offsets`, or lies within them behind a
-    /// hole.
+    /// The first intact batch from `position` on, and its position. It begins with `offsets`, or lies within
+    /// them behind a hole.
     pub(crate) fn next_intact(
         &mut self,
         position: u64,
@@ -137,7 +139,8 @@ impl<'a> Scanner<'a> {
         if let Some(batch) = here.filter(|batch| segment.follows(offsets.start, batch.header.base_offset)) {
             return Ok(Some((position, batch)));
         }
-        // The corrupt batch's own length is tried before any search, which could find a batch inside a record's value.
+        // The corrupt batch's own length is tried before any search, which could find a batch inside a
+        // record's value.
         let behind = self.header_at(position)?.map(|header| position + header.total_len() as u64);
         for at in [position].into_iter().chain(behind).chain(position + 1..self.len) {
             let Some(header) = self.header_at(at)? else { continue };

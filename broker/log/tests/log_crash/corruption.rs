@@ -1,5 +1,5 @@
-//! Any corruption of any files, beside a healthy replica: nothing wrong is served, no loss goes unnoticed, also after more
-//! crashes, and a repair brings everything back.
+//! Any corruption of any files, beside a healthy replica: nothing wrong is served, no loss goes unnoticed,
+//! also after more crashes, and a repair brings everything back.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use loggos_log::{Log, LogDir, LogError, Scrubbed, TopicConfig, Uncertain};
 use loggos_protocol::batch::{Batch, split};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, TopicName};
-use loggos_storage::disk::{Disk, OpenMode, read_past_damage};
+use loggos_storage::disk::{Disk, OpenMode, read_lossy};
 use loggos_storage::disk_sim::{Faults, SimDisk};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -68,7 +68,7 @@ fn files(disk: &SimDisk, dir: &str, suffix: &str) -> Vec<(PathBuf, u64)> {
 
 fn flip(disk: &SimDisk, path: &Path, position: u64, bit: u8) {
     let (file, mut byte) = (disk.open(path, OpenMode::default()).expect("opens"), [0]);
-    read_past_damage(file.as_ref(), &mut byte, position).expect("read");
+    read_lossy(file.as_ref(), &mut byte, position).expect("read");
     file.write_all_at(&[IoSlice::new(&[byte[0] ^ 1 << bit])], position)
         .and_then(|()| file.sync_data())
         .expect("written");
@@ -83,7 +83,7 @@ fn truncate(disk: &SimDisk, path: &Path, len: u64) {
 fn positions(disk: &SimDisk, (path, len): &(PathBuf, u64)) -> Vec<u64> {
     let mut bytes = vec![0; *len as usize];
     let file = disk.open(path, OpenMode::default()).expect("opens");
-    read_past_damage(file.as_ref(), &mut bytes, 0).expect("read");
+    read_lossy(file.as_ref(), &mut bytes, 0).expect("read");
     loggos_protocol::batch::scan(&bytes).map_while(Result::ok).map(|view| view.position as u64).collect()
 }
 
